@@ -8,7 +8,7 @@ import pytest
 from tests.core.ledger import LEASE_MS, Ledger, contract_of
 
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.contract import Contract, Effect
+from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Party, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import (
     Around,
@@ -101,6 +101,28 @@ def test_a_new_epoch_has_a_new_budget(ledger: Ledger) -> None:
     ledger.undo_to("here")
     fails(ledger, "b", epoch=1)
     assert ledger.phase == "RUNNING"
+
+
+def test_a_send_that_fails_behind_the_success_undoes_nothing(ledger: Ledger) -> None:
+    begun(ledger, Policy(failed_calls_max=0))
+    keyed = contract_of("charge", call=Idempotency.KEY)
+    ledger.started("a", keyed, attempt="slow")
+    ledger.did("a", keyed)
+    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.ended("a", StepStatus.FAILED, attempt="slow")
+    assert (ledger.phase, ledger.commanded()) == ("SUCCEEDED", [])
+
+
+def test_a_re_send_that_fails_spends_nothing_of_the_budget_of_who_goes_on(ledger: Ledger) -> None:
+    begun(ledger, Policy(failed_calls_max=0))
+    keyed = contract_of("charge", call=Idempotency.KEY)
+    ledger.savepoint("here")
+    ledger.started("a", keyed)
+    ledger.ended("a", StepStatus.UNKNOWN)
+    ledger.undo_to("here")
+    ledger.started("a", keyed, attempt="again", epoch=1, writer=Party.COMPENSATOR)
+    ledger.ended("a", StepStatus.FAILED, attempt="again", epoch=1, writer=Party.COMPENSATOR)
+    assert (ledger.phase, ledger.workflow.header.epoch) == ("RUNNING", 1)
 
 
 # --- what counts ------------------------------------------------------------------------------------------------------

@@ -39,7 +39,7 @@ def _goes_on(before: Header, fact: Fact) -> bool:
     said = (WorkflowStatus.SAVEPOINT, WorkflowStatus.SUCCEEDED, WorkflowStatus.CHILD_STARTED)
     if isinstance(fact, WorkflowEvent) and fact.status not in said:
         return False
-    return isinstance(fact, (StepEvent, WorkflowEvent)) and fact.epoch == before.epoch
+    return isinstance(fact, (StepEvent, WorkflowEvent)) and fact.writer is Party.AGENT and fact.epoch == before.epoch
 
 
 class _Account:
@@ -113,7 +113,7 @@ class _Account:
         if fact.status not in _KNOWN or fact.attempt in self._known:
             return False
         self._known.add(fact.attempt)
-        if fact.status is not StepStatus.FAILED or fact.epoch != before.epoch:
+        if fact.status is not StepStatus.FAILED or fact.epoch != before.epoch or fact.writer is Party.COMPENSATOR:
             return False
         self._failed[fact.tool_name] += 1
         step = self._workflow.find(fact.step_id)

@@ -117,6 +117,7 @@ MENDED = {
     20075656: "so did one whose agent had died in that call",
     27300823: "an agent undid what stood before its savepoint, and what that covers was undone once more",
     28400678: "of two sends of a call the second named what was made in between: that was undone first, and covered it",
+    21025676: "a compensator's re-send was taken for an agent that goes on (the judge's fault)",
 }
 """Seeds beyond those below that broke a promise once."""
 
@@ -125,7 +126,6 @@ OPEN = {
     20121909: "several agents of one workflow, after twenty turns: a call was made that nobody had approved",
     21013005: "a workflow whose start the ledger has forgotten is resumed: RUNNING here, COMPENSATED by the ledger",
     21025275: "a child is TURNED for ever, and what it did is still there",
-    21025676: "a person is asked to have a workflow finished that others may still finish",
     21036870: "what an agent had undone itself was undone by a compensator, too; the ledger had stood still",
     21042381: "so it was, under one owner of the partition after another",
 }
@@ -187,6 +187,8 @@ FORCED = {
         "haunted",
         "retention,slow tools,approvals,plans",
     ): "an accepted Timeout was refused by what came after it",
+    (710086, "drawn", "policies,families,forgetting"): "a send that failed behind the success undid it",
+    (720149, "drawn", "policies,families,forgetting"): "failed re-sends spent the agent's budget",
 }
 """Seeds that broke a promise once with these layers on a family, whatever is drawn for them."""
 

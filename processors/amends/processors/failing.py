@@ -13,8 +13,9 @@ from amends.processors import turning
 from amends.processors.policies import policy_of
 from amends.processors.state import AttemptState, Header, Standing, Step, open_trouble, replace, standing
 from amends.processors.workflow import Workflow
+from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
-from amends.schemas.facts import Fact, StepEvent, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import Fact, Party, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import FailedBy, PastPivot
 
 _INCIDENTS = {
@@ -22,6 +23,7 @@ _INCIDENTS = {
     FailedBy.SILENCE: "agent_silent",
     FailedBy.DEADLINE: "deadline_passed",
 }
+_GOING = (Phase.RUNNING, Phase.FINISHING)
 ALL = ""
 """The name under which all calls that failed are counted."""
 
@@ -75,15 +77,17 @@ def has_failed_anew(before: Step, after: Step, attempt: str) -> bool:
     return not was and any(a.name == attempt and a.state is AttemptState.FAILED for a in after.attempts)
 
 
-def count_failed_call(workflow: Workflow, step: Step, epoch: int, offset: int, at_ms: int) -> None:
+def count_failed_call(workflow: Workflow, step: Step, fact: StepEvent, offset: int, at_ms: int) -> None:
     """Count a call that failed against the budgets of its workflow and its tool; a budget that is spent is a failure
-    of the workflow."""
+    of the workflow. What has succeeded stays so, and what a compensator sent again was not the agent's call."""
     header, contract = workflow.header, workflow.contract_of(step)
+    if header.phase not in _GOING or fact.epoch != header.epoch or fact.writer is Party.COMPENSATOR:
+        return
     bounds = {
         ALL: policy_of(header).failed_calls_max,
         step.tool_name: contract.failed_calls_max if contract is not None else None,
     }
-    if epoch != header.epoch or workflow.is_turned or all(bound is None for bound in bounds.values()):
+    if all(bound is None for bound in bounds.values()):
         return
     counts = dict(header.failed_calls)
     for name, bound in bounds.items():

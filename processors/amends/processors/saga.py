@@ -424,7 +424,7 @@ def _fold_step(workflow: Workflow, fact: StepEvent, contract: str, offset: int, 
     failed = fact.status is _FAILED and failing.has_failed_anew(step, after, fact.attempt)
     put(workflow, after, offset, at_ms)
     if failed:
-        failing.count_failed_call(workflow, after, fact.epoch, offset, at_ms)
+        failing.count_failed_call(workflow, after, fact, offset, at_ms)
 
 
 def _after_success(before: Step, after: Step, offset: int, at_ms: int) -> Step:
