@@ -15,9 +15,11 @@ from tests.core.guarded_tools import WORLD, order, post, send, wire
 from tests.core.ledger import Ledger, contract_of
 
 from amends.processors import records
+from amends.processors.approving import TOLD_MAX
 from amends.processors.state import Step
 from amends.producers import LeftOpen, ProducerSettings, Runtime, Succeeded, clock, workflow
-from amends.producers.effects import Write
+from amends.producers.approving import check_accepted
+from amends.producers.effects import Standing, Write
 from amends.producers.testing import memory_runtime
 from amends.schemas.approvals import ApprovalState
 from amends.schemas.codec import encode
@@ -229,6 +231,43 @@ def test_a_remote_that_takes_two_sends_for_one_call_may_be_sent_to_twice_with_on
     for attempt in ("p1", "q1"):
         ledger.started("s", KEYED, attempt=attempt, approval=TERMS)
     assert (state_of(ledger), troubles(ledger)) == ("used", [])
+
+
+def is_cleared(ledger: Ledger, attempt: str) -> bool:
+    """Whether who began this attempt makes the call, if the last echo is the first that it sees."""
+    echo = ledger.of(WorkflowEcho)[-1]
+    intent = StepEvent("w", "s", attempt, 0, StepStatus.STARTED, "bank.wire", approval=TERMS)
+    return not check_accepted(intent, Standing(echo.workflow_offset, echo.epoch, echo.phase, approvals=echo.approvals))
+
+
+def test_who_was_refused_does_not_call_on_a_grant_that_another_has_used_since() -> None:
+    ledger = Ledger()
+    ledger.start(lease_ms=600_000)
+    request(ledger, contract=KEYED)
+    ledger.started("s", KEYED, attempt="early", approval=TERMS)
+    ledger.append(ruling(ledger))
+    ledger.started("s", KEYED, attempt="p1", approval=TERMS)
+    assert (is_cleared(ledger, "early"), is_cleared(ledger, "p1")) == (False, True)
+
+
+def test_who_was_refused_is_told_so_however_many_others_have_asked_since() -> None:
+    ledger = asked()
+    ledger.append(ruling(ledger))
+    for number in range(TOLD_MAX):
+        request(ledger, replace(TERMS, argument_digest=f"other-{number}"), step=f"t{number}")
+    ledger.now_ms += 5_000
+    started(ledger)
+    assert not is_cleared(ledger, "p1")
+
+
+def test_a_grant_that_was_used_lets_no_other_arguments_through_under_its_key() -> None:
+    ledger = Ledger()
+    ledger.start(lease_ms=600_000)
+    request(ledger, contract=KEYED)
+    ledger.append(ruling(ledger))
+    ledger.started("s", KEYED, approval=TERMS)
+    ledger.started("s", KEYED, attempt="q1", approval=replace(TERMS, argument_digest="d2"))
+    assert (is_cleared(ledger, "q1"), troubles(ledger)) == (False, ["not_approved"])
 
 
 def test_nobody_is_asked_for_a_second_call_in_a_step_that_was_sent() -> None:

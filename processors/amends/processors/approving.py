@@ -86,11 +86,13 @@ def lapse(workflow: Workflow, at_ms: int) -> None:
 
 
 def told(workflow: Workflow) -> tuple[ToldApproval, ...]:
-    """Return what the agent must know: what is asked for or granted in this epoch, and all that was rejected."""
-    asked = (workflow.steps[number] for number in sorted(workflow.asked))
+    """Return what the agent must know: what is asked for or granted in this epoch, and all that was rejected. Of
+    too many the newest, and all whose call is open: to be told nothing says to these that they may call."""
+    live = workflow.live
+    asked = (workflow.steps[number] for number in sorted(workflow.asked, key=lambda number: (number in live, number)))
     epoch = workflow.header.epoch
     found = (approvals.told_of(s.step_id, s.approval, epoch) for s in asked if s.approval is not None)
-    return tuple(told for told in found if told is not None)[-TOLD_MAX:]
+    return tuple(told for told in found if told is not None)[-TOLD_MAX - len(live) :]
 
 
 def attributes_of(step: Step) -> dict[str, str]:
@@ -152,8 +154,16 @@ def _started(workflow: Workflow, step: Step, fact: StepEvent, offset: int, at_ms
         sent = _sent_for_another(workflow, step, fact.attempt)
         after = approvals.used(approval, fact.approval, fact.attempt, fact.epoch, at_ms, sent=sent)
         if isinstance(after, Approval):
-            return replace(step, approval=after) if after is not approval else step
+            return step if after is approval else replace(step, approval=_told_to_others(after, step))
         why = after
         step = replace(step, approval=approval._replace(refused=why))
     reason = f"{step.tool_name} was called without an approval that held: {why}"
     return attempts.with_trouble(step, NOT_APPROVED, reason, offset, at_ms)
+
+
+def _told_to_others(used: Approval, step: Step) -> Approval:
+    """Return a grant that has just been used, still to be told where an earlier attempt is open: that one may have been
+    refused, and see no echo before this one."""
+    if any(a.state is AttemptState.OPEN and a.name != used.used_by for a in step.attempts):
+        return used._replace(refused=approvals.already_used(used.used_by))
+    return used

@@ -130,7 +130,8 @@ def used(
     if sent and approval.used_by != attempt:
         return already_used(sent)
     if approval.state is ApprovalState.USED and approval.epoch == epoch:
-        return approval  # the same step, sent again
+        is_same = terms is None or terms.argument_digest == approval.argument_digest
+        return approval if is_same else "other arguments were approved"  # the same step, sent again
     if approval.state is not ApprovalState.GRANTED:
         return f"it was {approval.state}" + (f" by {approval.by}" if approval.by else "")
     if terms is None or terms.argument_digest != approval.argument_digest:
