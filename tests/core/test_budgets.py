@@ -16,7 +16,7 @@ from amends.processors.gates import FIRST_PLACES
 from amends.processors.terms import Terms
 from amends.schemas.codec import encode
 from amends.schemas.commands import DeadLetter, Incident, UndoCommand, WorkflowEcho
-from amends.schemas.contract import Contract, Idempotency
+from amends.schemas.contract import Around, Contract, Idempotency
 from amends.schemas.data_flow import RULES, id_digest
 from amends.schemas.decisions import BREAKER_OPEN, TOOL_MENDED
 from amends.schemas.facts import (
@@ -508,6 +508,24 @@ def test_what_was_commanded_and_has_not_begun_gives_its_place_to_what_is_undone_
     ledger.resolve("w.book", Decision.RETRY, writer=Party.PERSON)
     assert ledger.commanded()[-1][0][0] == "w.book"
     assert ledger.partition.undos_waiting() == 0
+
+
+@pytest.mark.parametrize("late", ["child", "open call", "call that halts"])
+def test_what_was_commanded_and_is_held_up_since_keeps_no_other_workflow_from_its_place(late: str) -> None:
+    """Where the other is the child that it waits for, each waited for the other for ever."""
+    ledger = ledger_of(lane_undos_max=1)
+    turned(ledger, "w")
+    turned(ledger, "other")
+    assert ledger.commanded() == [[("w.pay", 0, 0)]]
+    ledger.workflow_id = "w"
+    if late == "child":
+        ledger.append(WorkflowEvent("w", 0, WorkflowStatus.CHILD_STARTED, child_workflow_id="other"))
+    elif late == "open call":
+        ledger.started("late", OTHER)
+    else:
+        halts = replace(contract_of("mail", undo=None), around_waiting=Around.HALT)
+        ledger.ended("late", StepStatus.SUCCEEDED, contract=encode(halts))
+    assert ledger.commanded()[-1] == [("other.pay", 0, 0)]
 
 
 def test_what_is_left_of_a_run_is_not_commanded_on_the_place_of_what_has_begun_of_it() -> None:

@@ -217,8 +217,8 @@ class Admission:
             if isinstance(command, UndoCommand) and command.lane in self._terms.lanes:
                 head = command.entries[0]
                 if fresh.get((head.step_id, head.generation, head.attempt), 0) <= now_ms:
-                    if not looked and slot in self._held:
-                        self._give_up_waiting(slot, workflow, commands)
+                    if not looked:
+                        self.give_up_waiting(slot, workflow, commands)
                     looked = True
                     places = self._places_for(slot, workflow, command, now_ms)
                     if not places:
@@ -268,9 +268,11 @@ class Admission:
         self._take(slot, places)
         return places
 
-    def _give_up_waiting(self, slot: Slot, workflow: Workflow, commands: Sequence[Command]) -> None:
+    def give_up_waiting(self, slot: Slot, workflow: Workflow, commands: Sequence[Command] = ()) -> None:
         """Give back the places of a run that has not begun, and with which nothing begins any more: what must be undone
-        before it since then (it was retried, it came to light) would wait for them, and they for it."""
+        before it since then (it was retried, it came to light, it is a child) would wait for them, and they for it."""
+        if slot not in self._held:
+            return
         begins = {
             workflow.by_id[c.entries[0].step_id] for c in commands if isinstance(c, UndoCommand)
         } | workflow.undoing

@@ -220,6 +220,8 @@ class Partition:
         if workflow.owing or workflow.header.phase is _FINISHING:
             made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands)
         self._admission.look(slot, workflow)
+        if made is not None and made.is_held_up:
+            self._admission.give_up_waiting(slot, workflow)
         if made is not None and made.commands:
             made.commands = self._admission.admit(slot, workflow, made.commands, sent.commands, now_ms)
         self._wakes.set(slot, self._outbox.fill(workflow, sent, made, now_ms))

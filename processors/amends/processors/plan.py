@@ -19,6 +19,7 @@ from amends.processors.state import (
     CLOSED_PHASES,
     CLOSED_UNDO,
     NOWHERE,
+    UNDO_DEAD,
     UNDO_DUE,
     Standing,
     Step,
@@ -47,6 +48,7 @@ class Plan:
     as_of: int
     wake_at_ms: int | None = None
     children: list[Step] = field(default_factory=list[Step])  # to be asked to be undone
+    is_held_up: bool = False  # all that is owed was looked at, and no undo can begin
 
     def wake(self, at_ms: int) -> None:
         if self.wake_at_ms is None or at_ms < self.wake_at_ms:
@@ -111,6 +113,8 @@ def _is_commanded(workflow: Workflow, fresh: Mapping[tuple[object, ...], int], n
         return False
     if workflow.is_in_one_order:
         first = workflow.first_in_order()
+        if first is not None and first.undo is not None and first.undo.state is UNDO_DEAD:
+            return False  # it halts the others: what was commanded of them is so no more
         owed_now = [] if first is None else [first]
     else:
         owed_now = [workflow.steps[number] for number in workflow.owing]
@@ -146,7 +150,7 @@ def _probe_due(workflow: Workflow, step: Step, now_ms: int) -> Due:
 
 def _plan_undos(workflow: Workflow, bounds: Bounds, now_ms: int, made: Plan) -> None:
     found = ready(workflow, bounds, now_ms, made.wake)
-    made.children = found.children
+    made.children, made.is_held_up = found.children, not found.runs
     for step, contract in found.unsure:
         _plan_resend(workflow, step, contract, now_ms, made)
     made.commands.extend(_run(workflow, run, made.as_of, now_ms) for run in found.runs)
