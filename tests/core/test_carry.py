@@ -243,6 +243,19 @@ def test_a_start_that_resumed_begins_nothing_where_the_ledger_has_forgotten_what
     assert anew.commanded() == ledger.commanded() == [[("pay2", 0, 0), ("pay1", 0, 0), ("pay0", 0, 0)]]
 
 
+def test_a_start_that_was_refused_for_what_the_ledger_has_forgotten_hides_no_later_instance() -> None:
+    ledger = Ledger(TERMS)
+    ledger.start()
+    ledger.said(WorkflowStatus.FAILED)
+    ledger.ledger_start = ledger.start()
+    ledger.now_ms += TERMS.grace_ms + 1
+    start = ledger.start()
+    ledger.started("pay", PAY, workflow_offset=start)
+    anew = recalled(ledger)
+    assert content(anew.workflow) == content(ledger.workflow)
+    assert anew.partition.held() == 1
+
+
 def test_nothing_is_sent_of_a_state_before_the_ledger_was_folded_up_to_it() -> None:
     ledger = resumed_between_its_start_and_a_carry()
     [carry] = carried(ledger)

@@ -120,12 +120,12 @@ MENDED = {
     21025676: "a compensator's re-send was taken for an agent that goes on (the judge's fault)",
     20121909: "who had been refused saw no echo until another had used a later grant, and called",
     21025275: "a parent kept the place of an undo that waited for its child, which waited for that place",
+    21013005: "folded anew, a STARTED that had been refused began an instance, which hid the later ones",
 }
 """Seeds beyond those below that broke a promise once."""
 
 
 OPEN = {
-    21013005: "a workflow whose start the ledger has forgotten is resumed: RUNNING here, COMPENSATED by the ledger",
     21036870: "what an agent had undone itself was undone by a compensator, too; the ledger had stood still",
     21042381: "so it was, under one owner of the partition after another",
 }

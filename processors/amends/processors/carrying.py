@@ -24,7 +24,7 @@ from amends.processors.state import Header, Step
 from amends.processors.timers import Silences
 from amends.processors.workflow import Workflow
 from amends.schemas.codec import UnreadableRecord, decode
-from amends.schemas.facts import Carry
+from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Fact, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import digest
 
 PART_BYTES_MAX = 600_000
@@ -119,12 +119,16 @@ class Recalled:
     """What a ledger that has forgotten its beginning holds in Carries, from there to its end.
 
     Folded from there alone, a STARTED that resumed an instance would be taken for one that begins another, until the
-    first fact came that names the start.
+    first fact came that names the start. So would one that was refused for an instance that closed uncarried; it is
+    known by this, that nothing speaks of it and a later instance of its id is named.
     """
 
     first_at_ms: int = 0
     """When the oldest record was appended."""
+    refused: set[int] = field(default_factory=set)
+    """Where STARTEDs stand that began no instance."""
     _carries: dict[tuple[bytes, int], Carries] = field(default_factory=dict)
+    _unnamed: dict[bytes, list[int]] = field(default_factory=dict)  # STARTEDs that no fact has named so far
 
     def take(self, record: LedgerRecord) -> None:
         """Take the next record, of whatever key."""
@@ -134,9 +138,23 @@ class Recalled:
             fact = decode(record.value, record)
         except UnreadableRecord:
             return
-        if isinstance(fact, Carry) and record.key is not None:
+        if not isinstance(fact, Fact) or record.key is None:
+            return
+        self._note_start(record.key, fact, record.offset)
+        if isinstance(fact, Carry):
             name = record.key, fact.workflow_offset
             self._carries.setdefault(name, Carries(*name)).take(record)
+
+    def _note_start(self, key: bytes, fact: Fact, offset: int) -> None:
+        named = fact.workflow_offset
+        if isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.STARTED:
+            self._unnamed.setdefault(key, []).append(offset)
+        elif named == UNKNOWN_OFFSET:  # it may speak of any of them
+            self._unnamed.pop(key, None)
+        elif named in self._unnamed.get(key, ()):
+            self.refused.update(start for start in self._unnamed.pop(key) if start < named)
+        else:
+            self.refused.discard(named)
 
     def silences_before(self, carried: Carried, folded_to: int) -> Silences:
         """Return the silences of before the ledger's beginning, and of up to its oldest record, that a state knows.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from typing import Final
 
 from amends.processors import asking, children, saga
@@ -65,6 +65,8 @@ class Folding:
         """Those of them of which nobody can tell the workflow."""
         self.touched: list[Slot] = []
         """Instances changed beside the one returned; for the caller to take."""
+        self.refused: Set[int] = frozenset()
+        """Where STARTEDs stand that are known to have begun nothing, though nothing is held that refused them."""
 
     def fold(self, record: LedgerRecord) -> Slot | Place | None:
         """Fold a record; return the instance that it changed, where it belongs instead, or None if nobody can tell."""
@@ -75,6 +77,8 @@ class Folding:
         key = record.key or b""
         found = place_of(self.slots, key, fact, record.offset, record.appended_at_ms, self._terms.grace_ms)
         if found is _NEW:
+            if record.offset in self.refused:
+                return None
             found = self._begun(key, record.offset)
         if isinstance(found, Slot):
             if record.offset <= self.slots.hot(found).header.folded_to:  # a Carry holds it already

@@ -110,6 +110,7 @@ class Partition:
     def _hold_recalled(self) -> None:
         """Hold what the ledger holds in Carries alone. What it says up to a Carry is in that already."""
         recalled, self._recalled = self._recalled, Recalled()
+        self._folding.refused = recalled.refused
         for key, started, carried in recalled.begun_before(self.folded_to + 1):
             slot = carried.put_into(self._slots, self._contracts, key, started)
             workflow = self._slots.hot(slot)
