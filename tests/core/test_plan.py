@@ -535,6 +535,73 @@ def test_what_is_covered_is_undone_alone_where_its_own_undo_may_have_taken() -> 
     assert commanded(on)[-1] == ["i1", "cart"]
 
 
+def test_what_a_person_has_tried_again_waits_for_the_covering_undo_that_is_under_way() -> None:
+    on = ledger()
+    turned_twice(on)
+    on.undo("i1", UndoStatus.UNKNOWN)
+    on.undo("i1", UndoStatus.FAILED, attempt=1, retryable=False)
+    on.undo("cart", UndoStatus.STARTED)
+    on.sent.clear()
+    on.resolve("i1", Decision.RETRY, writer=Party.PERSON)
+    on.undo("cart", UndoStatus.UNDONE)
+    assert (commanded(on), on.phase) == ([], "COMPENSATED")
+
+
+def test_what_is_covered_by_what_is_covered_is_closed_with_both() -> None:
+    on = ledger()
+    on.start()
+    did(on, "shop", ["s-1"], ["shop-1"], contract=covering("shop", "cart"))
+    did(on, "cart", ["shop-1"], ["cart-1"], contract=covering("cart", "item"))
+    did(on, "item", ["cart-1"])
+    fail(on)
+    on.undone("shop")
+    assert (commanded(on), on.phase) == ([["shop"]], "COMPENSATED")
+
+
+def raced(item: Contract, *, ends_first: bool = True) -> Ledger:
+    """An item is put into the cart while that is being undone."""
+    on = ledger()
+    on.start()
+    did(on, "cart", ["c-1"], ["cart-1"], contract=covering("cart", "item"))
+    fail(on)
+    on.undo("cart", UndoStatus.STARTED)
+    on.sent.clear()
+    begin(on, "i1", ["cart-1"], contract=item)
+    if ends_first:
+        on.ended("i1", StepStatus.SUCCEEDED, data_flow=RULES)
+    on.undo("cart", UndoStatus.UNDONE)
+    on.crash()
+    on.ended("i1", StepStatus.SUCCEEDED, data_flow=RULES)
+    on.wait(2_000)
+    return on
+
+
+@pytest.mark.parametrize("ends_first", [True, False])
+@pytest.mark.parametrize("undo", [Idempotency.KEY, Idempotency.NEITHER])
+def test_a_call_that_raced_its_covering_undo_is_undone_only_if_a_person_says_so(
+    undo: Idempotency, *, ends_first: bool
+) -> None:
+    on = raced(contract_of("item", undo=undo), ends_first=ends_first)
+    assert (commanded(on), on.incidents()) == ([], {"undo_failed": "OPEN"})
+    on.resolve("i1", Decision.RETRY, writer=Party.PERSON)
+    assert commanded(on) == [["i1"]]
+
+
+@pytest.mark.parametrize("item", [contract_of("item", verify=True), contract_of("item", undo=Idempotency.NATURAL)])
+def test_a_call_that_raced_its_covering_undo_needs_no_person_where_a_second_undo_can_do_no_harm(item: Contract) -> None:
+    on = raced(item)
+    asks_first = {entry.verify_first for command in on.of(UndoCommand) for entry in command.entries}
+    assert (asks_first, on.incidents()) == ({item.verify is not None}, {})
+
+
+def test_a_call_that_began_behind_its_covering_undo_is_undone_alone() -> None:
+    on = ledger()
+    turned_twice(on)
+    on.undone("cart")
+    did(on, "i2", ["cart-1"], contract=contract_of("item"))
+    assert (commanded(on)[-1], on.incidents()) == (["i2"], {})
+
+
 def test_no_undo_of_another_covers_what_is_irreversible() -> None:
     on = ledger()
     on.start()
@@ -682,6 +749,20 @@ def test_a_cancellation_that_a_person_lets_stand_has_undone_its_booking(end: Ste
     on.said(WorkflowStatus.FAILED, epoch=1)
     assert commanded(on) == []
     assert on.phase == phase
+
+
+def test_a_cancellation_that_nobody_knows_of_holds_its_booking_while_it_is_sent_again() -> None:
+    on = ledger()
+    on.start()
+    book(on, "b1", "bk-1")
+    begin(on, "c1", ["bk-1"], contract=CANCEL)
+    on.ended("c1", StepStatus.UNKNOWN)
+    fail(on)
+    on.wait(20_000)
+    begin(on, "c1", ["bk-1"], contract=CANCEL, attempt="q1")
+    on.ended("c1", StepStatus.SUCCEEDED)
+    on.ended("c1", StepStatus.NOT_EXECUTED, attempt="q1")
+    assert (commanded(on), on.phase) == ([], "COMPENSATED")
 
 
 def test_with_a_cancellation_that_nobody_knows_of_the_loss_of_what_it_covers_is_accepted() -> None:

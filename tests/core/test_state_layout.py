@@ -33,7 +33,7 @@ KEPT = (
 )
 """What stands in the changelog, by position."""
 
-LAYOUTS = {2: "db2f900442a8b2d9"}
+LAYOUTS = {2: "55ba4195eecaeefd"}
 """Of the names of all fields. A line for each layout; those of releases are never changed."""
 
 

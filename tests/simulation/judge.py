@@ -175,7 +175,6 @@ def _of_deed(case: Case, world: World, deed: Deed, *, keeps_a1: bool) -> list[Br
     step = workflow.find(step_id)
     assert step is not None
     undone = _undone_by_us(case, deed)
-    undone = [done for done in undone if not _was_under_way(case, world, step, done)] or undone
     phase, count = workflow.header.phase, len(undone)
     broken: list[Broken] = []
     absent_at_ms = case.absent.get(deed.attempt)
@@ -226,17 +225,6 @@ def _undone_by_us(case: Case, deed: Deed) -> list[Done]:
     begun_at = case.attempted[own.by][1]
     knew = any(offset > begun_at for offset, owner, _ in case.undo_started[step_id] if owner == found[0].by)
     return [own, *found] if knew else found
-
-
-def _was_under_way(case: Case, world: World, step: Step, done: Done) -> bool:
-    """Whether a step was still being made when the undoing that took it away with another began. Nobody can say which
-    came first, so it is undone alone, too (decision 0019)."""
-    if done.of < 0:
-        return False
-    other = case.steps[world.deeds[done.of].reference]
-    starts = [offset for offset, owner, _ in case.undo_started[other] if owner == done.by]
-    begun_at = case.attempted[done.by][1] if done.key == BY_AGENT else min(starts)
-    return any(a.state is AttemptState.SUCCEEDED and a.ended_offset > begun_at for a in step.attempts)
 
 
 def _waits_with_another(case: Case, workflow: Workflow, step: Step) -> bool:

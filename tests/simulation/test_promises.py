@@ -121,22 +121,10 @@ MENDED = {
     20121909: "who had been refused saw no echo until another had used a later grant, and called",
     21025275: "a parent kept the place of an undo that waited for its child, which waited for that place",
     21013005: "folded anew, a STARTED that had been refused began an instance, which hid the later ones",
-}
-"""Seeds beyond those below that broke a promise once."""
-
-
-OPEN = {
-    21036870: "what an agent had undone itself was undone by a compensator, too; the ledger had stood still",
+    21036870: "an agent's own undo that nobody knew of held nothing while it was sent again: undone twice",
     21042381: "so it was, under one owner of the partition after another",
 }
-"""Seeds that break a promise and are not understood yet: a fault of ours, or the judge's."""
-
-
-@pytest.mark.parametrize("seed", OPEN)
-@pytest.mark.xfail(strict=True, raises=AssertionError)
-def test_what_is_not_understood_yet(seed: int) -> None:
-    """Fails on the day one is mended: move it up then."""
-    assert play(seed).broken == [], f"python -m tests.simulation {seed}: {OPEN[seed]}"
+"""Seeds beyond those below that broke a promise once."""
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, BATCH))
@@ -189,6 +177,7 @@ FORCED = {
     ): "an accepted Timeout was refused by what came after it",
     (710086, "drawn", "policies,families,forgetting"): "a send that failed behind the success undid it",
     (720149, "drawn", "policies,families,forgetting"): "failed re-sends spent the agent's budget",
+    (62003035, "usurped", "covering"): "a person had an undo tried again while the covering one ran",
 }
 """Seeds that broke a promise once with these layers on a family, whatever is drawn for them."""
 

@@ -70,17 +70,23 @@ def bring_all_on(workflow: Workflow, offset: int, at_ms: int) -> None:
 
 
 def _tell_covered(workflow: Workflow, number: int, before: Undo | None, offset: int, at_ms: int) -> None:
-    """Where the undo of a step covers others and has changed: they wait for it, are closed with it, or go on alone."""
-    step = workflow.steps[number]
-    contract = workflow.contract_of(step)
-    if contract is None or contract.undo is None or not contract.undo.covers:
-        return
-    if (before and before.state) is (step.undo and step.undo.state):
-        return
-    for other in [workflow.steps[n] for n in sorted(workflow.owing) if n != number]:
-        if other.tool_name in contract.undo.covers:
-            workflow.index(other)
-            bring_on(workflow, other.number, offset, at_ms)
+    """Where the undo of a step covers others and has changed: they wait for it, are closed with it, or go on alone. So
+    do those that these cover in turn."""
+    changed = [(number, before)]
+    while changed:
+        number, before = changed.pop()
+        step = workflow.steps[number]
+        contract = workflow.contract_of(step)
+        if contract is None or contract.undo is None or not contract.undo.covers:
+            continue
+        if (before and (before.state, before.doubt)) == (step.undo and (step.undo.state, step.undo.doubt)):
+            continue
+        workflow.put(elsewhere.with_end_noted(step, offset))
+        for other in (workflow.steps[n] for n in sorted(workflow.owing) if n != number):
+            if other.tool_name in contract.undo.covers:
+                workflow.index(other)
+                bring_on(workflow, other.number, offset, at_ms)
+                changed.append((other.number, other.undo))
 
 
 def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
@@ -104,6 +110,8 @@ def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
         workflow.put(step)
     if what is PRESENT and not _is_blocked(step):
         step = _with_undo(workflow, step, offset, at_ms)
+        if workflow.coverage.is_used:
+            step = elsewhere.with_doubt_if_raced(workflow, step, offset, at_ms)
     if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
     workflow.put(step)

@@ -11,31 +11,38 @@ ids stand for, and no other: three bookings that were one id each time are three
 name what its step made, or touch what it touches, with each of their sends. They wait for it, are not undone by
 themselves, and are closed with it once it is UNDONE, or found nothing after an attempt that may have taken. If it is
 given up on, or found nothing at the first attempt, they are undone as if nothing covered them; so is a step that may
-still change the world, because an attempt of it is open or unknown, and one of which an undo of its own may have taken.
-Where the undo that was given up on may have taken, they wait for the person who finds that out: undone alone they might
-be undone twice. Their windows don't wait, and he is warned before they close.
+still change the world, because an attempt of it is open or unknown, and, until the covering undo has begun, one of
+which an undo of its own may have taken. Where the undo that was given up on may have taken, they wait for the person
+who finds that out: undone alone they might be undone twice. Their windows don't wait, and he is warned before they
+close.
+
+A call that was under way at the same time as the undo that covers it may be gone with that, or not. Its own undo is in
+doubt, and no key helps, for the two undos have two: it runs where a repeat does nothing, asks first where the remote
+can be asked, and is a person's otherwise.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from amends.processors import attempts
+from amends.processors import attempts, undos
 from amends.processors.state import (
     NOWHERE,
+    Attempt,
     AttemptState,
     Standing,
     Step,
     Undo,
     UndoState,
     has_open_attempt,
+    is_covered,
     owed,
     replace,
     settles_at_ms,
     standing,
 )
-from amends.schemas.contract import Contract, Effect
+from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.data_flow import UNKNOWN_ID, ids_recorded
 
 if TYPE_CHECKING:
@@ -43,6 +50,17 @@ if TYPE_CHECKING:
 
 _WITHOUT_EFFECT = (AttemptState.FAILED, AttemptState.NOT_EXECUTED)
 _Names = dict[tuple[str, str], set[int]]
+
+
+class _Span(NamedTuple):
+    """Between which offsets something was undone."""
+
+    since: int
+    until: int
+
+
+_NEVER = _Span(NOWHERE, NOWHERE)
+_NO_END = 1 << 53
 
 
 class Coverage:
@@ -146,12 +164,21 @@ def waits_for_covering_undo(workflow: Workflow, step: Step) -> bool:
 
 def _covering(workflow: Workflow, step: Step) -> Iterator[Step]:
     """Yield the steps with whose undo this one may be closed."""
-    numbers = workflow.coverage.coverers_of(step)
-    if not numbers or not _can_be_closed(workflow, step):
+    if not _can_be_closed(workflow, step):
         return
-    for coverer in (workflow.steps[number] for number in numbers):
-        if coverer.first_offset < step.first_offset and covers_now(workflow, coverer):
+    for coverer in _coverers(workflow, step):
+        if covers_now(workflow, coverer) and (_is_in_doubt(coverer) or not _is_in_doubt(step)):
             yield coverer
+
+
+def _coverers(workflow: Workflow, step: Step) -> Iterator[Step]:
+    found = (workflow.steps[number] for number in sorted(workflow.coverage.coverers_of(step)))
+    return (coverer for coverer in found if coverer.first_offset < step.first_offset)
+
+
+def _is_in_doubt(step: Step) -> bool:
+    """Whether an undo of the step is under way, or may have taken."""
+    return step.undo is not None and (step.undo.state is UndoState.OPEN or step.undo.doubt)
 
 
 def let_settle_first(workflow: Workflow, step: Step) -> None:
@@ -164,61 +191,97 @@ def let_settle_first(workflow: Workflow, step: Step) -> None:
 
 
 def _can_be_closed(workflow: Workflow, step: Step) -> bool:
-    """Whether all that a step did is done, and nothing that was begun to undo it may have taken."""
+    """Whether all that a step did is done, and no undo of it is under way or closed."""
     if owed(step, workflow.contract_of(step)) is not Standing.PRESENT or has_open_attempt(step):
         return False
-    return step.undo is None or (step.undo.state in (UndoState.DUE, UndoState.DEAD) and not step.undo.doubt)
+    return step.undo is None or step.undo.state in (UndoState.DUE, UndoState.DEAD)
 
 
 def close_if_covered(workflow: Workflow, step: Step, at_ms: int) -> bool:
     """Close a step that was undone with another, whose undo took; return whether it was."""
-    for number in sorted(workflow.coverage.coverers_of(step)):
-        coverer = workflow.steps[number]
-        if coverer.first_offset >= step.first_offset:
-            continue
-        if _close_with(workflow, step, coverer, _undone_since(workflow, coverer), UndoState.UNDONE, at_ms):
-            return True
-    return False
+    return any(
+        _close_with(workflow, step, coverer, _undone_within(workflow, coverer), UndoState.UNDONE, at_ms)
+        for coverer in _coverers(workflow, step)
+    )
 
 
-def _close_with(workflow: Workflow, step: Step, coverer: Step, since: int, state: UndoState, at_ms: int) -> bool:
-    """Close a step with `coverer`, whose undo began at the offset `since`, if that covers all that the step did; return
-    whether it does."""
-    if not _was_made_before(step, since) or not _can_be_closed(workflow, step):
+def _close_with(workflow: Workflow, step: Step, coverer: Step, span: _Span, state: UndoState, at_ms: int) -> bool:
+    """Close a step with `coverer`, which was undone within `span`, if that covers all that the step did; return whether
+    it does."""
+    if not _was_made_before(step, span.since) or not _can_be_closed(workflow, step):
         return False
     whether = "" if state is UndoState.UNDONE else "if at all, "
     evidence = f"{whether}undone with {coverer.tool_name} (step {coverer.step_id})"
-    workflow.put(_closed(step, state, since, evidence, at_ms))
+    workflow.put(_closed(step, state, span, evidence, at_ms))
     return True
 
 
-def _undone_since(workflow: Workflow, step: Step) -> int:
-    """Return where the undo of a step began that took, or, of one that nobody condemned, the agent's own; NOWHERE if it
-    is not undone."""
+def with_end_noted(coverer: Step, offset: int) -> Step:
+    """Return a step that covers others, whose undo has changed at `offset`: if it took, it is over there."""
+    undo = coverer.undo
+    if undo is None or not _has_taken(undo) or undo.over_offset != NOWHERE:
+        return coverer
+    return replace(coverer, undo=replace(undo, over_offset=offset))
+
+
+def with_doubt_if_raced(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
+    """Return the step with the undo that is due in doubt, if its call was under way while what covers it was undone."""
+    undo, contract = step.undo, workflow.contract_of(step)
+    if undo is None or undo.state is not UndoState.DUE or undo.doubt or contract is None or contract.undo is None:
+        return step
+    began = min((a.started_offset for a in _made(step) if not is_covered(a, undo)), default=_NO_END)
+    raced = next((c for c in _coverers(workflow, step) if began < _undone_within(workflow, c).until), None)
+    if raced is None or contract.undo.idempotency is Idempotency.NATURAL:
+        return step
+    step = replace(step, undo=replace(undo, doubt=True, not_before_ms=at_ms + contract.undo.settle_ms))
+    if undos.shows_whether_undone(contract):
+        return step
+    reason = (
+        f"{step.tool_name} was under way while {raced.tool_name} (step {raced.step_id}) was undone, which covers it: "
+        "it may be gone with that, and the remote can't be asked"
+    )
+    return undos.with_undo_dead(step, undos.UNDO_FAILED, reason, offset, at_ms)
+
+
+def _has_taken(undo: Undo) -> bool:
+    return undo.state is UndoState.UNDONE or (undo.state is UndoState.NOTHING and undo.doubt)
+
+
+def _undone_within(workflow: Workflow, step: Step) -> _Span:
+    """Return where the undo of a step stands that took, or, of one that nobody condemned, the agent's own. Of one that
+    only may have taken the beginning is NOWHERE: nothing is surely gone with it."""
     undo = step.undo
     if undo is not None:
-        has_taken = undo.state is UndoState.UNDONE or (undo.state is UndoState.NOTHING and undo.doubt)
-        return undo.covered_before if has_taken else NOWHERE
+        return _Span(undo.covered_before if _has_taken(undo) else NOWHERE, undo.over_offset)
     if step.number in workflow.condemned:
-        return NOWHERE
+        return _NEVER
     ids = set(ids_of_undo(step))
     undoing = (workflow.steps[number] for number in workflow.coverage.undoing(step))
     known = (other for other in undoing if standing(other) is Standing.PRESENT)
-    return min((o.first_offset for o in known if o.flow and ids <= set(o.flow.uses)), default=NOWHERE)
+    return min((_span_of(o) for o in known if o.flow and ids <= set(o.flow.uses)), default=_NEVER)
+
+
+def _span_of(canceller: Step) -> _Span:
+    """Return where an agent's own undo took effect. Without an answer it may have landed behind any later call."""
+    answered = (a.ended_offset for a in canceller.attempts if a.state is AttemptState.SUCCEEDED)
+    return _Span(canceller.first_offset, max(min(answered, default=_NO_END), canceller.outcome_offset))
+
+
+def _made(step: Step) -> Iterator[Attempt]:
+    return (a for a in step.attempts if a.state not in _WITHOUT_EFFECT and not a.repeats)
 
 
 def _was_made_before(step: Step, offset: int) -> bool:
     """Whether all that a step did was there when the undo of another began."""
-    made = (a for a in step.attempts if a.state not in _WITHOUT_EFFECT and not a.repeats)
-    return all(NOWHERE < attempt.ended_offset < offset for attempt in made)
+    return offset != NOWHERE and all(NOWHERE < attempt.ended_offset < offset for attempt in _made(step))
 
 
 # --- by the agent itself --------------------------------------------------------------------------------------------
 
 
 def may_have_undone(workflow: Workflow, step: Step) -> bool:
-    """Whether nobody knows if this step, an agent's own, has undone another."""
-    return standing(step) is Standing.UNKNOWN and bool(workflow.coverage.undone_by(step))
+    """Whether nobody knows if this step, an agent's own, has undone another, or a send of it is still open."""
+    return (standing(step) is Standing.UNKNOWN or has_open_attempt(step)) and bool(workflow.coverage.undone_by(step))
 
 
 def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_ms: int) -> list[Step]:
@@ -241,14 +304,14 @@ def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_m
         whether = "" if is_known else "if at all, "
         evidence = f"{whether}undone by the agent itself with {canceller.tool_name} (step {canceller.step_id})"
         state = UndoState.UNDONE if is_known else UndoState.LOSS
-        workflow.put(_closed(step, state, canceller.first_offset, evidence, at_ms))
+        workflow.put(_closed(step, state, _span_of(canceller), evidence, at_ms))
         if not is_known:
             for other in [workflow.steps[n] for n in sorted(workflow.owing)]:
                 if step.number in workflow.coverage.coverers_of(other) and step.first_offset < other.first_offset:
-                    _close_with(workflow, other, step, canceller.first_offset, state, at_ms)
+                    _close_with(workflow, other, step, _span_of(canceller), state, at_ms)
     if closed:
         evidence = "the agent undid earlier steps with it"
-        workflow.put(_closed(canceller, UndoState.NOTHING, offset + 1, evidence, at_ms))
+        workflow.put(_closed(canceller, UndoState.NOTHING, _Span(offset + 1, NOWHERE), evidence, at_ms))
     return list(closed.values())
 
 
@@ -279,9 +342,16 @@ def close_if_agent_undid(workflow: Workflow, step: Step, offset: int, at_ms: int
     return closed
 
 
-def _closed(step: Step, state: UndoState, covered_before: int, evidence: str, at_ms: int) -> Step:
+def _closed(step: Step, state: UndoState, span: _Span, evidence: str, at_ms: int) -> Step:
     undo = step.undo or Undo()
-    closed = replace(undo, state=state, covered_before=covered_before, evidence=evidence, version=undo.version + 1)
+    closed = replace(
+        undo,
+        state=state,
+        covered_before=span.since,
+        over_offset=span.until,
+        evidence=evidence,
+        version=undo.version + 1,
+    )
     for trouble in step.troubles:
         if trouble.kind != "contradiction":
             step = attempts.without_trouble(step, trouble.kind, at_ms, evidence)
