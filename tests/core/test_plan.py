@@ -638,10 +638,10 @@ def test_what_has_nothing_to_do_with_the_covering_step_is_not_covered() -> None:
 # --- the agent's own undo ---------------------------------------------------------------------------------------------
 
 
-def booking() -> Contract:
+def booking(covers: tuple[str, ...] = ()) -> Contract:
     contract = contract_of("book", undo=Idempotency.NEITHER)
     assert contract.undo is not None
-    return dataclasses.replace(contract, undo=dataclasses.replace(contract.undo, agent_tool="cancel"))
+    return dataclasses.replace(contract, undo=dataclasses.replace(contract.undo, agent_tool="cancel", covers=covers))
 
 
 CANCEL = contract_of("cancel", effect=Effect.IRREVERSIBLE)
@@ -672,9 +672,7 @@ def test_a_step_that_the_agent_undid_itself_is_not_undone_again() -> None:
 def test_what_is_covered_is_undone_with_what_the_agent_undid_itself() -> None:
     on = ledger()
     on.start()
-    cart = booking()
-    assert cart.undo is not None
-    book(on, "b1", "bk-1", dataclasses.replace(cart, undo=dataclasses.replace(cart.undo, covers=("item",))))
+    book(on, "b1", "bk-1", booking(covers=("item",)))
     item = contract_of("item", call=Idempotency.KEY)
     did(on, "i1", ["bk-1"], contract=item)
     did(on, "c1", ["bk-1"], contract=CANCEL)
@@ -685,13 +683,27 @@ def test_what_is_covered_is_undone_with_what_the_agent_undid_itself() -> None:
     assert on.phase == "COMPENSATED"
 
 
+@pytest.mark.parametrize(("later_ms", "incidents"), [(999, {"undo_failed": "OPEN"}), (1_000, {})])
+def test_a_call_of_unknown_end_is_gone_with_what_the_agent_undid_only_if_it_had_settled(
+    later_ms: int, incidents: dict[str, str]
+) -> None:
+    on = ledger()
+    on.start()
+    book(on, "b1", "bk-1", booking(covers=("item",)))
+    begin(on, "i1", ["bk-1"], contract=contract_of("item", probe=True))
+    on.ended("i1", StepStatus.UNKNOWN)
+    on.wait(later_ms)
+    did(on, "c1", ["bk-1"], contract=CANCEL)
+    fail(on)
+    on.resolve("i1", Decision.PRESENT, "p1", probe_number=0)
+    assert (commanded(on), on.incidents()) == ([], incidents)
+
+
 def test_what_the_agent_undid_with_a_step_before_the_savepoint_is_not_undone_again() -> None:
     """Seen by the simulation (529 and 549, usurped, covering, taking back and savepoints)."""
     on = ledger()
     on.start()
-    cart = booking()
-    assert cart.undo is not None
-    book(on, "b1", "bk-1", dataclasses.replace(cart, undo=dataclasses.replace(cart.undo, covers=("item",))))
+    book(on, "b1", "bk-1", booking(covers=("item",)))
     on.savepoint("s")
     item = contract_of("item", call=Idempotency.KEY)
     did(on, "i1", ["bk-1"], contract=item)
@@ -768,9 +780,7 @@ def test_a_cancellation_that_nobody_knows_of_holds_its_booking_while_it_is_sent_
 def test_with_a_cancellation_that_nobody_knows_of_the_loss_of_what_it_covers_is_accepted() -> None:
     on = ledger()
     on.start()
-    cart = booking()
-    assert cart.undo is not None
-    book(on, "b1", "bk-1", dataclasses.replace(cart, undo=dataclasses.replace(cart.undo, covers=("item",))))
+    book(on, "b1", "bk-1", booking(covers=("item",)))
     did(on, "i1", ["bk-1"], contract=contract_of("item"))
     begin(on, "c1", ["bk-1"], contract=CANCEL)
     on.ended("c1", StepStatus.UNKNOWN)

@@ -33,7 +33,7 @@ KEPT = (
 )
 """What stands in the changelog, by position."""
 
-LAYOUTS = {2: "55ba4195eecaeefd"}
+LAYOUTS = {2: "83e72d024eafe992"}
 """Of the names of all fields. A line for each layout; those of releases are never changed."""
 
 

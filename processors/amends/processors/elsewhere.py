@@ -57,6 +57,7 @@ class _Span(NamedTuple):
 
     since: int
     until: int
+    by_agent_at_ms: int = 0
 
 
 _NEVER = _Span(NOWHERE, NOWHERE)
@@ -208,7 +209,7 @@ def close_if_covered(workflow: Workflow, step: Step, at_ms: int) -> bool:
 def _close_with(workflow: Workflow, step: Step, coverer: Step, span: _Span, state: UndoState, at_ms: int) -> bool:
     """Close a step with `coverer`, which was undone within `span`, if that covers all that the step did; return whether
     it does."""
-    if not _was_made_before(step, span.since) or not _can_be_closed(workflow, step):
+    if not _was_made_before(step, workflow.contract_of(step), span) or not _can_be_closed(workflow, step):
         return False
     whether = "" if state is UndoState.UNDONE else "if at all, "
     evidence = f"{whether}undone with {coverer.tool_name} (step {coverer.step_id})"
@@ -252,7 +253,7 @@ def _undone_within(workflow: Workflow, step: Step) -> _Span:
     only may have taken the beginning is NOWHERE: nothing is surely gone with it."""
     undo = step.undo
     if undo is not None:
-        return _Span(undo.covered_before if _has_taken(undo) else NOWHERE, undo.over_offset)
+        return _Span(undo.covered_before if _has_taken(undo) else NOWHERE, undo.over_offset, undo.by_agent_at_ms)
     if step.number in workflow.condemned:
         return _NEVER
     ids = set(ids_of_undo(step))
@@ -264,16 +265,23 @@ def _undone_within(workflow: Workflow, step: Step) -> _Span:
 def _span_of(canceller: Step) -> _Span:
     """Return where an agent's own undo took effect. Without an answer it may have landed behind any later call."""
     answered = (a.ended_offset for a in canceller.attempts if a.state is AttemptState.SUCCEEDED)
-    return _Span(canceller.first_offset, max(min(answered, default=_NO_END), canceller.outcome_offset))
+    until = max(min(answered, default=_NO_END), canceller.outcome_offset)
+    return _Span(canceller.first_offset, until, canceller.first_at_ms)
 
 
 def _made(step: Step) -> Iterator[Attempt]:
     return (a for a in step.attempts if a.state not in _WITHOUT_EFFECT and not a.repeats)
 
 
-def _was_made_before(step: Step, offset: int) -> bool:
-    """Whether all that a step did was there when the undo of another began."""
-    return offset != NOWHERE and all(NOWHERE < attempt.ended_offset < offset for attempt in _made(step))
+def _was_made_before(step: Step, contract: Contract | None, span: _Span) -> bool:
+    """Whether all that a step did was there when the undo of another began. A send of unknown end may land until it has
+    settled, unless another was answered under the same key."""
+    if span.since == NOWHERE or not all(NOWHERE < attempt.ended_offset < span.since for attempt in _made(step)):
+        return False
+    if not span.by_agent_at_ms or settles_at_ms(step, contract) <= span.by_agent_at_ms:
+        return True
+    takes_key = contract is not None and contract.call.idempotency is Idempotency.KEY
+    return takes_key and any(attempt.state is AttemptState.SUCCEEDED for attempt in _made(step))
 
 
 # --- by the agent itself --------------------------------------------------------------------------------------------
@@ -349,6 +357,7 @@ def _closed(step: Step, state: UndoState, span: _Span, evidence: str, at_ms: int
         state=state,
         covered_before=span.since,
         over_offset=span.until,
+        by_agent_at_ms=span.by_agent_at_ms,
         evidence=evidence,
         version=undo.version + 1,
     )
