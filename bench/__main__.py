@@ -5,6 +5,7 @@ python -m bench [--seconds 6] [--loads 1,32,256,200/s,400/s] [--only kafka|embed
 Loads of so many a second, and the long warming, are for Apache Kafka only.
 python -m bench drain [--workflows 10000]: many fail at once, while new work goes on (`bench/drain.py`)
 python -m bench read-back [--lanes 10]: following the ledger or seeking in it (`bench/read_back.py`)
+python -m bench restore [--steps 1000000]: a large state, read from its changelog (`bench/restore.py`)
 python -m bench takeover: how long until a processor's partitions are folded again (`bench/takeover.py`)
 python -m bench compare BEFORE.json AFTER.json
 """
@@ -25,13 +26,14 @@ from amends.local.children import make_folder, remove_folder
 from amends.local.parts import Parts, environment
 from amends.local.servers import Servers, servers
 from amends.schemas.topics import FAUST, TRANSACTIONS
-from bench import alone, drain, floors, read_back, recovery, takeover
+from bench import alone, drain, floors, read_back, recovery, restore, takeover
 from bench.loads import Agent
 from bench.place import ENGINE
 from bench.processes import cpu_s, memory_mb
 from bench.report import Figures, comparison, percentile, table, verdicts
 from bench.tools import LANE
 
+COMMANDS = {"drain": drain.main, "read-back": read_back.main, "restore": restore.main, "takeover": takeover.main}
 LOADS = "1,32,256,200/s,400/s"
 EMBEDDED_WARM_S = 5.0
 """The embedded broker has no compiler to warm, and a fetch costs it more with every batch it holds (decision 0008)."""
@@ -122,15 +124,11 @@ def broker(options: argparse.Namespace, embedded: bool, found: Servers) -> Figur
     return {"loads": rows, "hop_p50_ms": percentile(hops, 0.5) / 1_000, "hop_p99_ms": percentile(hops, 0.99) / 1_000}
 
 
-def alone_figures(redis_url: str, registry: str, restore_steps: int) -> Figures:
+def alone_figures(redis_url: str, registry: str) -> Figures:
     fold = max(alone.fold() for _ in range(3))
-    took_s, grown_mb = alone.restore(restore_steps)
     claims_ms = [us / 1_000 for us in alone.claims_now(redis_url)]
     return {
         "fold_facts_s": fold,
-        "restore_steps": restore_steps,
-        "restore_s": took_s,
-        "restore_mb": grown_mb,
         "claim_p50_ms": percentile(claims_ms, 0.5),
         "claim_p99_ms": percentile(claims_ms, 0.99),
         "registry": registry,
@@ -149,18 +147,14 @@ def run(options: argparse.Namespace) -> Figures:
         with servers(embedded=embedded, quick_start=False) as found:
             print(found, flush=True)
             if not figures.get("alone"):
-                figures["alone"] = alone_figures(found.redis.url, found.redis.kind, options.restore_steps)
+                figures["alone"] = alone_figures(found.redis.url, found.redis.kind)
             figures["brokers"][found.kafka.kind] = broker(options, embedded, found)
     return figures
 
 
 def main() -> int:
-    if sys.argv[1:2] == ["drain"]:
-        return drain.main(sys.argv[2:])
-    if sys.argv[1:2] == ["read-back"]:
-        return read_back.main(sys.argv[2:])
-    if sys.argv[1:2] == ["takeover"]:
-        return takeover.main(sys.argv[2:])
+    if sys.argv[1:] and sys.argv[1] in COMMANDS:
+        return COMMANDS[sys.argv[1]](sys.argv[2:])
     if sys.argv[1:2] == ["compare"]:
         before, after = (json.loads(Path(name).read_text(encoding="utf-8")) for name in sys.argv[2:4])
         print(comparison(before, after))
@@ -172,14 +166,13 @@ def main() -> int:
     parser.add_argument("--engine", choices=(TRANSACTIONS, FAUST), default=TRANSACTIONS, help="the processors' engine")
     parser.add_argument("--warm", type=float, default=60.0, help="seconds of load before the first measurement")
     parser.add_argument("--partitions", type=int, default=8)
-    parser.add_argument("--restore-steps", type=int, default=1_000_000)
     parser.add_argument("--json", type=Path, default=Path("bench/results/latest.json"))
     options = parser.parse_args()
     figures = run(options)
     options.json.parent.mkdir(parents=True, exist_ok=True)
     options.json.write_text(json.dumps(figures, indent=1), encoding="utf-8")
     print(table(figures))
-    print("\nTargets of issue 3:\n" + "\n".join(verdicts(figures)))
+    print("\nTargets:\n" + "\n".join(verdicts(figures)))
     print(f"\nwritten to {options.json}")
     return 0
 

@@ -1,23 +1,19 @@
-"""Parts measured alone: the fold with its changelog, the restore of a million steps, a registry claim."""
+"""Parts measured alone: the fold with its changelog, and a registry claim."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
-import resource
 import time
 from dataclasses import dataclass
 
 from amends.compensators.redis_registry import RedisRegistry, connect
 from amends.compensators.registry import ClaimRequest
 from amends.kafka.seldom import collect_seldom
-from amends.processors import records
 from amends.processors.emission import Headers
 from amends.processors.partition import Partition
-from amends.processors.state import Attempt, AttemptState, Header, Step
 from amends.processors.terms import Terms
 from amends.schemas.codec import encode
-from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect, Idempotency, UndoTerms
 from amends.schemas.facts import Fact, StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
 
@@ -95,39 +91,6 @@ def fold(workflows: int = 4_000, in_flight: int = 64) -> float:
     finally:
         gc.set_threshold(*thresholds)
         gc.unfreeze()
-
-
-def restore(steps: int = 1_000_000, per_workflow: int = 4) -> tuple[float, float]:
-    """Return (seconds, MB of memory grown) to take `steps` open step records and be ready to fold."""
-    step = Step(
-        0,
-        "0" * 32,
-        "payments.charge",
-        0,
-        1_000,
-        1_000_000,
-        contract="0123456789abcdef",
-        effect=Effect.COMPENSABLE,
-        attempts=(
-            Attempt("host-1234-abcdef-17", AttemptState.SUCCEEDED, 0, 1_000, 1_000, 1_000_000, 60_000, 1_001, 1),
-        ),
-        outcome_offset=1_001,
-        undo_arguments=b'{"payment_intent": "pi_0123456789abcdef0123456789"}',
-        call_id="0" * 32,
-    )
-    header = Header("w", 1, 1_000_000, Phase.RUNNING, lease_ms=30_000, steps=per_workflow)
-    header_value, step_value = records.encode_header(header), records.encode_step(step)
-    before_kb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    began = time.perf_counter()
-    partition = Partition(0, Terms())
-    for number in range(steps // per_workflow):
-        key = f"workflow-{number:012}".encode()
-        partition.restore(key, bytes(bytearray(header_value)))  # a copy of its own, as a client hands it over
-        for index in range(per_workflow):
-            partition.restore(records.step_key(key, index), bytes(bytearray(step_value)))
-    partition.restored(10_000_000)
-    took_s = time.perf_counter() - began
-    return took_s, (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before_kb) / 1_024
 
 
 async def claims(url: str, count: int = 2_000) -> list[int]:

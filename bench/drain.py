@@ -18,6 +18,7 @@ from itertools import chain
 
 from amends.kafka.errors import WriteError
 from amends.kafka.publisher import Ack, Publisher
+from amends.kafka.records import Outgoing
 from amends.kafka.settings import KafkaSettings
 from amends.local.parts import Parts
 from amends.schemas.codec import encode
@@ -69,19 +70,24 @@ def begun(workflow_id: str) -> Iterable[Fact]:
 
 def write(publisher: Publisher, topic: str, facts: Iterable[Fact]) -> None:
     """Write facts; return when all are acknowledged."""
+    write_records(publisher, (Outgoing(topic, fact.workflow_id.encode(), encode(fact)) for fact in facts))
+
+
+def write_records(publisher: Publisher, records: Iterable[Outgoing]) -> None:
+    """Write records; return when all are acknowledged."""
     refused: list[WriteError] = []
 
     def done(answer: Ack | WriteError) -> None:
         if not isinstance(answer, Ack):
             refused.append(answer)
 
-    for number, fact in enumerate(facts):
-        publisher.send(topic, key=fact.workflow_id.encode(), value=encode(fact), on_done=done)
+    for number, record in enumerate(records):
+        publisher.send(record.topic, key=record.key, value=record.value, partition=record.partition, on_done=done)
         if number % 5_000 == 4_999:
             publisher.flush(60_000)
     publisher.flush(60_000)
     if refused:
-        raise SystemExit(f"{len(refused)} facts were not written: {refused[0]}")
+        raise SystemExit(f"{len(refused)} records were not written: {refused[0]}")
 
 
 @dataclass

@@ -72,6 +72,7 @@ def hop(settings: KafkaSettings, seconds: float) -> list[int]:
         took_us.append((time.perf_counter_ns() - began) // 1_000)
     stop.set()
     thread.join(5)
+    producer.flush(5)
     consumer.close()
     return took_us
 

@@ -14,6 +14,7 @@ TARGETS: dict[str, Figures] = {
     "200/s": {"step_ms": (2, 8), "recovery_p": (15, 60)},
     "400/s": {"step_ms": (10, 25), "recovery_p": (50, 200)},
 }
+FOLD_FACTS_S, CLAIM_MS = 20_000, 0.2
 
 
 def percentile(values: Sequence[float], share: float) -> float:
@@ -43,8 +44,7 @@ def table(figures: Figures) -> str:
         lines.append(f"floor: produce -> consume -> produce p50 {found['hop_p50_ms']:.2f} ms")
     alone = figures["alone"]
     lines.append(
-        f"\nfold alone {alone['fold_facts_s']:,.0f} facts/s · restore of {alone['restore_steps']:,} steps "
-        f"{alone['restore_s']:.1f} s, {alone['restore_mb']:.0f} MB · claim p50/p99 "
+        f"\nfold alone {alone['fold_facts_s']:,.0f} facts/s · claim p50/p99 "
         f"{alone['claim_p50_ms']:.3f}/{alone['claim_p99_ms']:.3f} ms ({alone['registry']})"
     )
     return "\n".join(lines)
@@ -61,22 +61,25 @@ def verdicts(figures: Figures) -> list[str]:
             said = []
             if "step_ms" in target:
                 p50, p99 = target["step_ms"]
-                said.append(f"step {_met(row['step_p50_ms'], p50)} {_met(row['step_p99_ms'], p99)}")
+                said.append(f"step {met(row['step_p50_ms'], p50)} {met(row['step_p99_ms'], p99)}")
             if "recovery_ms" in target:
-                said.append(f"recovery {_met(row['recovery_p50_ms'], target['recovery_ms'])}")
+                said.append(f"recovery {met(row['recovery_p50_ms'], target['recovery_ms'])}")
             if "recovery_p" in target:
                 p50, p99 = target["recovery_p"]
-                said.append(f"recovery {_met(row['recovery_p50_ms'], p50)} {_met(row['recovery_p99_ms'], p99)}")
+                said.append(f"recovery {met(row['recovery_p50_ms'], p50)} {met(row['recovery_p99_ms'], p99)}")
             if "workflows_s" in target:
-                said.append(f"rate {_met(-row['workflows_s'], -target['workflows_s'])}")
+                said.append(f"rate {met(row['workflows_s'], target['workflows_s'], least=True)}")
             if "cpu_ms" in target:
-                said.append(f"CPU {_met(row['cpu_ms'], target['cpu_ms'])}")
+                said.append(f"CPU {met(row['cpu_ms'], target['cpu_ms'])}")
             lines.append(f"{load:>8}: " + " · ".join(said))
-    return lines
+    fold = met(figures["alone"]["fold_facts_s"], FOLD_FACTS_S, least=True)
+    return [*lines, f"{'alone':>8}: fold {fold} · claim {met(figures['alone']['claim_p50_ms'], CLAIM_MS)}"]
 
 
-def _met(found: float, target: float) -> str:
-    return f"{abs(found):.4g} (target {abs(target):g}{'' if found <= target else ', MISSED'})"
+def met(found: float, target: float, *, least: bool = False) -> str:
+    """Return a figure beside its target, which is the most it may be, or the `least`."""
+    is_met = found >= target if least else found <= target
+    return f"{round(found, 2 if found < 100 else 0):,g} (target {target:,g}{'' if is_met else ', MISSED'})"
 
 
 def comparison(before: Figures, after: Figures) -> str:

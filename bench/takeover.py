@@ -13,6 +13,7 @@ start of a Python process included.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import itertools
 import signal
 import time
@@ -27,18 +28,18 @@ from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.local.parts import Part, Parts
 from amends.schemas.codec import decode_as, encode
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import partition_for
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from bench.drain import LEASE_MS, begun, write
-from bench.place import measure, place
+from bench.place import Place, measure, place
 from bench.report import Figures, percentile
 
 NAMES = ("amends-processor-0", "amends-processor-1")
 WITHIN_S = 120.0
 TARGETS = {"restart in place": 5.0, "kill -9, started again": 10.0, "kill -9, nobody comes": 10.0}
-"""Seconds, of issue 4."""
+"""Seconds."""
 
 
 @dataclass
@@ -55,6 +56,11 @@ class Stand:
     def start(self, name: str) -> None:
         self.running[name] = self.parts.amends(name, "processor", "--instance", name, "--health-port", "0")
 
+    def end(self, name: str) -> None:
+        process = self.running[name].child.process
+        process.send_signal(signal.SIGTERM)
+        process.wait(60)
+
     def answered_ms(self) -> int:
         """Begin a workflow on each partition; return when the last of them was answered, by the broker's clock."""
         waiting = dict(self._one_a_partition())
@@ -62,14 +68,19 @@ class Stand:
             fact = WorkflowEvent(workflow_id, 0, WorkflowStatus.STARTED, agent_id="bench", lease_ms=LEASE_MS)
             ack = self.publisher.publish_sync(self.settings.topics.ledger, key=workflow_id.encode(), value=encode(fact))
             assert isinstance(ack, Ack)
-        left, last_ms = set(waiting.values()), 0
+        return self.echoed_ms(set(waiting.values()), Phase.RUNNING)
+
+    def echoed_ms(self, workflow_ids: set[str], phase: Phase) -> int:
+        """Return when the last of these workflows was said to be in a phase, by the broker's clock."""
+        left, last_ms = set(workflow_ids), 0
         until = time.monotonic() + WITHIN_S
         while left:
             if time.monotonic() > until:
                 raise SystemExit(f"{len(left)} partitions were not folded within {WITHIN_S:.0f} s")
             for record in self.echo.poll_batch(100).records:
-                if record.value is not None and decode_as(WorkflowEcho, record.value).workflow_id in left:
-                    left.discard(decode_as(WorkflowEcho, record.value).workflow_id)
+                echo = None if record.value is None else decode_as(WorkflowEcho, record.value)
+                if echo is not None and echo.workflow_id in left and echo.phase is phase:
+                    left.discard(echo.workflow_id)
                     last_ms = max(last_ms, record.appended_at_ms)
         return last_ms
 
@@ -88,9 +99,7 @@ class Stand:
 def restart(stand: Stand, name: str) -> float:
     """Tell one to end, start it again under its name as soon as it has; return the time of the signal."""
     at_s = time.time()
-    process = stand.running[name].child.process
-    process.send_signal(signal.SIGTERM)
-    process.wait(60)
+    stand.end(name)
     stand.start(name)
     return at_s
 
@@ -141,19 +150,23 @@ def settle(stand: Stand) -> None:
         time.sleep(1)
 
 
-def run(options: argparse.Namespace) -> Figures:
+@contextlib.contextmanager
+def stand_at(here: Place) -> Iterator[Stand]:
+    """Have a stand, at which no processor runs yet."""
     with (
-        place("takeover", options.partitions, options.engine) as here,
         Publisher(here.settings, deadline_ms=60_000) as publisher,
         PartitionConsumer(here.settings, fetch_wait_ms=20) as echo,
     ):
-        topics = here.settings.topics
-        echo.add({TopicPartition(topics.workflows, p): HEAD for p in range(here.settings.partitions)})
-        stand = Stand(here.settings, here.parts, publisher, echo)
+        echo.add({TopicPartition(here.settings.topics.workflows, p): HEAD for p in range(here.settings.partitions)})
+        yield Stand(here.settings, here.parts, publisher, echo)
+
+
+def run(options: argparse.Namespace) -> Figures:
+    with place("takeover", options.partitions, options.engine) as here, stand_at(here) as stand:
         for name in NAMES:
             stand.start(name)
         names = [f"open-{number}" for number in range(options.open)]
-        write(publisher, topics.ledger, chain.from_iterable(begun(name) for name in names))
+        write(stand.publisher, here.settings.topics.ledger, chain.from_iterable(begun(name) for name in names))
         settle(stand)
         return {way: measured(stand, way, options.times) for way in options.ways or WAYS}
 

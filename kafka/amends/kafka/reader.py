@@ -12,7 +12,7 @@ from amends.kafka.errors import ReadTimedOut
 from amends.kafka.handles import Consumer
 from amends.kafka.options import consumer_options, logger
 from amends.kafka.owned import HEAD, REQUEST_MS, SHORT_FETCH_WAIT_MS, TAIL, OwnedConsumer, asked_of_broker
-from amends.kafka.records import EndObserved, Record, TopicPartition
+from amends.kafka.records import EndObserved, Record, TopicPartition, by_partition
 from amends.kafka.settings import KafkaSettings
 
 
@@ -168,13 +168,11 @@ def _within(records: list[Record], open_ends: Mapping[TopicPartition, int]) -> t
     """Return the records before their partition's end, and the partitions whose end they reach."""
     wanted: list[Record] = []
     reached: set[TopicPartition] = set()
-    for record in records:
-        place = TopicPartition(record.topic, record.partition)
+    for place, run in by_partition(records):
         end = open_ends.get(place)
         if end is None:
             continue
-        if record.offset < end:
-            wanted.append(record)
-        if record.offset >= end - 1:
+        wanted += run if run[-1].offset < end else [record for record in run if record.offset < end]
+        if run[-1].offset >= end - 1:
             reached.add(place)
     return wanted, reached

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from amends.schemas.slots import quick
@@ -113,6 +115,12 @@ def _headers_of(message: Message) -> Headers:
     headers = message.headers() or ()
     pairs = headers.items() if isinstance(headers, dict) else headers
     return tuple((name, value.encode() if isinstance(value, str) else value or b"") for name, value in pairs)
+
+
+def by_partition(records: Iterable[Record]) -> Iterator[tuple[TopicPartition, list[Record]]]:
+    """Yield the records in their order, those together that follow one another in one partition."""
+    for place, run in groupby(records, attrgetter("topic", "partition")):
+        yield TopicPartition(*place), list(run)
 
 
 def record_of(message: Message) -> Record:

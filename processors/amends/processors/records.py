@@ -10,12 +10,15 @@ the partition says the `LAYOUT`, and a version that knows less refuses the state
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import astuple, fields
+from itertools import starmap
 from operator import attrgetter
 from typing import Any
 
 from amends.processors.parked import Parked
 from amends.processors.state import (
+    BLANK_HEADER,
     NOWHERE,
     TURNED_PHASES,
     Ask,
@@ -33,6 +36,7 @@ from amends.processors.state import (
     Undo,
     UndoState,
     has_open_attempt,
+    record_from,
 )
 from amends.processors.timers import Silences
 from amends.schemas.approvals import Approval, ApprovalState
@@ -44,6 +48,7 @@ LAYOUT = 2
 """Raised with whatever is added to a row below, or to the kinds of keys. 1: before there was a number."""
 
 SEPARATOR = b"\x00"
+_BETWEEN = SEPARATOR * 2
 CONTRACT_PREFIX = b"\x00contract\x00"
 PARTITION_KEY = b"\x00partition"
 BREAKER_PREFIX = b"\x00breaker\x00"
@@ -53,6 +58,13 @@ _encode = json_writer(ascii_only=False)
 _HEADER_NAMES = tuple(f.name for f in fields(Header))
 _header_row = attrgetter(*_HEADER_NAMES)
 _TROUBLES = _HEADER_NAMES.index("troubles")
+_ROWS_OF_HEADER: tuple[tuple[str, Callable[..., object]], ...] = (
+    ("troubles", Trouble),
+    ("turns", Turn),
+    ("savepoints", Savepoint),
+    ("unconfirmed", Unconfirmed),
+    ("failed_calls", lambda tool, count: (tool, count)),
+)
 _FLOW = 19
 _APPROVAL = 21
 _CHILD = 22
@@ -63,29 +75,29 @@ _undo_row = attrgetter(*_UNDO_NAMES)
 def header_key(workflow_key: bytes, started: int) -> bytes:
     """Return the changelog key of an instance: workflow id, two NULs (which no workflow id holds), `@` and where its
     STARTED stands. Version 0.1.0 had one instance of an id, under the bare id."""
-    return b"%b%b@%d" % (workflow_key, SEPARATOR * 2, started)
+    return b"%b%b@%d" % (workflow_key, _BETWEEN, started)
 
 
 def split_header_key(key: bytes) -> tuple[bytes, int]:
     """Return the workflow's key and where the instance began; NOWHERE for a key of 0.1.0: its header knows."""
-    workflow_key, found, started = key.rpartition(SEPARATOR + SEPARATOR)
+    workflow_key, found, started = key.rpartition(_BETWEEN)
     return (workflow_key, int(started[1:])) if found else (key, NOWHERE)
 
 
 def step_key(header_key: bytes, number: int) -> bytes:
     """Return the changelog key of a step: that of its instance, two NULs, number."""
-    return header_key + SEPARATOR + SEPARATOR + str(number).encode()
+    return header_key + _BETWEEN + str(number).encode()
 
 
 def split_key(key: bytes) -> tuple[bytes, int | None]:
     """Return the instance's key and the step's number, None for the header."""
-    instance_key, found, number = key.rpartition(SEPARATOR + SEPARATOR)
+    instance_key, found, number = key.rpartition(_BETWEEN)
     return (key, None) if not found or number.startswith(b"@") else (instance_key, int(number))
 
 
 def is_header_key(key: bytes) -> bool:
     """Whether a key of the changelog is that of an instance."""
-    _, found, last = key.rpartition(SEPARATOR + SEPARATOR)
+    _, found, last = key.rpartition(_BETWEEN)
     return not key.startswith(SEPARATOR) and (not found or last.startswith(b"@"))
 
 
@@ -110,19 +122,20 @@ def encode_header(header: Header) -> bytes:
 
 
 def decode_header(data: bytes) -> Header:
-    values = dict(zip(_HEADER_NAMES, json.loads(data), strict=False))
+    row = json.loads(data.decode())
+    if not isinstance(row, list) or len(row) <= _TROUBLES:
+        raise ValueError("it is no header of a workflow")
+    values: dict[str, Any] = vars(BLANK_HEADER).copy()
+    values.update(zip(_HEADER_NAMES, row, strict=False))
     values["phase"] = Phase(values["phase"])
     values["unread"] = tuple(values["unread"])
-    values["troubles"] = _troubles(values["troubles"])
-    values["turns"] = tuple(Turn(*row) for row in values.get("turns", ()))
-    values["savepoints"] = tuple(Savepoint(*row) for row in values.get("savepoints", ()))
-    values["family"] = _family(values.get("family"))
-    values["unconfirmed"] = tuple(Unconfirmed(*row) for row in values.get("unconfirmed", ()))
-    values["failed_calls"] = tuple((tool, count) for tool, count in values.get("failed_calls", ()))
+    values["family"] = _family(values["family"])
+    for name, kind in _ROWS_OF_HEADER:
+        values[name] = tuple(starmap(kind, values[name])) if values[name] else ()
     if not values["turns"] and values["phase"] in TURNED_PHASES:  # written before turns were kept: there was one
         whole = Turn(values["epoch"] - 1, NOWHERE, values["turned_at_ms"], values["turned_reason"])
         values["turns"] = (whole,)
-    return Header(**values)
+    return record_from(Header, values)
 
 
 def encode_step(step: Step) -> bytes:

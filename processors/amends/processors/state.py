@@ -44,8 +44,13 @@ def _with_own_keys(record: _R) -> _R:
     """Return the same, and with it whatever is copied from it, with a dict that has keys of its own, and room for no
     more. CPython 3.11 reads it at twice the pace of one that shares its keys with others of the class, which is
     smaller: steps, of which a partition holds most, keep that."""
-    made = _new(record.__class__)
-    _set(made, "__dict__", {**record.__dict__})
+    return record_from(record.__class__, {**record.__dict__})
+
+
+def record_from(kind: type[_R], values: dict[str, Any]) -> _R:
+    """Return a record without slots that owns `values`, which name all of its fields."""
+    made = _new(kind)
+    _set(made, "__dict__", values)
     return made
 
 

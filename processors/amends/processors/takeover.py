@@ -15,7 +15,7 @@ from amends.kafka.consumer import GroupConsumer
 from amends.kafka.errors import CheckpointAborted
 from amends.kafka.owned import HEAD
 from amends.kafka.reader import PartitionReader
-from amends.kafka.records import TopicPartition
+from amends.kafka.records import TopicPartition, by_partition
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.transactions import Checkpointer
 from amends.processors.engine import EngineError, FoldFactory, PartitionFold
@@ -133,15 +133,16 @@ class Takeover:
         with PartitionReader(reading_fast(self.kafka)) as reader, without_collector():
             ends = reader.ends(topic, folds)
             for records in reader.read(dict.fromkeys(ends, HEAD), ends):
-                for record in records:
-                    if record.key is None:
+                for (_, partition), run in by_partition(records):
+                    state = {record.key: record.value for record in run if record.key is not None}
+                    if state:
+                        with_state.add(partition)
+                    if partition in refold:
+                        leftovers[partition].update(state)
                         continue
-                    with_state.add(record.partition)
-                    if record.partition in refold:
-                        leftovers[record.partition].add(record.key)
-                    else:
-                        with readable(record.partition):
-                            folds[record.partition].restore(record.key, record.value)
+                    with readable(partition):
+                        for key, value in state.items():
+                            folds[partition].restore(key, value)
                 if not self.progressed(len(records)):
                     raise InterruptedTakeoverError
         return leftovers, frozenset(with_state)

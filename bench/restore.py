@@ -1,0 +1,93 @@
+"""`python -m bench restore`: how long a processor takes to read a large state from its changelog on Apache Kafka.
+
+python -m bench restore [--steps 1000000] [--times 3] [--partitions 8] [--json FILE]
+
+The changelog is given open workflows of three steps each, as the fold keeps them. A processor is started, with nothing
+to restore and then with all that; each time counts until every partition has answered a new workflow. The restore is
+the difference. In the end one of these workflows is failed, to see that what was restored is undone.
+"""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections.abc import Iterator
+
+from amends.kafka.records import Outgoing
+from amends.processors import records
+from amends.processors.partition import Partition
+from amends.processors.terms import Terms
+from amends.schemas.codec import encode
+from amends.schemas.commands import Phase
+from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.schemas.keys import partition_for
+from bench.alone import Entry
+from bench.drain import STEPS, begun, write, write_records
+from bench.place import measure, place
+from bench.processes import cpu_s, memory_mb
+from bench.report import Figures, met, percentile
+from bench.takeover import NAMES, Stand, stand_at
+
+NAME = "open-{:012}"
+TARGET_S, TARGET_MB, TARGET_RECORDS_S = 12, 800, 100_000
+"""Of a million steps."""
+
+
+def changelog_of(workflows: int, topic: str, partitions: int) -> Iterator[Outgoing]:
+    """Yield the state of so many open workflows: that of one, folded, under the names of all."""
+    model, fold = NAME.format(0).encode(), Partition(0, Terms())
+    for offset, fact in enumerate(begun(model.decode())):
+        fold.fold(Entry(offset, time.time_ns() // 1_000_000, model, encode(fact)))
+    kept = [(key, value) for key, value in fold.changes() if value is not None]
+    for key, value in kept:
+        if key.startswith(records.CONTRACT_PREFIX):
+            yield from (Outgoing(topic, key, value, partition) for partition in range(partitions))
+    for number in range(workflows):
+        name = NAME.format(number).encode()
+        partition = partition_for(name, partitions)
+        for key, value in kept:
+            if key.startswith(model):
+                yield Outgoing(topic, key.replace(model, name), value.replace(model, name), partition)
+
+
+def restarted(stand: Stand, times: int) -> Figures:
+    """Start the processor anew so many times; return the medians of what it had taken when it answered."""
+    rows = []
+    for _ in range(times):
+        stand.end(NAMES[0])
+        at_s = time.time()
+        stand.start(NAMES[0])
+        took_s, pid = stand.answered_ms() / 1_000 - at_s, stand.running[NAMES[0]].pid
+        rows.append({"s": took_s, "cpu_s": cpu_s(pid), "mb": memory_mb(pid)})
+        print(f"  answers after {took_s:.1f} s", flush=True)
+    return {name: percentile([row[name] for row in rows], 0.5) for name in rows[0]}
+
+
+def run(options: argparse.Namespace) -> Figures:
+    workflows = -(-options.steps // STEPS)
+    last = NAME.format(workflows - 1)
+    with place("restore", options.partitions) as here, stand_at(here) as stand:
+        topics = here.settings.topics
+        stand.start(NAMES[0])
+        for _ in begun(last):  # the offsets that the state names are passed
+            stand.answered_ms()
+        empty = restarted(stand, options.times)
+        write_records(stand.publisher, changelog_of(workflows, topics.changelog(), options.partitions))
+        full = restarted(stand, options.times)
+        write(stand.publisher, topics.ledger, [WorkflowEvent(last, 0, WorkflowStatus.FAILED)])
+        stand.echoed_ms({last}, Phase.TURNED)
+    return {"steps": workflows * STEPS, "records": workflows * (STEPS + 1), "empty": empty, "full": full}
+
+
+def main(arguments: list[str]) -> int:
+    parser = argparse.ArgumentParser(prog="bench restore", description=__doc__)
+    parser.add_argument("--steps", type=int, default=1_000_000)
+    parser.add_argument("--times", type=int, default=3)
+    _, found = measure(parser, arguments, run)
+    took_s, spent_s = (found["full"][name] - found["empty"][name] for name in ("s", "cpu_s"))
+    print(
+        f"{found['steps']:,} steps in {found['records']:,} records, with {spent_s:.1f} s of CPU: "
+        f"seconds {met(took_s, TARGET_S)} · records/s {met(found['records'] / took_s, TARGET_RECORDS_S, least=True)} · "
+        f"MB {met(found['full']['mb'], TARGET_MB)}"
+    )
+    return 0
