@@ -823,6 +823,39 @@ def test_a_cancellation_that_first_came_to_nothing_has_undone_what_was_booked_be
     assert on.phase == "COMPENSATED"
 
 
+@pytest.mark.parametrize("turned_first", [False, True])
+def test_a_person_decides_on_a_booking_that_only_one_send_of_a_cancellation_named(*, turned_first: bool) -> None:
+    """Under one key the remote may have answered the second send with what it did for the first."""
+    on = ledger()
+    on.start()
+    begin(on, "c1", ["bk-0"], contract=CANCEL)
+    on.ended("c1", StepStatus.UNKNOWN)
+    book(on, "b1", "bk-1")
+    if turned_first:
+        fail(on)
+    on.sent.clear()  # what was commanded until here is released by the send that follows
+    begin(on, "c1", ["bk-1"], contract=CANCEL, attempt="q1")
+    on.ended("c1", StepStatus.SUCCEEDED, attempt="q1")
+    on.said(WorkflowStatus.FAILED)
+    on.wait(20_000)
+    assert (commanded(on), on.incidents()["undo_failed"]) == ([], "OPEN")
+
+
+def test_nothing_is_undone_that_may_be_gone_with_what_the_agent_cancelled_before_its_savepoint() -> None:
+    on = ledger()
+    on.start(lease_ms=600_000)
+    book(on, "b1", "bk-1", booking(covers=("item",)))
+    on.savepoint("s")
+    did(on, "i1", ["bk-1"], contract=contract_of("item"))
+    begin(on, "c1", ["bk-1"], contract=CANCEL)
+    on.ended("c1", StepStatus.UNKNOWN)
+    on.undo_to("s")
+    on.wait(20_000)
+    assert on.incidents()["undo_failed"] == "OPEN"
+    on.resolve("c1", Decision.PRESENT, "p1", writer=Party.PERSON)
+    assert (commanded(on), on.incidents()["undo_failed"]) == ([], "CLOSED")
+
+
 def test_one_cancellation_undoes_one_of_several_under_one_id() -> None:
     on = ledger()
     on.start()

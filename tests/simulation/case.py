@@ -88,6 +88,7 @@ class Case:
         self.steps: dict[str, str] = {}  # forward key -> step
         self.workflow_ids: dict[str, str] = {}  # by step
         self.started: dict[str, int] = {}  # step -> offset of its first STARTED
+        self.placed: dict[str, int] = {}  # step -> its last STARTED that named other things, before it was present
         self.undo_started: dict[str, list[tuple[int, str, int]]] = defaultdict(list)  # step -> (offset, owner, number)
         self.dead: dict[int, list[tuple[int, list[str]]]] = defaultdict(list)  # instance -> (offset, dead steps)
         self.told: dict[str, frozenset[str]] = {}  # step -> steps it says it was built on
@@ -116,6 +117,7 @@ class Case:
         self._under_way: dict[tuple[str, int, int], tuple[str, str]] = {}  # attempts started: tool and owner
         self._ended: set[tuple[str, int, int]] = set()
         self._undone: set[tuple[str, int]] = set()  # step and generation
+        self._named: dict[str, set[tuple[object, ...]]] = defaultdict(set)  # by step: what its sends named
         self._epochs: dict[int, int] = {}
         self._reached = reached
         self._ledger = ledger
@@ -243,6 +245,10 @@ class Case:
         self.attempted[fact.attempt] = (step_id, offset)
         if not self.present[step_id]:  # nor has another send of what is there an effect of its own
             self.starts[step_id].append((fact.epoch, offset))
+            named = (fact.uses, fact.touches, fact.after)
+            if fact.writer is Party.AGENT and named not in self._named[step_id]:
+                self._named[step_id].add(named)
+                self.placed[step_id] = offset
 
     def _look_at(self, workflow: Workflow, fact: Fact, offset: int) -> None:
         header = workflow.header
@@ -266,6 +272,10 @@ class Case:
         kept = self.dead[header.started_offset]
         if not kept or kept[-1][1] != dead:
             kept.append((offset, dead))
+
+    def place_of(self, step_id: str) -> int:
+        """Return where a step stands in the order of undoing (decision 0019)."""
+        return self.placed.get(step_id, self.started[step_id])
 
     def epoch_of(self, reference: str) -> int:
         """Return the epoch in which the step of a deed was first started."""

@@ -18,7 +18,7 @@ from amends.processors.terms import Terms
 from amends.processors.workflow import Workflow
 from amends.producers import scope_flow
 from amends.schemas.commands import Phase
-from amends.schemas.contract import Effect, Idempotency
+from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.keys import undo_key
 from amends.schemas.payload import decode_payload
 from amends.schemas.policy import DEFAULT
@@ -314,11 +314,13 @@ def _of_order(case: Case, world: World, deed: Deed) -> list[Broken]:
         later = case.steps.get(other.reference)
         if other is deed or later is None or workflow.find(later) is None or later in given_up:
             continue
-        if not case.started[step_id] < case.started[later] < since or other.landed_at_ms > done.at_ms:
+        if not case.place_of(step_id) < case.place_of(later) < since or other.landed_at_ms > done.at_ms:
             continue
         is_apart = policy.parallel_undos or any(undo.of >= 0 for undo in other.undone)  # or was undone with another
         if is_apart and not (_is_built_on(other, deed) or step_id in case.told[later]):
             continue
+        if any(_covers(case, base, other) and case.steps[base.reference] in given_up for base in world.deeds):
+            continue  # it waits for a person with what covers it, and holds no more than that
         if not case.was_condemned(instance, later, since):
             continue  # its agent went on beside what was given up on; a person had that tried again
         gone_ms = gone_at_ms(case, world, workflow, other)
@@ -326,6 +328,11 @@ def _of_order(case: Case, world: World, deed: Deed) -> list[Broken]:
             words = f"deed {deed.number} ({deed.tool}) was undone while deed {other.number} ({other.tool}) was there"
             broken.append(Broken(3, words))
     return broken
+
+
+def _covers(case: Case, base: Deed, deed: Deed) -> bool:
+    contract = _contract_of(case, base) if base.id in deed.names else None
+    return contract is not None and contract.undo is not None and deed.tool in contract.undo.covers
 
 
 def _is_built_on(later: Deed, base: Deed) -> bool:
@@ -503,9 +510,13 @@ def of_the_living(case: Case, beliefs: dict[str, Belief]) -> list[Broken]:
     return broken
 
 
-def _kind_of(case: Case, deed: Deed) -> Idempotency | None:
+def _contract_of(case: Case, deed: Deed) -> Contract | None:
     step_id = case.steps[deed.reference]
     workflow = case.workflow_of(step_id)
     step = workflow.find(step_id)
-    contract = workflow.contract_of(step) if step is not None else None
+    return workflow.contract_of(step) if step is not None else None
+
+
+def _kind_of(case: Case, deed: Deed) -> Idempotency | None:
+    contract = _contract_of(case, deed)
     return contract.call.idempotency if contract is not None else None

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Alone, Child, Script
-from tests.simulation.world import Declined, Tool
+from tests.simulation.world import BY_AGENT, Declined, Tool
 
 from amends.producers.effects import AwaitStanding, NameSavepoints, Raised, Returned, WriteFact
 from amends.producers.family import Announced, Reference, announce_flow, reference_flow
@@ -327,7 +327,9 @@ class Agent:
         before, again = self._ids[number], result.value["id"] if isinstance(result, Returned) else result
         made = {f"{self._process.name}/{n}" for n in range(made_before + 1, self._process.attempts_made() + 1)}
         is_made = any(deed.id == again and deed.attempt in made for deed in self._pipeline.world.deeds)
-        if is_made and not self._is_over(number):
+        undone = (done for deed in self._pipeline.world.deeds if deed.id == before for done in deed.undone)
+        is_taken_back = any(done.key == BY_AGENT for done in undone)  # by another process of the workflow
+        if is_made and not is_taken_back and not self._is_over(number):
             self._belief.doubled.append(f"call-{number} was {before}; planned again it was {again}")
 
     def _given(self, number: int, tool: Tool) -> dict[str, Any]:

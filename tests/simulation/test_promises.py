@@ -123,6 +123,13 @@ MENDED = {
     21013005: "folded anew, a STARTED that had been refused began an instance, which hid the later ones",
     21036870: "an agent's own undo that nobody knew of held nothing while it was sent again: undone twice",
     21042381: "so it was, under one owner of the partition after another",
+    40022374: "only the second send of an agent's own undo named what it undid: undone twice",
+    40071661: "nobody knew whether the agent had undone what covers, before its savepoint: undone twice",
+    40072572: "a call that its remote did later landed behind the agent's own undo, and was closed with it",
+    40006763: "what waits for a person with its covering undo was taken to hold others (the judge's fault)",
+    40026405: "a step stood at its first send, though a later one had named more (the judge's fault)",
+    40075138: "so it did where the first had not been made",
+    40046238: "a call was made anew that another process had taken back (the judge's fault)",
 }
 """Seeds beyond those below that broke a promise once."""
 

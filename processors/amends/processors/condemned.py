@@ -39,54 +39,54 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
     number = step.number
     before = workflow.steps[number].undo if number < len(workflow.steps) else None
     workflow.put(step)
-    if number not in workflow.condemned or workflow.header.observe:
-        return
-    if not workflow.coverage.is_used:
+    if workflow.coverage.is_used:
+        _bring_on_with_others(workflow, number, before, offset, at_ms)
+    elif number in workflow.condemned:
         bring_on(workflow, number, offset, at_ms)
-        return
-    closed = elsewhere.close_undone_by_agent(workflow, workflow.steps[number], offset, at_ms)
-    bring_on(workflow, number, offset, at_ms)
-    _tell_covered(workflow, number, before, offset, at_ms)
-    closed += elsewhere.close_if_agent_undid(workflow, workflow.steps[number], offset, at_ms)
-    for step in closed:
-        _tell_covered(workflow, step.number, step.undo, offset, at_ms)
 
 
 def bring_all_on(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Bring on every condemned step."""
+    for number in sorted(workflow.condemned):
+        put(workflow, workflow.steps[number], offset, at_ms)
+
+
+def _bring_on_with_others(workflow: Workflow, number: int, before: Undo | None, offset: int, at_ms: int) -> None:
+    """Bring on a step, those that its agent may have undone with it, and those that any of these covers."""
     if workflow.header.observe:
         return
-    if not workflow.coverage.is_used:
-        for number in sorted(workflow.condemned):
-            bring_on(workflow, number, offset, at_ms)
-        return
-    for number in sorted(workflow.condemned):
-        before = workflow.steps[number].undo
-        closed = elsewhere.close_undone_by_agent(workflow, workflow.steps[number], offset, at_ms)
+    steps, coverage = workflow.steps, workflow.coverage
+    undone = [steps[other] for other in sorted(coverage.undone_by(steps[number]))]
+    if number in workflow.condemned:
+        elsewhere.close_undone_by_agent(workflow, steps[number], offset, at_ms)
         bring_on(workflow, number, offset, at_ms)
-        _tell_covered(workflow, number, before, offset, at_ms)
-        for step in closed:
-            _tell_covered(workflow, step.number, step.undo, offset, at_ms)
+        undone += elsewhere.close_if_agent_undid(workflow, steps[number], offset, at_ms)
+    for step in undone:
+        bring_on(workflow, step.number, offset, at_ms)
+    touched = [(number, before), *((step.number, step.undo) for step in undone)]
+    changed = {other for other, was in touched if _has_changed(was, steps[other].undo)}
+    _tell_covered(workflow, sorted(changed | coverage.kept_undone_by(steps[number])), offset, at_ms)
 
 
-def _tell_covered(workflow: Workflow, number: int, before: Undo | None, offset: int, at_ms: int) -> None:
-    """Where the undo of a step covers others and has changed: they wait for it, are closed with it, or go on alone. So
-    do those that these cover in turn."""
-    changed = [(number, before)]
+def _has_changed(before: Undo | None, undo: Undo | None) -> bool:
+    return (before and (before.state, before.doubt)) != (undo and (undo.state, undo.doubt))
+
+
+def _tell_covered(workflow: Workflow, changed: list[int], offset: int, at_ms: int) -> None:
+    """The undoing of these steps has changed: what they cover waits for it, is closed with it, or goes on alone. So
+    does what that covers in turn."""
     while changed:
-        number, before = changed.pop()
-        step = workflow.steps[number]
+        step = workflow.steps[changed.pop()]
         contract = workflow.contract_of(step)
         if contract is None or contract.undo is None or not contract.undo.covers:
             continue
-        if (before and (before.state, before.doubt)) == (step.undo and (step.undo.state, step.undo.doubt)):
-            continue
         workflow.put(elsewhere.with_end_noted(step, offset))
-        for other in (workflow.steps[n] for n in sorted(workflow.owing) if n != number):
+        for other in (workflow.steps[n] for n in sorted(workflow.owing) if n != step.number):
             if other.tool_name in contract.undo.covers:
                 workflow.index(other)
                 bring_on(workflow, other.number, offset, at_ms)
-                changed.append((other.number, other.undo))
+                if _has_changed(other.undo, workflow.steps[other.number].undo):
+                    changed.append(other.number)
 
 
 def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
@@ -111,7 +111,7 @@ def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
     if what is PRESENT and not _is_blocked(step):
         step = _with_undo(workflow, step, offset, at_ms)
         if workflow.coverage.is_used:
-            step = elsewhere.with_doubt_if_raced(workflow, step, offset, at_ms)
+            step = elsewhere.with_doubt(workflow, step, offset, at_ms)
     if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
     workflow.put(step)

@@ -16,9 +16,10 @@ which an undo of its own may have taken. Where the undo that was given up on may
 who finds that out: undone alone they might be undone twice. Their windows don't wait, and he is warned before they
 close.
 
-A call that was under way at the same time as the undo that covers it may be gone with that, or not. Its own undo is in
-doubt, and no key helps, for the two undos have two: it runs where a repeat does nothing, asks first where the remote
-can be asked, and is a person's otherwise.
+*Perhaps.* A call that was under way at the same time as the undo that covers it may be gone with that, or not. So may
+one that only some sends name, its own or those of the agent's undo. Its undo is in doubt, and no key helps, for the two
+undos have two: it runs where a repeat does nothing, asks first where the remote can be asked, and is a person's
+otherwise.
 """
 
 from __future__ import annotations
@@ -69,48 +70,59 @@ class Coverage:
 
     def __init__(self) -> None:
         self._coverers: _Names = {}
-        self._undone_with: _Names = {}
+        self._undone_with: _Names = {}  # of condemned steps
         self._kept: _Names = {}  # like these, of steps that cover others and that nobody condemned
-        self._undoing: dict[int, set[int]] = {}  # by such a step: those with which its agent may have undone it
+        self._users: _Names = {}  # calls of the tools with which agents undo
+        self._agent_tools: set[str] = set()
 
     @property
     def is_used(self) -> bool:
         """Whether any step declares such a thing."""
         return bool(self._coverers or self._undone_with)
 
-    def note(self, step: Step, contract: Contract | None, *, condemned: bool) -> None:
-        """Take a step. What covers others may have been undone by its agent though nobody condemned it."""
+    def note(self, step: Step, contract: Contract | None, steps: Iterable[Step], *, condemned: bool) -> None:
+        """Take one of `steps`. What covers others may have been undone by its agent though nobody condemned it."""
         if contract is None or contract.undo is None or step.flow is None:
             return
         for tool in contract.undo.covers:
-            for name in _given(step):
-                self._coverers.setdefault((tool, name), set()).add(step.number)
-        if contract.undo.agent_tool:
-            undone_with = self._undone_with if condemned else self._kept
-            for name in ids_of_undo(step):
-                undone_with.setdefault((contract.undo.agent_tool, name), set()).add(step.number)
+            _enter(self._coverers, tool, _given(step), step)
+        if tool := contract.undo.agent_tool:
+            _enter(self._undone_with if condemned else self._kept, tool, ids_of_undo(step), step)
+            if tool not in self._agent_tools:
+                self._agent_tools.add(tool)
+                for other in steps:
+                    self.note_use(other)
 
     def note_use(self, step: Step) -> None:
-        """Take a step that may have undone one that nobody condemned. It names what that returned: it comes later."""
-        if self._kept and step.flow is not None:
-            for number in _found(self._kept, step.tool_name, step.flow.uses):
-                self._undoing.setdefault(number, set()).add(step.number)
+        """Take a step with which its agent may have undone another."""
+        if step.tool_name in self._agent_tools and step.flow is not None:
+            _enter(self._users, step.tool_name, step.flow.uses, step)
 
-    def undoing(self, step: Step) -> set[int]:
-        """Return the steps with which an agent may have undone this one, which nobody condemned."""
-        return self._undoing.get(step.number, set())
+    def users_of(self, tool: str, ids: Iterable[str]) -> set[int]:
+        """Return the calls of an agent's undo that name all these ids."""
+        each = [self._users.get((tool, name), set()) for name in ids]
+        return min(each, key=len).intersection(*each) if each else set()
 
-    def coverers_of(self, step: Step) -> set[int]:
-        """Return the steps whose undo may cover this one. Never one of class I."""
+    def kept_undone_by(self, step: Step) -> set[int]:
+        """Return the steps that cover others, that nobody condemned, and that this one may have undone."""
+        return set() if step.flow is None else _found(self._kept, step.tool_name, step.flow.uses)
+
+    def coverers_of(self, step: Step, *, surely: bool = True) -> set[int]:
+        """Return the steps whose undo may cover this one, `surely` whichever send took effect. Never one of class I."""
         if not self._coverers or step.effect is Effect.IRREVERSIBLE:
             return set()
-        return _found(self._coverers, step.tool_name, _taken(step))
+        return _found(self._coverers, step.tool_name, _taken(step, surely=surely))
 
     def undone_by(self, step: Step) -> set[int]:
         """Return the steps that this one, of an agent, may have undone."""
         if not self._undone_with or step.flow is None:
             return set()
         return _found(self._undone_with, step.tool_name, step.flow.uses)
+
+
+def _enter(names: _Names, tool: str, named: Iterable[str], step: Step) -> None:
+    for name in named:
+        names.setdefault((tool, name), set()).add(step.number)
 
 
 def _found(names: _Names, tool: str, wanted: Iterable[str]) -> set[int]:
@@ -123,10 +135,10 @@ def _given(step: Step) -> Iterator[str]:
         yield from (name for name in step.flow.makes or () if name != UNKNOWN_ID)
 
 
-def _taken(step: Step) -> Iterator[str]:
-    """Yield what each send of a step named: nobody knows which of them took effect, and only that is covered."""
+def _taken(step: Step, *, surely: bool) -> Iterator[str]:
+    """Yield what any send of a step named, or `surely` each: nobody knows which of them took effect."""
     if step.flow is not None:
-        left_out = (UNKNOWN_ID, *step.flow.varied)
+        left_out = (UNKNOWN_ID, *step.flow.varied) if surely else (UNKNOWN_ID,)
         yield from (f"key {name}" for name in step.flow.touches if name not in left_out)
         yield from (name for name in step.flow.uses if name not in left_out)
 
@@ -172,8 +184,8 @@ def _covering(workflow: Workflow, step: Step) -> Iterator[Step]:
             yield coverer
 
 
-def _coverers(workflow: Workflow, step: Step) -> Iterator[Step]:
-    found = (workflow.steps[number] for number in sorted(workflow.coverage.coverers_of(step)))
+def _coverers(workflow: Workflow, step: Step, *, surely: bool = True) -> Iterator[Step]:
+    found = (workflow.steps[number] for number in sorted(workflow.coverage.coverers_of(step, surely=surely)))
     return (coverer for coverer in found if coverer.first_offset < step.first_offset)
 
 
@@ -225,25 +237,6 @@ def with_end_noted(coverer: Step, offset: int) -> Step:
     return replace(coverer, undo=replace(undo, over_offset=offset))
 
 
-def with_doubt_if_raced(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
-    """Return the step with the undo that is due in doubt, if its call was under way while what covers it was undone."""
-    undo, contract = step.undo, workflow.contract_of(step)
-    if undo is None or undo.state is not UndoState.DUE or undo.doubt or contract is None or contract.undo is None:
-        return step
-    began = min((a.started_offset for a in _made(step) if not is_covered(a, undo)), default=_NO_END)
-    raced = next((c for c in _coverers(workflow, step) if began < _undone_within(workflow, c).until), None)
-    if raced is None or contract.undo.idempotency is Idempotency.NATURAL:
-        return step
-    step = replace(step, undo=replace(undo, doubt=True, not_before_ms=at_ms + contract.undo.settle_ms))
-    if undos.shows_whether_undone(contract):
-        return step
-    reason = (
-        f"{step.tool_name} was under way while {raced.tool_name} (step {raced.step_id}) was undone, which covers it: "
-        "it may be gone with that, and the remote can't be asked"
-    )
-    return undos.with_undo_dead(step, undos.UNDO_FAILED, reason, offset, at_ms)
-
-
 def _has_taken(undo: Undo) -> bool:
     return undo.state is UndoState.UNDONE or (undo.state is UndoState.NOTHING and undo.doubt)
 
@@ -256,10 +249,18 @@ def _undone_within(workflow: Workflow, step: Step) -> _Span:
         return _Span(undo.covered_before if _has_taken(undo) else NOWHERE, undo.over_offset, undo.by_agent_at_ms)
     if step.number in workflow.condemned:
         return _NEVER
-    ids = set(ids_of_undo(step))
-    undoing = (workflow.steps[number] for number in workflow.coverage.undoing(step))
-    known = (other for other in undoing if standing(other) is Standing.PRESENT)
-    return min((_span_of(o) for o in known if o.flow and ids <= set(o.flow.uses)), default=_NEVER)
+    cancellers = _cancellers(workflow, step)
+    known = [_span_of(other) for other in cancellers if standing(other) is Standing.PRESENT]
+    return min(known, default=_Span(NOWHERE, _NO_END) if cancellers else _NEVER)
+
+
+def _cancellers(workflow: Workflow, step: Step) -> list[Step]:
+    """Return the calls with which an agent has undone a step, or may have."""
+    contract = workflow.contract_of(step)
+    if contract is None or contract.undo is None or not contract.undo.agent_tool:
+        return []
+    numbers = workflow.coverage.users_of(contract.undo.agent_tool, ids_of_undo(step))
+    return [workflow.steps[n] for n in sorted(numbers) if standing(workflow.steps[n]) is not Standing.ABSENT]
 
 
 def _span_of(canceller: Step) -> _Span:
@@ -278,10 +279,14 @@ def _was_made_before(step: Step, contract: Contract | None, span: _Span) -> bool
     settled, unless another was answered under the same key."""
     if span.since == NOWHERE or not all(NOWHERE < attempt.ended_offset < span.since for attempt in _made(step)):
         return False
-    if not span.by_agent_at_ms or settles_at_ms(step, contract) <= span.by_agent_at_ms:
+    if not span.by_agent_at_ms or contract is None:
         return True
-    takes_key = contract is not None and contract.call.idempotency is Idempotency.KEY
-    return takes_key and any(attempt.state is AttemptState.SUCCEEDED for attempt in _made(step))
+    terms = contract.call
+    if terms.idempotency is Idempotency.KEY and any(a.state is AttemptState.SUCCEEDED for a in _made(step)):
+        return True
+    lands_ms = max(terms.settle_ms, terms.accepted_ms if contract.accepted_when else 0)
+    unknown = (a for a in _made(step) if a.state is AttemptState.UNKNOWN and not a.absent)
+    return all(attempt.ended_at_ms + lands_ms <= span.by_agent_at_ms for attempt in unknown)
 
 
 # --- by the agent itself --------------------------------------------------------------------------------------------
@@ -338,16 +343,8 @@ def _is_left_standing(canceller: Step) -> bool:
 
 def close_if_agent_undid(workflow: Workflow, step: Step, offset: int, at_ms: int) -> list[Step]:
     """A step came to light: the agent may have undone it before that. Return what was closed, as it was before."""
-    closed: list[Step] = []
-    contract = workflow.contract_of(step)
-    if contract is None or contract.undo is None or not contract.undo.agent_tool:
-        return closed
-    if not _can_be_closed(workflow, step):
-        return closed
-    for other in [s for s in workflow.steps if s.tool_name == contract.undo.agent_tool]:
-        if step.number in workflow.coverage.undone_by(other):
-            closed += close_undone_by_agent(workflow, other, offset, at_ms)
-    return closed
+    cancellers = _cancellers(workflow, step) if _can_be_closed(workflow, step) else []
+    return [closed for other in cancellers for closed in close_undone_by_agent(workflow, other, offset, at_ms)]
 
 
 def _closed(step: Step, state: UndoState, span: _Span, evidence: str, at_ms: int) -> Step:
@@ -365,3 +362,31 @@ def _closed(step: Step, state: UndoState, span: _Span, evidence: str, at_ms: int
         if trouble.kind != "contradiction":
             step = attempts.without_trouble(step, trouble.kind, at_ms, evidence)
     return replace(step, undo=closed)
+
+
+# --- perhaps --------------------------------------------------------------------------------------------------------
+
+
+def with_doubt(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
+    """Return the step with the undo that is due in doubt, if it may have been undone otherwise."""
+    undo, contract = step.undo, workflow.contract_of(step)
+    if undo is None or undo.state is not UndoState.DUE or undo.doubt or contract is None or contract.undo is None:
+        return step
+    other = next(_perhaps_undone_with(workflow, step, undo), None)
+    if other is None:
+        return step
+    step = replace(step, undo=replace(undo, doubt=True, not_before_ms=at_ms + contract.undo.settle_ms))
+    if contract.undo.idempotency is Idempotency.NATURAL or undos.shows_whether_undone(contract):
+        return step
+    reason = f"it may have been undone with {other.tool_name} (step {other.step_id}), and the remote can't be asked"
+    return undos.with_undo_dead(step, undos.UNDO_FAILED, reason, offset, at_ms)
+
+
+def _perhaps_undone_with(workflow: Workflow, step: Step, undo: Undo) -> Iterator[Step]:
+    began = min((a.started_offset for a in _made(step) if not is_covered(a, undo)), default=_NO_END)
+    for coverer in _coverers(workflow, step, surely=False):
+        if began < _undone_within(workflow, coverer).until:
+            yield coverer
+    for canceller in _cancellers(workflow, step):
+        if _first_sent(canceller) <= step.first_offset and any(began < a.started_offset for a in _made(canceller)):
+            yield canceller

@@ -197,7 +197,7 @@ class Workflow:
         owing = condemned and owed(step, contract) is not ABSENT
         terms = contract.undo if contract is not None else None
         if terms is not None and (terms.covers or (condemned and terms.agent_tool)):
-            self.coverage.note(step, contract, condemned=condemned)
+            self.coverage.note(step, contract, self.steps, condemned=condemned)
         self.coverage.note_use(step)
         more = (_CONDEMNED if condemned else 0) | (_OWING if owing else 0)
         if not condemned and is_spared(step, self.header.turns):
