@@ -61,3 +61,11 @@ def test_what_waited_is_judged_by_what_stands_before_it(gaps: list[int], data: s
     before = heard(gaps[:count])
     found = heard(gaps).heartbeat_due_ms(1, LEASE_MS, before.last_at_ms)
     assert found == before.heartbeat_due_ms(1, LEASE_MS)
+
+
+def test_a_timeout_that_waited_is_judged_as_at_once_though_append_times_jitter_behind_it() -> None:
+    silences = Silences(10_000)
+    silences.record(13_004)
+    at_once = silences.heartbeat_due_ms(7_000, 6_000, 13_004)
+    silences.record(12_995)
+    assert silences.heartbeat_due_ms(7_000, 6_000, 13_004) == at_once

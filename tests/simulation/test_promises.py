@@ -130,6 +130,7 @@ MENDED = {
     40026405: "a step stood at its first send, though a later one had named more (the judge's fault)",
     40075138: "so it did where the first had not been made",
     40046238: "a call was made anew that another process had taken back (the judge's fault)",
+    40035935: "a Timeout that waited for a pass was judged by a silence that jitter had shortened since",
 }
 """Seeds beyond those below that broke a promise once."""
 

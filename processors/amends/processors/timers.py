@@ -17,6 +17,8 @@ from dataclasses import dataclass, field
 
 SILENCE_MIN_MS = 200
 """Shorter gaps are not kept: they matter only to leases under 400 ms."""
+JITTER_MS = 50
+"""Append times that go back by no more than this are taken for clocks that differ, not for one that jumped."""
 SILENCES_MAX = 4_096
 _RELEVANT_FOR = 256
 """A gap is dropped once it is this many times its own length ago: a lease it could extend is at most twice the gap."""
@@ -69,7 +71,8 @@ class Silences:
 
     def _shorten(self, at_ms: int) -> None:
         ended_ms, gap_ms = self.gaps.pop()
-        gap_ms -= ended_ms - at_ms
+        if ended_ms - at_ms > JITTER_MS:  # else it keeps the length by which a Timeout has been judged already
+            gap_ms -= ended_ms - at_ms
         if gap_ms >= SILENCE_MIN_MS:
             self.gaps.append((at_ms, gap_ms))
 
@@ -79,4 +82,4 @@ class Silences:
 
 
 def _overlap(one: tuple[int, int], other: tuple[int, int]) -> bool:
-    return one[0] - one[1] < other[0] and other[0] - other[1] < one[0]
+    return min(one[0], other[0]) - max(one[0] - one[1], other[0] - other[1]) > JITTER_MS
