@@ -201,6 +201,17 @@ def test_a_call_that_is_open_holds_only_what_it_names() -> None:
     assert commanded(on)[-1] == ["base"]
 
 
+def test_an_undo_is_told_of_the_send_that_was_made_though_a_later_one_named_more() -> None:
+    on = ledger()
+    intent = on.start() + 1
+    declared = begin(on, "a", ["x-1"], contract=contract_of("a", call=Idempotency.NATURAL))
+    begin(on, "a", ["x-1", "y-1"], contract=declared, attempt="q1")
+    on.ended("a", StepStatus.NOT_EXECUTED, attempt="q1")
+    on.ended("a", StepStatus.SUCCEEDED)
+    fail(on)
+    assert [entry.started_offset for command in on.of(UndoCommand) for entry in command.entries] == [intent]
+
+
 def test_what_is_given_up_on_blocks_nobody() -> None:
     on = ledger()
     on.start()

@@ -316,10 +316,11 @@ def _of_order(case: Case, world: World, deed: Deed) -> list[Broken]:
             continue
         if not case.place_of(step_id) < case.place_of(later) < since or other.landed_at_ms > done.at_ms:
             continue
-        is_apart = policy.parallel_undos or any(undo.of >= 0 for undo in other.undone)  # or was undone with another
+        covering = {case.steps[base.reference] for base in world.deeds if _covers(case, base, other)}
+        is_apart = policy.parallel_undos or bool(covering)  # what is covered leaves the row, to go with the other
         if is_apart and not (_is_built_on(other, deed) or step_id in case.told[later]):
             continue
-        if any(_covers(case, base, other) and case.steps[base.reference] in given_up for base in world.deeds):
+        if covering & given_up:
             continue  # it waits for a person with what covers it, and holds no more than that
         if not case.was_condemned(instance, later, since):
             continue  # its agent went on beside what was given up on; a person had that tried again

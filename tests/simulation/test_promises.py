@@ -131,6 +131,8 @@ MENDED = {
     40075138: "so it did where the first had not been made",
     40046238: "a call was made anew that another process had taken back (the judge's fault)",
     40035935: "a Timeout that waited for a pass was judged by a silence that jitter had shortened since",
+    40114074: "an undo compared with the before-image of a later send that was not made, and found nothing to do",
+    40112204: "what had waited for a covering undo in vain was taken to be out of its row (the judge's fault)",
 }
 """Seeds beyond those below that broke a promise once."""
 

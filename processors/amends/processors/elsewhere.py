@@ -30,12 +30,14 @@ from typing import TYPE_CHECKING, NamedTuple
 from amends.processors import attempts, undos
 from amends.processors.state import (
     NOWHERE,
+    WITHOUT_EFFECT,
     Attempt,
     AttemptState,
     Standing,
     Step,
     Undo,
     UndoState,
+    first_sent,
     has_open_attempt,
     is_covered,
     owed,
@@ -49,7 +51,6 @@ from amends.schemas.data_flow import UNKNOWN_ID, ids_recorded
 if TYPE_CHECKING:
     from amends.processors.workflow import Workflow
 
-_WITHOUT_EFFECT = (AttemptState.FAILED, AttemptState.NOT_EXECUTED)
 _Names = dict[tuple[str, str], set[int]]
 
 
@@ -271,7 +272,7 @@ def _span_of(canceller: Step) -> _Span:
 
 
 def _made(step: Step) -> Iterator[Attempt]:
-    return (a for a in step.attempts if a.state not in _WITHOUT_EFFECT and not a.repeats)
+    return (a for a in step.attempts if a.state not in WITHOUT_EFFECT and not a.repeats)
 
 
 def _was_made_before(step: Step, contract: Contract | None, span: _Span) -> bool:
@@ -309,7 +310,7 @@ def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_m
     closed: dict[tuple[str, ...], Step] = {}
     for step in sorted((workflow.steps[n] for n in numbers), key=lambda s: s.first_offset, reverse=True):
         ids = tuple(sorted(ids_of_undo(step)))
-        if step.first_offset >= _first_sent(canceller) or ids in closed:
+        if step.first_offset >= first_sent(canceller) or ids in closed:
             continue
         if not set(ids) <= set(canceller.flow.uses) or not _can_be_closed(workflow, step):
             continue
@@ -326,12 +327,6 @@ def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_m
         evidence = "the agent undid earlier steps with it"
         workflow.put(_closed(canceller, UndoState.NOTHING, _Span(offset + 1, NOWHERE), evidence, at_ms))
     return list(closed.values())
-
-
-def _first_sent(step: Step) -> int:
-    """Return where the first send of a step stands that may have taken effect: under one key no later one did."""
-    made = (a for a in step.attempts if a.state not in _WITHOUT_EFFECT and not a.absent and a.started_offset != NOWHERE)
-    return min((a.started_offset for a in made), default=step.first_offset)
 
 
 def _is_left_standing(canceller: Step) -> bool:
@@ -388,5 +383,5 @@ def _perhaps_undone_with(workflow: Workflow, step: Step, undo: Undo) -> Iterator
         if began < _undone_within(workflow, coverer).until:
             yield coverer
     for canceller in _cancellers(workflow, step):
-        if _first_sent(canceller) <= step.first_offset and any(began < a.started_offset for a in _made(canceller)):
+        if first_sent(canceller) <= step.first_offset and any(began < a.started_offset for a in _made(canceller)):
             yield canceller

@@ -98,6 +98,7 @@ UNBEGUN: Final = Phase.NONE
 RUNNING: Final = Phase.RUNNING
 NO_EFFECT: Final = Effect.NONE
 
+WITHOUT_EFFECT = (AttemptState.FAILED, AttemptState.NOT_EXECUTED)
 CLOSED_UNDO = frozenset({UndoState.UNDONE, UndoState.NOTHING, UndoState.LOSS})
 TURNED_PHASES = frozenset({Phase.TURNED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
 CLOSED_PHASES = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
@@ -338,6 +339,18 @@ def arguments_of(step: Step) -> bytes | None:
     if undo is not None and undo.edited_arguments and undo.state not in CLOSED_UNDO:
         return undo.edited_arguments.encode()
     return step.undo_arguments
+
+
+def first_sent(step: Step) -> int:
+    """Return where the first send of a step stands that may have taken effect: under one key no later one did."""
+    made = (a for a in step.attempts if a.state not in WITHOUT_EFFECT and not a.absent and a.started_offset != NOWHERE)
+    return min((a.started_offset for a in made), default=step.first_offset)
+
+
+def intent_offset(step: Step) -> int:
+    """Return where the STARTED stands that tells handlers what was called. A later send that gave the step its place
+    may not have been made, and its before-image may be the effect of the first."""
+    return step.first_offset if len(step.attempts) == 1 else min(first_sent(step), step.first_offset)
 
 
 def is_covered(attempt: Attempt, undo: Undo) -> bool:
