@@ -73,6 +73,7 @@ class Pipeline:
         self.doors = Doors(self)
         self.tools = {tool.name: tool for tool in tools}
         self.outage_until_ms = 0  # the ledger takes nothing until then
+        self.had_uneven_outage = False  # what had waited out one outage was taken within the next
         self.calm = False  # no more faults: what is left must come to its end
 
     def _append_time_ms(self) -> int:
@@ -129,12 +130,14 @@ class Pipeline:
         data = encoded(fact)
         key, partition = fact.workflow_id.encode(), self.partition_of(fact.workflow_id)
         at_ms = max(schedule.now_ms + self.delay_ms(), process.written_at_ms)
-        if at_ms < self.outage_until_ms:
+        waits = at_ms < self.outage_until_ms
+        if waits:
             at_ms = self.outage_until_ms + self.delay_ms()
         process.written_at_ms = at_ms
         answer_ms = self.delay_ms()
 
         def arrive() -> None:
+            self.had_uneven_outage |= waits and schedule.now_ms < self.outage_until_ms
             stored = self.broker.append(self.topics.ledger, key=key, value=data, partition=partition)
             if schedule.tells:
                 schedule.say(self.ledger_name(partition), f"{stored.offset}: {in_words(fact)} (from {process.name})")

@@ -511,7 +511,7 @@ class Run:
         for side, case, believed in zip(self.sides, cases, beliefs, strict=True):
             broken.extend(of_the_fold(pipeline.broker.whole(pipeline.topics.ledger_dead_letters, side.number)))
             broken.extend(of_policies(case, believed))
-            if not (mix.ack_lost or mix.write_refused):
+            if not (mix.ack_lost or mix.write_refused or pipeline.had_uneven_outage):  # else some were not heard
                 broken.extend(of_the_living(case, believed))
             if "processor" not in mix.roles and not mix.rebalances and not mix.anew:
                 broken.extend(of_budgets(case, pipeline.terms))
