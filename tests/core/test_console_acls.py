@@ -46,6 +46,11 @@ def test_every_right_of_every_part_is_printed_once_as_a_command(capsys: pytest.C
         assert ("prefixed" in words) == right.prefixed
 
 
+def test_each_command_names_the_file_with_which_it_enters_a_secured_cluster(capsys: pytest.CaptureFixture[str]) -> None:
+    lines = [shlex.split(line) for line in said(capsys, "--command-config", "my admin.properties").splitlines()]
+    assert {words[words.index("--command-config") + 1] for words in lines} == {"my admin.properties"}
+
+
 def test_principals_lanes_and_the_application_id_are_those_of_the_cluster(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

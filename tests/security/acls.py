@@ -38,7 +38,6 @@ def grant_all(secured: Secured, topic_prefix: str, engine: str = TRANSACTIONS) -
     settings = secured.setup_settings(topic_prefix)
     wanted = {part: rights_of(part, settings, application_id=topic_prefix, engine=engine) for part in Part}
     bindings = [binding for part, rights in wanted.items() for right in rights for binding in of(part, right)]
-    bindings += [binding for right in wanted[Part.CONSOLE] for binding in of(Part.DECISIONS, right)]
     _grant(secured, bindings)
 
 

@@ -169,4 +169,5 @@ def test_a_person_who_may_decide_has_a_finished_workflow_undone(
             for name, value in variables_of(settings(granted, part)).items():
                 monkeypatch.setenv(name, value)
             assert run(arguments) == code, capsys.readouterr().err
+            assert (".ledger: Write" in capsys.readouterr().err) is (part is Part.CONSOLE)
         await_undone(workflow_id)

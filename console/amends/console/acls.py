@@ -43,11 +43,16 @@ def acls(
     refold: Annotated[
         bool, typer.Option("--refold", help="Only what the one start that changes to this engine needs beside.")
     ] = False,
+    command_config: Annotated[
+        str | None,
+        typer.Option(
+            "--command-config", metavar="FILE", help="Properties with which kafka-acls enters a secured cluster."
+        ),
+    ] = None,
 ) -> None:
     """Print what each part needs under these settings, and nothing more. Asks no broker, changes nothing.
 
-    Lines go to whoever may alter the cluster: `amends acls | sh`, with kafka-acls on the PATH, and --command-config
-    where the cluster wants it.
+    Lines go to whoever may alter the cluster: `amends acls | sh`, with kafka-acls on the PATH.
     """
     settings = load_settings(KafkaSettings, "kafka", bootstrap_servers=kafka)
     lanes = _known(lane, settings)
@@ -67,7 +72,7 @@ def acls(
         show_json([_document(whom, right) for whom, right in granted])
         return
     for whom, right in granted:
-        typer.echo(" ".join(_command(settings, whom, right)))
+        typer.echo(" ".join(_command(settings, whom, right, command_config)))
 
 
 def _document(principal: str, right: Right) -> dict[str, object]:
@@ -80,8 +85,10 @@ def _document(principal: str, right: Right) -> dict[str, object]:
     }
 
 
-def _command(settings: KafkaSettings, principal: str, right: Right) -> Iterator[str]:
+def _command(settings: KafkaSettings, principal: str, right: Right, command_config: str | None) -> Iterator[str]:
     yield from ("kafka-acls", "--bootstrap-server", shlex.quote(settings.bootstrap_servers), "--add")
+    if command_config is not None:
+        yield from ("--command-config", shlex.quote(command_config))
     yield from ("--allow-principal", shlex.quote(principal))
     for operation in right.operations:
         yield from ("--operation", operation.value)

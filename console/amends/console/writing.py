@@ -10,9 +10,11 @@ from typing import Annotated
 import typer
 
 from amends.console.exits import USAGE, Stop
-from amends.kafka.entrance import require_entrance_once
+from amends.kafka.entrance import Entrance, require_entrance_once
+from amends.kafka.permission import require_rights
 from amends.kafka.publisher import Publisher
 from amends.kafka.records import Ack
+from amends.kafka.rights import right_to_decide
 from amends.kafka.schema_registry_opening import open_schema_registry
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.codec import encode_value
@@ -49,6 +51,7 @@ def confirmed(settings: KafkaSettings, facts: Said, question: str, *, dry_run: b
     """Ask, then write; return where it stands, nothing of a dry run. Whoever says no ends the command.
 
     Raises:
+        AccessRefused: this person may look, and not decide.
         NotWritten, MaybeWritten: one was not, or perhaps not; those before it were.
     """
     if dry_run or not facts:
@@ -80,6 +83,8 @@ def _written(settings: KafkaSettings, facts: Said) -> list[Ack]:
     if trouble:
         typer.echo(f"amends: written in single-object encoding, which every reader takes: {trouble}", err=True)
     require_entrance_once(settings)
+    if not settings.embedded:
+        require_rights(Entrance(settings).admin, [right_to_decide(settings)])
     with Publisher(settings) as publisher:
         return [
             publisher.publish_sync(

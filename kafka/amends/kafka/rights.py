@@ -21,7 +21,7 @@ class Part(StrEnum):
     PROCESSOR = "processor"
     COMPENSATOR = "compensator"  # of a lane
     CONSOLE = "console"  # looks
-    DECISIONS = "decisions"  # people who decide, beside what the console may
+    DECISIONS = "decisions"  # people who look, and decide
     TOPICS = "topics"  # makes the topics
 
 
@@ -86,9 +86,14 @@ def rights_of(
         case Part.CONSOLE:
             return _console(settings, engine)
         case Part.DECISIONS:
-            return (_topic(settings.topics.ledger, *WRITES),)
+            return *_console(settings, engine), right_to_decide(settings)
         case Part.TOPICS:
             return tuple(_topic(t.name, *MAKES) for t in settings.topics.specifications(engine=engine))
+
+
+def right_to_decide(settings: KafkaSettings) -> Right:
+    """Return what people who decide need beside what the console does."""
+    return _topic(settings.topics.ledger, *WRITES)
 
 
 def rights_to_change_engine(
