@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -23,6 +25,9 @@ from amends.tools import (
     compensable,
     current_step,
 )
+
+LET_GO = threading.Event()
+"""What the thread of an undo waits for."""
 
 
 class OddError(Exception):
@@ -57,6 +62,8 @@ def end(how: str) -> Any:
         "absent": Absent("no such charge"),
         "huge": "x" * 5_000_000,
         "error value": ValueError("returned"),
+        "typed error": {"isError": True},
+        "class": NotUndone,
         "generator": (number for number in range(3)),
     }
     if how in answers:
@@ -90,6 +97,9 @@ def unplain(how: str, *, key: str = KEY) -> Any:
         return asyncio.sleep(0)
     if how == "key":
         return {"key": key, "step": current_step().step_id, "process": os.getpid()}
+    if how == "told to end":
+        os.kill(os.getpid(), signal.SIGTERM)
+        return None
     if how == "forks":
         return end("undone" if os.fork() else "nothing")
     return end(how)
@@ -120,6 +130,10 @@ async def uncoroutine(how: str, *, key: str = KEY) -> Any:
         return asyncio.sleep(0)
     if how == "key":
         return {"key": key, "step": current_step().step_id, "process": os.getpid()}
+    if how == "in a thread":
+        await asyncio.to_thread(LET_GO.wait, 60)
+    if how == "exit in a task":
+        await asyncio.create_task(verify_coroutine("exit"))
     if how == "stubborn":
         for _ in range(20):
             try:

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,9 @@ from typing import Any
 import psutil
 import pytest
 import pytest_asyncio
+from tests.core.odd_tools import LET_GO
 
+from amends.compensators.command import fastest_loop, run_to_its_end
 from amends.compensators.effects import (
     AskProbe,
     AskVerify,
@@ -32,6 +34,7 @@ from amends.compensators.effects import (
 )
 from amends.compensators.handlers import Handlers, PastStep, StepGone, StepOutOfReach
 from amends.compensators.processes import ModulesBroken, ProcessPool
+from amends.compensators.verdicts import call_answer
 from amends.compensators.watchdog import EXIT_CODE, LoopWatchdog
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
@@ -157,7 +160,7 @@ async def test_only_a_declared_refusal_says_that_nothing_happened(
     "how",
     [
         "raises", "rude", "wordless", "interrupt", "cancelled", "exit", "stop", "still there", "unknown", "present",
-        "absent", "error value", "generator", "awaitable",
+        "absent", "error value", "typed error", "class", "generator", "awaitable",
     ],
 )  # fmt: skip
 async def test_every_other_end_is_nobody_knows_and_the_worker_lives(handlers: Handlers, tool: str, how: str) -> None:
@@ -246,6 +249,55 @@ async def test_a_coroutine_that_does_not_end_with_its_lease_ends_the_worker(tool
         assert "odd.coroutine" in said[0]
     finally:
         watchdog.stop()
+
+
+async def test_an_undo_is_not_over_while_its_thread_runs_and_ends_the_worker_behind_its_lease(
+    tools: HandlerRegistry,
+) -> None:
+    LET_GO.clear()
+    watchdog = LoopWatchdog(lambda _: LET_GO.set(), grace_ms=200)
+    try:
+        effect = undo_of("odd.coroutine", "in a thread", lease_ms=300, begin_within_ms=LEASE_MS)
+        answer = await Handlers(tools, None, watchdog).call_undo(effect, Source())
+        assert (type(answer), LET_GO.is_set()) == (Uncertain, True)
+    finally:
+        LET_GO.set()
+        watchdog.stop()
+
+
+@pytest.mark.parametrize("loop_factory", [None, fastest_loop()], ids=["asyncio", "fastest"])
+async def test_an_exit_in_a_task_of_a_handler_is_its_answer_and_the_worker_lives(
+    handlers: Handlers, loop_factory: Callable[[], asyncio.AbstractEventLoop] | None
+) -> None:
+    answers: list[object] = []
+
+    async def work() -> None:
+        answers.append(await handlers.call_undo(undo_of("odd.coroutine", "exit in a task"), Source()))
+
+    def worker() -> None:
+        with asyncio.Runner(loop_factory=loop_factory) as runner:
+            run_to_its_end(runner.get_loop(), work())
+
+    await asyncio.to_thread(worker)
+    assert [type(answer) for answer in answers] == [Uncertain]
+
+
+async def test_a_sigterm_to_all_processes_of_a_worker_lets_its_undos_end(handlers: Handlers) -> None:
+    assert isinstance(await handlers.call_undo(undo_of("odd.plain", "told to end"), Source()), Succeeded)
+
+
+async def test_a_process_that_died_while_it_was_free_costs_no_undo_its_attempt(
+    handlers: Handlers, pool: ProcessPool
+) -> None:
+    await handlers.call_undo(undo_of("odd.plain", "none"), Source())
+    (child,) = pool._children
+    child._process.kill()
+    await child._process.wait()
+    assert isinstance(await handlers.call_undo(undo_of("odd.plain", "none"), Source()), Succeeded)
+
+
+async def test_a_typed_error_that_answers_a_re_send_is_no_success() -> None:
+    assert isinstance(call_answer({"isError": True, "id": "ch_1"}), Uncertain)
 
 
 # --- what is not there ----------------------------------------------------------------------------------------------

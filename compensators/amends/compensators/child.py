@@ -26,8 +26,11 @@ LENGTH = struct.Struct("!I")
 
 def main(arguments: list[str]) -> None:
     channel = socket.socket(fileno=int(arguments[0]))
-    # A Ctrl-C is for the worker, which drains; what a handler leaves running must not outlive it.
+    # A Ctrl-C is for the worker, which drains, and so is the SIGTERM that systemd sends to all processes of a service.
+    # That one is caught and not ignored, for a handler must be able to end what it starts.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
     threading.Thread(target=_hold, args=(int(arguments[1]),), daemon=True).start()
     tools = HandlerRegistry()
     try:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import Annotated
 
 import typer
@@ -72,10 +73,20 @@ def compensator(
         if settings.mode == "enforce":
             open_schema_registry()
         with asyncio.Runner(loop_factory=fastest_loop()) as runner:
-            runner.run(serve(cluster, settings))
+            run_to_its_end(runner.get_loop(), serve(cluster, settings))
     except STARTING_ERRORS as error:
         typer.echo(f"amends compensator: {error}", err=True)
         raise typer.Exit(NO_ANSWER if isinstance(error, ReadTimedOut) else 2) from None
+
+
+def run_to_its_end(loop: asyncio.AbstractEventLoop, work: Coroutine[object, object, None]) -> None:
+    """Run `work`, and raise what it raises. A `sys.exit` in a task that a handler started stops the loop; it is that
+    task's end, which the handler hears of, and the loop goes on."""
+    task = loop.create_task(work)
+    while not task.done():
+        with contextlib.suppress(SystemExit, KeyboardInterrupt):
+            loop.run_until_complete(task)
+    task.result()
 
 
 def fastest_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:

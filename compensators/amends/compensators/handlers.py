@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, Protocol, cast
 
@@ -21,10 +22,13 @@ from amends.compensators.effects import (
     Compare,
     Comparison,
     ProbeAnswer,
+    Refused,
+    Uncertain,
     VerifyAnswer,
 )
 from amends.compensators.invocation import Invocation, arguments_of, invoke_in_loop, is_asynchronous
 from amends.compensators.processes import ProcessPool
+from amends.compensators.threads import NotingExecutor, noting, wait_for_threads
 from amends.compensators.verdicts import Answer, failure_of, not_begun, not_deployed
 from amends.compensators.watchdog import LoopWatchdog
 from amends.schemas.commands import UndoCommand, UndoEntry
@@ -84,7 +88,7 @@ class _Question:
 
 
 class Handlers:
-    """Answers the effects that call handlers.
+    """Answers the effects that call handlers, in one loop, whose default executor it replaces (`threads`).
 
     Args:
         pool: None where no plain function is to be run here; such a handler then counts as not deployed.
@@ -94,6 +98,7 @@ class Handlers:
         self._tools = tools
         self._pool = pool
         self._watchdog = watchdog
+        self._notes_threads = False
 
     async def call_undo(self, effect: CallUndo, source: StepSource) -> CallAnswer:
         now_ms = lease_clock_ms()
@@ -189,17 +194,24 @@ class Handlers:
 
         Whoever cancels, at its lease or because the worker stops: the answer is that nobody knows.
         """
+        loop = asyncio.get_running_loop()
+        if not self._notes_threads:
+            loop.set_default_executor(NotingExecutor(thread_name_prefix="amends-handler"))
+            self._notes_threads = True
+        threads: list[Future[Any]] = []
         with self._watchdog.watching(asked.end_by_ms, f"the {asked.role} of {asked.name}"):
-            loop = asyncio.get_running_loop()
-            task = loop.create_task(invoke_in_loop(self._tools, asked))
+            task = loop.create_task(invoke_in_loop(self._tools, asked), context=noting(threads))
             timer = loop.call_later(max(0, asked.end_by_ms - lease_clock_ms()) / 1000, task.cancel)
             try:
-                return await task
+                answer = await task
             except asyncio.CancelledError:
                 # The handler's own end never comes out as this: the task was cancelled before its first line.
                 return not_begun(asked.role, "it was cancelled before it could begin")
             finally:
                 timer.cancel()
+            if isinstance(answer, Uncertain | Refused):  # another attempt may follow
+                await wait_for_threads(threads)
+            return answer
 
 
 def _about_undo(

@@ -90,6 +90,10 @@ class _Child:
     def pid(self) -> int:
         return self._process.pid
 
+    @property
+    def has_ended(self) -> bool:
+        return self._process.returncode is not None or self._reader.at_eof()
+
     async def ask(self, asked: Invocation) -> Answer:
         frame = pickle.dumps(asked)
         self._writer.write(LENGTH.pack(len(frame)) + frame)
@@ -178,11 +182,16 @@ class ProcessPool:
         return answer
 
     async def _free_child(self, begin_by_ms: int) -> _Child | None:
-        try:
-            async with asyncio.timeout(max(0, begin_by_ms - lease_clock_ms()) / 1000):
-                return await self._free.get()
-        except TimeoutError:
-            return None
+        """Return a process that lives. Asked of one that died while it was free, a handler would count as begun."""
+        while True:
+            try:
+                async with asyncio.timeout(max(0, begin_by_ms - lease_clock_ms()) / 1000):
+                    child = await self._free.get()
+            except TimeoutError:
+                return None
+            if not child.has_ended:
+                return child
+            await self._replace(child)
 
     async def _add(self) -> None:
         child = await _Child.start(self._modules, self._needed)

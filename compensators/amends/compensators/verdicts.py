@@ -37,6 +37,7 @@ from amends.tools.answers import (
 )
 from amends.tools.errors import ArgumentsDoNotFit, CannotResend, NoHandler
 from amends.tools.handlers import Handler, is_one_of, qualified_name
+from amends.tools.returned import reported_error
 
 Answer = CallAnswer | VerifyAnswer | Comparison | ProbeAnswer
 
@@ -79,12 +80,20 @@ def odd_end_of(value: object) -> Failure | None:
     return None
 
 
+def _no_success(value: object) -> Failure | None:
+    """Return why the value of an undo or a call is no success, as agents judge it; None if nothing says so."""
+    if inspect.isclass(value):
+        return Failure("amends.OddEnd", f"it returned the class {value.__name__}: write `{value.__name__}(...)`")
+    said = reported_error(value)
+    return None if said is None else Failure("amends.ReturnedError", said)
+
+
 # --- undo -----------------------------------------------------------------------------------------------------------
 
 
 def undo_answer(value: object) -> CallAnswer:
     """Return what an undo's value says. A plain one, None included: it ran to its end, so the effect is undone."""
-    odd = odd_end_of(value)
+    odd = odd_end_of(value) or _no_success(value)
     if odd is not None:
         return Uncertain(odd)
     match value:
@@ -168,7 +177,7 @@ def probe_answer(value: object) -> ProbeAnswer:
 
 
 def call_answer(value: object) -> CallAnswer:
-    odd = odd_end_of(value)
+    odd = odd_end_of(value) or _no_success(value)
     return Uncertain(odd) if odd is not None else Succeeded(output_payload=encode_result(value, {}))
 
 

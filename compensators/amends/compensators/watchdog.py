@@ -69,7 +69,9 @@ class LoopWatchdog:
             for end_by_ms, what in list(self._open.values()):
                 if now_ms > end_by_ms + self._grace_ms:
                     late_ms = now_ms - end_by_ms
-                    self._on_stuck(f"{what} did not end, {late_ms} ms after its lease: it won't yield or be cancelled")
+                    self._on_stuck(
+                        f"{what} did not end, {late_ms} ms after its lease: it, or its thread, can't be stopped"
+                    )
                     return
 
     def stop(self) -> None:
