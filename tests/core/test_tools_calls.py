@@ -360,3 +360,10 @@ def test_a_call_is_bound_as_python_binds_it(given: tuple[int, ...], named: dict[
     call = tool.tool.bind(given, named, NO_OPTIONS)
     assert list(call.arguments.items()) == list(bound.arguments.items())
     assert call.invoke("k") == tuple(bound.arguments.values())
+
+
+def test_a_key_before_another_positional_parameter_is_refused_at_declaration() -> None:
+    def send(to: str, key: str = KEY, copies: int = 1) -> None: ...
+
+    with pytest.raises(ContractError, match="put it last"):
+        irreversible("calls.key_between")(send)

@@ -28,7 +28,7 @@ from amends.producers.outcome import Call, ended
 from amends.producers.scope import Scope
 from amends.schemas.commands import Phase
 from amends.schemas.facts import StepEvent, StepStatus
-from amends.tools.runner import BoundCall, RunningStep, fresh_key, running
+from amends.tools.runner import BoundCall, KeepsSecrets, RunningStep, fresh_key, running
 
 logger = logging.getLogger(__name__)
 
@@ -46,11 +46,12 @@ class BareRunner:
         return await bound.invoke(fresh_key())
 
 
-class ScopeRunner:
+class ScopeRunner(KeepsSecrets):
     """Every call is a step of the scope's workflow."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
+        self.secrets = scope.secrets
 
     def call(self, bound: BoundCall) -> Any:
         """Make a call in this thread. Raises AmendsErrors if the tool was not called."""
@@ -69,11 +70,12 @@ class ScopeRunner:
         return call_flow(call, self.scope.terms)
 
 
-class ObservingRunner:
+class ObservingRunner(KeepsSecrets):
     """`AMENDS_MODE=observe`: the tool is run whatever becomes of the record."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
+        self.secrets = scope.secrets
 
     def call(self, bound: BoundCall) -> Any:
         """Make a call in this thread. Raises only what the tool raises."""

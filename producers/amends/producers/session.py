@@ -46,7 +46,7 @@ from amends.producers.scope_flow import (
 from amends.schemas.policy import Policy, encode_policy
 from amends.tools.durations import Duration, duration_ms
 from amends.tools.errors import AmendsError, NotConfirmed
-from amends.tools.runner import Runner, active_runner, mode
+from amends.tools.runner import Runner, active_runner, mode, secrets_here
 
 logger = logging.getLogger(__name__)
 
@@ -166,6 +166,7 @@ class Session:
             mark=runtime.next_attempt(),
         )
         self.live = _Live(Scope(opening, runtime), runtime, observe)
+        self.scope.secrets = secrets_here()
         return open_flow(opening, None if observe else options.parent or parent)
 
     def _terms(self, runtime: Runtime) -> ScopeTerms:

@@ -19,7 +19,7 @@ from amends.tools import checks
 from amends.tools.errors import CannotResend, ContractError
 from amends.tools.handlers import Exceptions, Handler, is_one_of, qualified_name
 from amends.tools.resolve import MISSING, WHOLE_STEP, Missing, Resolved, Unresolved, resolve
-from amends.tools.runner import NO_OPTIONS, BoundCall, CallOptions, fresh_key, runner_for
+from amends.tools.runner import NO_OPTIONS, BoundCall, CallOptions, fresh_key, runner_for, secrets_here
 from amends.tools.secrecy import revealed, texts_of
 from amends.tools.shape import AnyCallable, Shape
 
@@ -228,6 +228,7 @@ class Tool:
         shown = {name: self._secret(name, hidden[name]) if name in hidden else v for name, v in given.items()}
         recorded = {name: snapshot(value) for name, value in shown.items()}  # the body may change what it was given
         texts = {text for value in hidden.values() for text in texts_of(value)}
+        secrets_here().update(texts)  # also of a call that only reads, which no runner sees
         return BoundCall(self, recorded, options, invoke, tuple(sorted(texts, key=len, reverse=True)))
 
     def _plainly_bound(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> dict[str, Any] | None:

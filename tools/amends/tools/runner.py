@@ -79,6 +79,12 @@ class Runner(Protocol):
         ...
 
 
+class KeepsSecrets:
+    """A runner whose workflow records errors, and takes `secrets` out of their words."""
+
+    secrets: set[str]
+
+
 @quick
 @dataclass(frozen=True, slots=True)
 class RunningStep:
@@ -148,6 +154,13 @@ class running:  # noqa: N801 - used like a function; a generator in its place co
 
     def __exit__(self, *_: object) -> None:
         _running.reset(self._token)
+
+
+def secrets_here() -> set[str]:
+    """Return the secrets of the workflow around this code, to be added to: whatever is raised here may come out
+    there."""
+    runner = active_runner.get()
+    return runner.secrets if isinstance(runner, KeepsSecrets) else set()
 
 
 def current_step() -> RunningStep:

@@ -146,6 +146,8 @@ def shape_of(function: AnyCallable, *, handler: bool = False) -> Shape:
     for name in (key_name, step_name):
         if name is not None and parameters[name].kind is inspect.Parameter.POSITIONAL_ONLY:
             raise ContractError(f"{location}: {name!r} is filled in by name; it can't be positional only.")
+    if key_name is not None and not handler:
+        _require_key_last(location, key_name, parameters)
     recorded = {n: p for n, p in parameters.items() if n not in (self_name, key_name, step_name)}
     marked = set(secret_names(function)) | set(secret_names(target))
     unknown = marked - set(recorded)
@@ -165,6 +167,13 @@ def shape_of(function: AnyCallable, *, handler: bool = False) -> Shape:
         signature=signature,
         returns=_awaited(returns),
     )
+
+
+def _require_key_last(location: str, key_name: str, parameters: Mapping[str, inspect.Parameter]) -> None:
+    """Callers don't see the key's parameter: what they give by place for one behind it would land in it."""
+    by_place = [n for n, p in parameters.items() if p.kind in (p.POSITIONAL_OR_KEYWORD, p.VAR_POSITIONAL)]
+    if key_name in by_place[:-1]:
+        raise ContractError(f"{location}: {key_name!r} is filled in by name; put it last, behind a `*`.")
 
 
 def _only(location: str, what: str, names: list[str]) -> str | None:
