@@ -136,6 +136,7 @@ def test_secrets_are_shown_nowhere() -> None:
         {"lanes": ("a", "a")},
         {"topic_prefix": "with space"},
         {"bootstrap_servers": ""},
+        {"dead_letter_prefix": ""},
         {"ledger_retention_ms": 3_599_999},
     ],
 )

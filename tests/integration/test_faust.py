@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -74,10 +75,10 @@ def environment(kafka: KafkaSettings, engine: str = FAUST) -> dict[str, str]:
     }
 
 
-def refused(kafka: KafkaSettings, command: list[str], engine: str = FAUST) -> tuple[int, str]:
+def refused(kafka: KafkaSettings, command: list[str], engine: str = FAUST, **more: str) -> tuple[int, str]:
     """Run a processor that is to refuse; return its exit code and words."""
     done = subprocess.run(
-        command, env=environment(kafka, engine), capture_output=True, text=True, timeout=60, check=False
+        command, env=environment(kafka, engine) | more, capture_output=True, text=True, timeout=60, check=False
     )
     return done.returncode, done.stderr
 
@@ -348,3 +349,25 @@ def test_a_changelog_that_another_program_wrote_to_is_refused_with_what_to_do(se
     assert code == 65, words
     assert "partition 1 can't be read" in words
     assert "--refold" in words
+
+
+@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+def test_a_ledger_has_one_application_id_and_an_application_id_one_ledger(world: KafkaWorld, engine: str) -> None:
+    world.engine, ours = engine, world.kafka.topic_prefix
+    ledger = Ledger(world)
+    world.start("a")
+    world.await_folded(ledger.write(20))
+    other = KafkaSettings(**(world.kafka.model_dump(exclude_unset=True) | {"topic_prefix": f"{ours}-staging"}))
+    create_topics(other, engine)
+    for kafka, application_id in ((world.kafka, f"{ours}-second"), (other, ours)):
+        code, words = refused(kafka, AMENDS, engine, AMENDS_PROCESSOR__APPLICATION_ID=application_id)
+        assert (code, "AMENDS_PROCESSOR__APPLICATION_ID" in words) == (78, True), words
+    world.await_folded(ledger.write(20))
+    assert world.state() == ledger.expected
+
+
+@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+def test_a_health_port_that_is_taken_is_refused_in_words(settings: KafkaSettings, engine: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        code, words = refused(settings, [*AMENDS, "--health-port", str(taken.getsockname()[1])], engine)
+    assert (code, "--health-port" in words) == (2, True), words

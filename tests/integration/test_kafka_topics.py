@@ -39,6 +39,7 @@ def change(settings: KafkaSettings, topic: str, values: Mapping[str, str]) -> No
     [
         ("ledger", {"message.timestamp.type": "CreateTime"}, "message.timestamp.type is CreateTime"),
         ("ledger", {"cleanup.policy": "compact"}, "cleanup.policy is compact and must be delete"),
+        ("ledger", {"retention.bytes": "1000000"}, "retention.bytes is 1000000"),
         ("ledger", {"retention.ms": "3600000"}, "retention.ms is 3600000"),
         ("workflows", {"cleanup.policy": "compact,delete"}, "cleanup.policy is compact,delete and must be compact"),
         ("incidents", {"max.message.bytes": "1000"}, "max.message.bytes is 1000"),

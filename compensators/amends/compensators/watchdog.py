@@ -75,5 +75,9 @@ class LoopWatchdog:
                     return
 
     def stop(self) -> None:
+        """Watch no more, unless something is still open: that keeps the process alive, and must not outlast its
+        lease."""
+        if self._open:
+            return
         self._stopped.set()
         self._thread.join()

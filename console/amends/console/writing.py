@@ -10,13 +10,12 @@ from typing import Annotated
 import typer
 
 from amends.console.exits import USAGE, Stop
-from amends.kafka.entrance import Entrance, require_entrance_once
-from amends.kafka.permission import require_rights
 from amends.kafka.publisher import Publisher
 from amends.kafka.records import Ack
 from amends.kafka.rights import right_to_decide
 from amends.kafka.schema_registry_opening import open_schema_registry
 from amends.kafka.settings import KafkaSettings
+from amends.kafka.topics import entered
 from amends.schemas.codec import encode_value
 from amends.schemas.decisions import TOOL_MENDED
 from amends.schemas.envelope import headers_of
@@ -82,9 +81,7 @@ def _written(settings: KafkaSettings, facts: Said) -> list[Ack]:
     trouble = registry.try_learn() if registry is not None else ""
     if trouble:
         typer.echo(f"amends: written in single-object encoding, which every reader takes: {trouble}", err=True)
-    require_entrance_once(settings)
-    if not settings.embedded:
-        require_rights(Entrance(settings).admin, [right_to_decide(settings)])
+    entered(settings, [right_to_decide(settings)])
     with Publisher(settings) as publisher:
         return [
             publisher.publish_sync(

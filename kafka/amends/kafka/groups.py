@@ -32,11 +32,13 @@ class GroupSeen:
     Attributes:
         assignor: how its partitions are shared out, empty if it has no members or is at it.
         named: the ids that the broker gave its static members, by instance id. Each of its lives has its own.
+        topics: those of which its members have partitions.
     """
 
     members: int
     assignor: str
     named: Mapping[str, str] = field(default_factory=dict)
+    topics: frozenset[str] = frozenset()
 
 
 def group_seen(settings: KafkaSettings, group: str, deadline_s: float = SEEN_WITHIN_S) -> GroupSeen:
@@ -58,7 +60,8 @@ def group_seen(settings: KafkaSettings, group: str, deadline_s: float = SEEN_WIT
         away = cause.retriable() or cause.code() in PASSING
         raise (ReadTimedOut if away else KafkaFault)(f"{failed}: {cause.str()}") from error
     named = {member.group_instance_id: member.member_id for member in found.members if member.group_instance_id}
-    return GroupSeen(len(found.members), found.partition_assignor if found.members else "", named)
+    topics = frozenset(place.topic for member in found.members for place in member.assignment.topic_partitions)
+    return GroupSeen(len(found.members), found.partition_assignor if found.members else "", named, topics)
 
 
 def member_named(settings: KafkaSettings, group: str, instance_id: str) -> str | None:

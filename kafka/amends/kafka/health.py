@@ -14,6 +14,8 @@ from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Self
 
+from amends.kafka.errors import SettingsWrong
+
 _TEXT = "text/plain; version=0.0.4; charset=utf-8"
 
 
@@ -37,7 +39,7 @@ class HealthServer:
         metrics: the Prometheus text format, in bytes.
 
     Raises:
-        OSError: the port is taken.
+        SettingsWrong: the port is taken, or the host is not this machine.
     """
 
     def __init__(
@@ -48,7 +50,13 @@ class HealthServer:
         host: str = "127.0.0.1",
         port: int = 0,
     ) -> None:
-        self._server = ThreadingHTTPServer((host, port), _handler(health, metrics))
+        try:
+            self._server = ThreadingHTTPServer((host, port), _handler(health, metrics))
+        except OSError as error:
+            raise SettingsWrong(
+                f"/healthz can't be served on {host}:{port} ({error.strerror}): give this process another "
+                "--health-port, or change its setting HEALTH_PORT or HEALTH_HOST"
+            ) from error
         self._server.daemon_threads = True
         self._thread = threading.Thread(target=self._server.serve_forever, name="amends-health", daemon=True)
 

@@ -45,7 +45,7 @@ class KafkaSettings(BaseModel):
 
     bootstrap_servers: str = Field(default="127.0.0.1:9092", min_length=1)
     topic_prefix: Name = "amends"
-    dead_letter_prefix: Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]*$")] = "dlq."
+    dead_letter_prefix: Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]+$")] = "dlq."
     lanes: tuple[Name, ...] = ("default",)
     partitions: PositiveInt = 8
     replication_factor: PositiveInt = 3

@@ -86,6 +86,18 @@ class CheckpointRefusedError(Exception):
     """Somebody else owns the partition now: neither this checkpoint nor a later one is durable."""
 
 
+class ApplicationIdError(EngineError):
+    """A ledger has one application id, and an application id one ledger."""
+
+    exit_code = 78
+
+
+class SettingsRefusedError(EngineError):
+    """A setting is missing, or wrong."""
+
+    exit_code = 2
+
+
 class OtherEngineError(EngineError):
     """The state was kept by another engine. `--refold` rebuilds it from the ledger."""
 

@@ -14,11 +14,12 @@ Rules
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 from amends.kafka.entrance import Entrance
 from amends.kafka.errors import KafkaFault, TopicsWrong
-from amends.kafka.groups import forget_group, group_seen
+from amends.kafka.groups import GroupSeen, forget_group, group_seen
 from amends.kafka.owned import HEAD
 from amends.kafka.permission import HOW_TO_CHANGE_ENGINE, require_rights
 from amends.kafka.publisher import Publisher
@@ -27,7 +28,7 @@ from amends.kafka.records import Record, TopicPartition
 from amends.kafka.rights import Operation, Right, rights_to_change_engine
 from amends.kafka.settings import KafkaSettings
 from amends.processors import records
-from amends.processors.engine import EngineError, OtherEngineError
+from amends.processors.engine import ApplicationIdError, EngineError, OtherEngineError
 from amends.processors.faust_changelog import LEFT_KEY, Restoring, mark_of
 from amends.processors.leaving import is_left
 from amends.processors.state import CLOSED_PHASES, Header
@@ -36,6 +37,8 @@ from amends.schemas.topics import FAUST, TRANSACTIONS
 
 ENGINES = {TRANSACTIONS: "range", FAUST: "faust"}
 """The engines, and how each shares out the partitions of its group."""
+SESSION_OVER_S = 8
+"""One who has just been stopped is a member until its session ends, after 6 s unless it was told otherwise."""
 NAMED_MAX = 10
 """Workflows named in a refusal."""
 
@@ -52,15 +55,34 @@ class RefoldLosesError(EngineError):
     exit_code = 78
 
 
-def refuse_two_engines(kafka: KafkaSettings, engine: str, group: str) -> None:
-    """Raise TwoEnginesError if the group has members of another engine, as far as the broker tells: one that has had no
-    group yet, or an ACL, may keep it from telling. Then the broker refuses the join."""
+def refuse_strangers(kafka: KafkaSettings, engine: str, group: str) -> None:
+    """Return unless the group has members that this processor can't share the work with, as far as the broker tells:
+    one that has had no group yet, or an ACL, may keep it from telling.
+
+    Raises:
+        ApplicationIdError: they fold another ledger.
+        TwoEnginesError: they are of another engine. Where that is not told, the broker refuses the join.
+    """
+    gone_by_s = time.monotonic() + SESSION_OVER_S
     try:
         seen = group_seen(kafka, group)
+        while _reads_others(seen, kafka) and time.monotonic() < gone_by_s:
+            time.sleep(1)
+            seen = group_seen(kafka, group)
     except KafkaFault:
         return
+    if _reads_others(seen, kafka):
+        raise ApplicationIdError(
+            f"group {group} reads {', '.join(sorted(seen.topics))}, and this processor is to fold "
+            f"{kafka.topics.ledger}: the two would fence each other off. Give each AMENDS_KAFKA__TOPIC_PREFIX an "
+            "AMENDS_PROCESSOR__APPLICATION_ID of its own"
+        )
     if seen.members and seen.assignor and seen.assignor != ENGINES[engine]:
         raise TwoEnginesError(two_engines_in_words(engine, group, seen.members))
+
+
+def _reads_others(seen: GroupSeen, kafka: KafkaSettings) -> bool:
+    return kafka.topics.ledger not in seen.topics and any(topic.endswith(".ledger") for topic in seen.topics)
 
 
 def two_engines_in_words(engine: str, group: str, members: int | None = None) -> str:

@@ -16,7 +16,7 @@ from amends.kafka.reader import PartitionReader
 from amends.kafka.records import EndObserved, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.processors.engine import FoldFactory
-from amends.processors.engine_change import refuse_two_engines
+from amends.processors.engine_change import refuse_strangers
 from amends.processors.faust_changelog import Mark, Rank, Value
 from amends.processors.faust_takeover import FaustTakeover, Taken, late_records
 from amends.processors.restoring import reading_fast
@@ -107,7 +107,7 @@ class Asking:
         except KafkaFault:
             return
         await asyncio.to_thread(require_membership, self._kafka, self._group)
-        await asyncio.to_thread(refuse_two_engines, self._kafka, FAUST, self._group)
+        await asyncio.to_thread(refuse_strangers, self._kafka, FAUST, self._group)
 
     async def member_named(self, instance_id: str) -> str | None:
         """See `groups.member_named`."""

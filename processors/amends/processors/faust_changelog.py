@@ -3,7 +3,7 @@
 Nothing of it is written in a transaction, and a process that was replaced and does not know it yet may still write. So
 each record carries a *mark* in a header: how far the ledger was folded when it was written, and which life of the state
 it belongs to. A checkpoint is its changes and, once all of them are acknowledged, a *seal*: a record that says that
-everything up to there is on the changelog.
+everything up to there is on the changelog, and under which application id it was kept.
 
 State is a function of the ledger up to an offset, whoever folded it. Therefore
 
@@ -99,6 +99,8 @@ class Restored:
     contested: dict[bytes, Value] = field(default_factory=dict)
     """Of keys that somebody wrote with a mark no lower than the record that counts, sealed or not: the value that
     counts. To be written over before another seal stands."""
+    sealed_by: bytes = b""
+    """The application id that the highest seal names; empty if it names none."""
 
 
 class _Entry(NamedTuple):
@@ -112,6 +114,7 @@ class Restoring:
 
     era_max: int = -1
     _seal: Mark | None = None
+    _sealed_by: bytes = b""
     _last_seal: Mark | None = None
     _entries: dict[bytes, list[_Entry]] = field(default_factory=dict)
     _beaten: set[bytes] = field(default_factory=set)
@@ -123,7 +126,7 @@ class Restoring:
         if key == SEAL_KEY:
             self._last_seal = mark
             if self._seal is None or rank >= self._seal.rank:
-                self._seal = mark
+                self._seal, self._sealed_by = mark, value or b""
             return
         entries = self._entries.setdefault(key, [])
         entries.append(_Entry(mark, value))
@@ -157,7 +160,7 @@ class Restoring:
         again: list[tuple[bytes, Value, Mark]] = []
         contested: dict[bytes, Value] = {}
         if self._seal is not None and self._seal is not self._last_seal:
-            again.append((SEAL_KEY, b"", self._seal))
+            again.append((SEAL_KEY, self._sealed_by, self._seal))
         for key, entries in self._entries.items():
             counts = self._that_counts(entries)
             if self._is_contested(entries, counts):
@@ -168,7 +171,7 @@ class Restoring:
                 again.append((key, counts.value, counts.mark))
             if counts.value is not None:
                 state[key] = counts.value
-        return Restored(state, self.sealed, self.era_max, frozenset(self._entries), again, contested)
+        return Restored(state, self.sealed, self.era_max, frozenset(self._entries), again, contested, self._sealed_by)
 
     def _is_contested(self, entries: list[_Entry], counts: _Entry | None) -> bool:
         sealed = self.sealed

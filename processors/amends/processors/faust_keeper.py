@@ -57,6 +57,7 @@ class FaustKeeper:
         """Checkpoints that were begun."""
         self.kept = 0
         self._ends = False
+        self._seal = taken.application_id.encode()
         self._era = taken.era
         self._again = taken.again
         self._contested = taken.contested
@@ -143,7 +144,7 @@ class FaustKeeper:
         await self._awake()
         if self.is_dropped:
             return
-        await self.write([(SEAL_KEY, b"", mark)])
+        await self.write([(SEAL_KEY, self._seal, mark)])
         self._took_ms = int((time.monotonic() - began_at) * 1000)
         self._faults(AFTER_CHECKPOINT)
         self.tenure.kept(cut)

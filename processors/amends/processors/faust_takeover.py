@@ -16,7 +16,7 @@ from amends.kafka.owned import HEAD
 from amends.kafka.reader import PartitionReader
 from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
-from amends.processors.engine import FoldFactory
+from amends.processors.engine import ApplicationIdError, FoldFactory
 from amends.processors.faust_changelog import LEFT_KEY, Mark, Rank, Restored, Restoring, Value, mark_of
 from amends.processors.restoring import (
     InterruptedTakeoverError,
@@ -45,6 +45,7 @@ class Taken:
     is_passed: bool = False
     contested: dict[bytes, Value] = field(default_factory=dict)
     sealed: Rank | None = None
+    application_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +65,7 @@ class FaustTakeover:
         """Return the partitions with their state. Blocks; at the speed of the changelog.
 
         Raises:
+            ApplicationIdError: the state is that of another group.
             LedgerHoleError: facts that were not folded are gone.
             StateUnreadableError: somebody else wrote to the changelog.
             InterruptedTakeoverError: `progressed` said so.
@@ -82,10 +84,21 @@ class FaustTakeover:
         stands = committed_offsets(self.kafka, self.group, [TopicPartition(ledger, p) for p in partitions])
         passed = {place.partition: offset for place, offset in stands.items()}
         return [
-            replace(each, is_passed=passed.get(each.tenure.partition, 0) > each.tenure.next_offset) for each in taken
+            replace(
+                each,
+                application_id=self.group,
+                is_passed=passed.get(each.tenure.partition, 0) > each.tenure.next_offset,
+            )
+            for each in taken
         ]
 
     def _taken(self, reader: PartitionReader, partition: int, end: int, found: Restored, *, refold: bool) -> Taken:
+        if not refold and found.sealed_by not in (b"", self.group.encode()):
+            raise ApplicationIdError(
+                f"the state of ledger partition {partition} is kept by {found.sealed_by.decode(errors='replace')}, and "
+                f"AMENDS_PROCESSOR__APPLICATION_ID is {self.group}: two groups can't share a changelog. Set it as the "
+                "others have it; or, to change it, stop every other processor and start once with --refold"
+            )
         begins, ends = reader.watermarks(TopicPartition(self.kafka.topics.ledger, partition))
         kept = None if refold or found.sealed is None else found.sealed.folded_to + 1
         next_offset = first_offset(partition, kept, begins, ends)

@@ -177,8 +177,8 @@ def _end_without_order(exit_code: int) -> None:
 def _as_failure(worker: ProcessorWorker, settings: ProcessorSettings) -> EngineError | None:
     """Return why Faust crashed, in words; None if it did not."""
     reason = worker.reason
-    if reason is None:
-        return None
+    if reason is None or isinstance(reason, EngineError):
+        return reason
     if isinstance(reason, InconsistentGroupProtocolError):
         return TwoEnginesError(two_engines_in_words(FAUST, settings.application_id))
     failure = _told("Faust ended", reason)

@@ -14,7 +14,7 @@ from amends.kafka.seldom import collect_seldom
 from amends.kafka.servers import kafka_of_settings
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.processors.breakers import BreakerTerms
-from amends.processors.engine import EngineError, FoldFactory
+from amends.processors.engine import EngineError, FoldFactory, SettingsRefusedError
 from amends.processors.partition import Partition
 from amends.processors.settings import ProcessorSettings
 from amends.processors.start import check_start, learn_schemas
@@ -28,15 +28,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-EXIT_SETTINGS = 2
+EXIT_SETTINGS = SettingsRefusedError.exit_code
 SWITCH_INTERVAL_S = 0.0003
 """The client's threads share the interpreter with the fold; with the default of 5 ms each answer waits for it."""
-
-
-class SettingsRefusedError(EngineError):
-    """A setting is missing."""
-
-    exit_code = EXIT_SETTINGS
 
 
 class NoFaustError(EngineError):

@@ -13,7 +13,7 @@ from amends.processors.engine_change import (
     leave_other_engine,
     refuse_loss,
     refuse_other_engine,
-    refuse_two_engines,
+    refuse_strangers,
     require_sight_of_other_engine,
 )
 from amends.processors.settings import ProcessorSettings
@@ -63,6 +63,7 @@ def check_start(
     Raises:
         RightMissingError: Kafka does not let it in, or grants it too little.
         TopicsRefusedError: topics are missing or wrong, or may not be looked at.
+        ApplicationIdError: processors of another ledger are at work under this id.
         TwoEnginesError: processors of another engine are at work.
         OtherEngineError: another engine has folded this ledger last, and it is not to `refold`.
         RefoldLosesError: it is to `refold`, and the ledger holds neither start nor Carry of a workflow that is open;
@@ -72,7 +73,7 @@ def check_start(
     try:
         rights = rights_of(Part.PROCESSOR, kafka, application_id=application_id, engine=engine)
         require_topics(kafka, rights, engine)
-        refuse_two_engines(kafka, engine, application_id)
+        refuse_strangers(kafka, engine, application_id)
         if not refold:
             refuse_other_engine(kafka, engine)
             return

@@ -6,10 +6,12 @@ import logging
 import time
 from collections.abc import Callable
 
+from amends.kafka.errors import SettingsWrong
 from amends.kafka.health import HealthServer
 from amends.kafka.reaching import ReachingHealthServer, reach_of
 from amends.kafka.schema_registry_opening import with_schema_registry, with_schema_registry_metrics
 from amends.kafka.settings import KafkaSettings
+from amends.processors.engine import SettingsRefusedError
 from amends.processors.health import ProcessorHealth, prometheus_metrics
 from amends.processors.settings import ProcessorSettings
 from amends.processors.watchdog import Progress, WatchdogThread
@@ -25,16 +27,19 @@ def watchdog(settings: ProcessorSettings, progress: Callable[[], Progress]) -> W
 def health_server(
     kafka: KafkaSettings, settings: ProcessorSettings, progress: Callable[[], Progress]
 ) -> HealthServer | None:
-    """Start `/healthz` and `/metrics`; return None if the settings want none."""
+    """Start `/healthz` and `/metrics`; return None if the settings want none. Raises SettingsRefusedError."""
     if settings.health_port is None:
         return None
-    server = ReachingHealthServer(
-        reach_of(kafka),
-        with_schema_registry(ProcessorHealth(progress, settings.stall_ms // 2, _monotonic_ms)),
-        with_schema_registry_metrics(prometheus_metrics(progress)),
-        host=settings.health_host,
-        port=settings.health_port,
-    ).start()
+    try:
+        server = ReachingHealthServer(
+            reach_of(kafka),
+            with_schema_registry(ProcessorHealth(progress, settings.stall_ms // 2, _monotonic_ms)),
+            with_schema_registry_metrics(prometheus_metrics(progress)),
+            host=settings.health_host,
+            port=settings.health_port,
+        ).start()
+    except SettingsWrong as wrong:
+        raise SettingsRefusedError(str(wrong)) from wrong
     logger.info("/healthz and /metrics on http://%s:%d", settings.health_host, server.port)
     return server
 

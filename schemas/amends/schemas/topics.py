@@ -62,10 +62,11 @@ class Topics:
         """
         record_bytes = {"max.message.bytes": "1048588"}
         large = {"max.message.bytes": "2097152"}
-        kept = {"cleanup.policy": "delete", "retention.ms": str(30 * DAY_MS), **large}
+        by_time = {"cleanup.policy": "delete", "retention.bytes": "-1"}  # a size would end it sooner, and unseen
+        kept = {**by_time, "retention.ms": str(30 * DAY_MS), **large}
         compacted = {"cleanup.policy": "compact", **record_bytes}
         ledger = {
-            "cleanup.policy": "delete",
+            **by_time,
             "retention.ms": str(ledger_retention_ms),
             "message.timestamp.type": "LogAppendTime",
             **record_bytes,

@@ -8,13 +8,13 @@ import re
 import typing
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Annotated, Any, cast
-from urllib.parse import quote, quote_plus
 
 from pydantic import BaseModel, SecretBytes, SecretStr
 
 from amends.tools.errors import ContractError
 
 AnyCallable = Callable[..., Any]
+_RESERVED = re.compile(rb"[^\w.~-]")  # what a URL spells with a percent sign: RFC 3986, 2.3
 
 
 class Secret:
@@ -78,8 +78,8 @@ def _parts_of(value: object) -> Iterable[object] | None:
 
 
 def _spellings(text: str) -> set[str]:
-    data = text.encode("utf-8", "replace")
-    return {text, text.strip(), repr(text)[1:-1], json.dumps(text)[1:-1], quote(data, safe=""), quote_plus(data)}
+    in_url = _RESERVED.sub(lambda found: b"%%%02X" % ord(found[0]), text.encode("utf-8", "replace")).decode()
+    return {text, text.strip(), repr(text)[1:-1], json.dumps(text)[1:-1], in_url, in_url.replace("%20", "+")}
 
 
 def is_secret(hint: Any) -> bool:
