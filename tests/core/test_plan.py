@@ -867,6 +867,56 @@ def test_nothing_is_undone_that_may_be_gone_with_what_the_agent_cancelled_before
     assert (commanded(on), on.incidents()["undo_failed"]) == ([], "CLOSED")
 
 
+def nested(on: Ledger) -> None:
+    """A booking covers a cart, and that an item, which stands behind a savepoint; the booking is being cancelled."""
+    book(on, "b1", "bk-1", booking(covers=("cart",)))
+    did(on, "cart", ["bk-1"], ["cart-1"], contract=covering("cart", "item"))
+    on.savepoint("s")
+    did(on, "item", ["cart-1"])
+    begin(on, "c1", ["bk-1"], contract=CANCEL)
+
+
+@pytest.mark.parametrize(("end", "undone"), [(StepStatus.SUCCEEDED, []), (StepStatus.FAILED, [["item"]])])
+def test_what_a_kept_booking_covers_waits_to_hear_of_its_cancellation_and_of_no_earlier_one(
+    end: StepStatus, undone: list[list[str]]
+) -> None:
+    on = ledger()
+    on.start()
+    did(on, "c0", ["bk-1"], contract=CANCEL)
+    nested(on)
+    on.undo_to("s")
+    assert commanded(on) == []
+    on.ended("c1", end)
+    assert (commanded(on), "undo_failed" in on.incidents()) == (undone, False)
+
+
+def test_the_loss_that_is_accepted_with_a_cancellation_reaches_all_that_is_covered_in_turn() -> None:
+    on = ledger()
+    on.start()
+    nested(on)
+    on.ended("c1", StepStatus.UNKNOWN)
+    fail(on)
+    on.wait(20_000)
+    on.resolve("c1", Decision.ACCEPT_LOSS, writer=Party.PERSON)
+    assert (commanded(on), on.phase) == ([], "CLOSED_WITH_LOSS")
+
+
+def test_a_turn_costs_the_same_for_each_cancelled_booking_however_many_share_their_account() -> None:
+    def cost(count: int) -> float:
+        on, calls = ledger(), Calls()
+        on.start()
+        for number in range(count):
+            arguments = f'{{"booking": "bk-{number}", "account": "acct-1"}}'.encode()
+            did(on, f"b{number}", ["acct-1"], contract=booking(), undo_arguments=arguments)
+            did(on, f"c{number}", ["acct-1", f"bk-{number}"], contract=CANCEL)
+        with calls.counted():
+            fail(on)
+        assert on.phase == "COMPENSATED"
+        return calls.made / count
+
+    assert cost(200) < 1.5 * cost(20)
+
+
 def test_one_cancellation_undoes_one_of_several_under_one_id() -> None:
     on = ledger()
     on.start()

@@ -56,7 +56,8 @@ def _bring_on_with_others(workflow: Workflow, number: int, before: Undo | None, 
     if workflow.header.observe:
         return
     steps, coverage = workflow.steps, workflow.coverage
-    undone = [steps[other] for other in sorted(coverage.undone_by(steps[number]))]
+    concerned = workflow.owing if coverage.kept_undone_by(steps[number]) else coverage.undone_by(steps[number])
+    undone = [steps[other] for other in sorted(concerned)]
     if number in workflow.condemned:
         elsewhere.close_undone_by_agent(workflow, steps[number], offset, at_ms)
         bring_on(workflow, number, offset, at_ms)
@@ -65,7 +66,7 @@ def _bring_on_with_others(workflow: Workflow, number: int, before: Undo | None, 
         bring_on(workflow, step.number, offset, at_ms)
     touched = [(number, before), *((step.number, step.undo) for step in undone)]
     changed = {other for other, was in touched if _has_changed(was, steps[other].undo)}
-    _tell_covered(workflow, sorted(changed | coverage.kept_undone_by(steps[number])), offset, at_ms)
+    _tell_covered(workflow, sorted(changed), offset, at_ms)
 
 
 def _has_changed(before: Undo | None, undo: Undo | None) -> bool:

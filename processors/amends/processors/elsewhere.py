@@ -60,10 +60,29 @@ class _Span(NamedTuple):
     since: int
     until: int
     by_agent_at_ms: int = 0
+    state: UndoState = UndoState.UNDONE  # LOSS: if at all
 
 
-_NEVER = _Span(NOWHERE, NOWHERE)
 _NO_END = 1 << 53
+
+
+class _Undoable:
+    """Steps by the call with which an agent would undo them. Each stands under the rarest of the ids that such a call
+    names: all may share that of their account."""
+
+    def __init__(self) -> None:
+        self.ids: dict[int, frozenset[str]] = {}
+        self._names: _Names = {}
+
+    def note(self, tool: str, step: Step) -> None:
+        ids = frozenset(ids_of_undo(step))
+        if ids and self.ids.get(step.number) != ids:
+            self.ids[step.number] = ids
+            _enter(self._names, tool, [min(ids, key=lambda name: len(self._names.get((tool, name), ())))], step)
+
+    def named_by(self, call: Step) -> set[int]:
+        uses = () if call.flow is None else call.flow.uses
+        return {number for number in _found(self._names, call.tool_name, uses) if self.ids[number].issubset(uses)}
 
 
 class Coverage:
@@ -71,15 +90,15 @@ class Coverage:
 
     def __init__(self) -> None:
         self._coverers: _Names = {}
-        self._undone_with: _Names = {}  # of condemned steps
-        self._kept: _Names = {}  # like these, of steps that cover others and that nobody condemned
+        self._undone_with = _Undoable()  # of condemned steps
+        self._kept = _Undoable()  # like these, of steps that cover others and that nobody condemned
         self._users: _Names = {}  # calls of the tools with which agents undo
         self._agent_tools: set[str] = set()
 
     @property
     def is_used(self) -> bool:
         """Whether any step declares such a thing."""
-        return bool(self._coverers or self._undone_with)
+        return bool(self._coverers or self._undone_with.ids)
 
     def note(self, step: Step, contract: Contract | None, steps: Iterable[Step], *, condemned: bool) -> None:
         """Take one of `steps`. What covers others may have been undone by its agent though nobody condemned it."""
@@ -88,7 +107,7 @@ class Coverage:
         for tool in contract.undo.covers:
             _enter(self._coverers, tool, _given(step), step)
         if tool := contract.undo.agent_tool:
-            _enter(self._undone_with if condemned else self._kept, tool, ids_of_undo(step), step)
+            (self._undone_with if condemned else self._kept).note(tool, step)
             if tool not in self._agent_tools:
                 self._agent_tools.add(tool)
                 for other in steps:
@@ -106,7 +125,7 @@ class Coverage:
 
     def kept_undone_by(self, step: Step) -> set[int]:
         """Return the steps that cover others, that nobody condemned, and that this one may have undone."""
-        return set() if step.flow is None else _found(self._kept, step.tool_name, step.flow.uses)
+        return self._kept.named_by(step)
 
     def coverers_of(self, step: Step, *, surely: bool = True) -> set[int]:
         """Return the steps whose undo may cover this one, `surely` whichever send took effect. Never one of class I."""
@@ -116,9 +135,7 @@ class Coverage:
 
     def undone_by(self, step: Step) -> set[int]:
         """Return the steps that this one, of an agent, may have undone."""
-        if not self._undone_with or step.flow is None:
-            return set()
-        return _found(self._undone_with, step.tool_name, step.flow.uses)
+        return self._undone_with.named_by(step)
 
 
 def _enter(names: _Names, tool: str, named: Iterable[str], step: Step) -> None:
@@ -212,22 +229,12 @@ def _can_be_closed(workflow: Workflow, step: Step) -> bool:
 
 
 def close_if_covered(workflow: Workflow, step: Step, at_ms: int) -> bool:
-    """Close a step that was undone with another, whose undo took; return whether it was."""
-    return any(
-        _close_with(workflow, step, coverer, _undone_within(workflow, coverer), UndoState.UNDONE, at_ms)
-        for coverer in _coverers(workflow, step)
-    )
-
-
-def _close_with(workflow: Workflow, step: Step, coverer: Step, span: _Span, state: UndoState, at_ms: int) -> bool:
-    """Close a step with `coverer`, which was undone within `span`, if that covers all that the step did; return whether
-    it does."""
-    if not _was_made_before(step, workflow.contract_of(step), span) or not _can_be_closed(workflow, step):
-        return False
-    whether = "" if state is UndoState.UNDONE else "if at all, "
-    evidence = f"{whether}undone with {coverer.tool_name} (step {coverer.step_id})"
-    workflow.put(_closed(step, state, span, evidence, at_ms))
-    return True
+    """Close a step of which all was undone with another, or accepted as lost with it; return whether it was."""
+    for coverer, span in _undoings(workflow, step) if _can_be_closed(workflow, step) else ():
+        if _was_made_before(step, workflow.contract_of(step), span):
+            workflow.put(_closed(step, span, f"undone with {coverer.tool_name} (step {coverer.step_id})", at_ms))
+            return True
+    return False
 
 
 def with_end_noted(coverer: Step, offset: int) -> Step:
@@ -242,17 +249,44 @@ def _has_taken(undo: Undo) -> bool:
     return undo.state is UndoState.UNDONE or (undo.state is UndoState.NOTHING and undo.doubt)
 
 
-def _undone_within(workflow: Workflow, step: Step) -> _Span:
-    """Return where the undo of a step stands that took, or, of one that nobody condemned, the agent's own. Of one that
-    only may have taken the beginning is NOWHERE: nothing is surely gone with it."""
-    undo = step.undo
-    if undo is not None:
-        return _Span(undo.covered_before if _has_taken(undo) else NOWHERE, undo.over_offset, undo.by_agent_at_ms)
-    if step.number in workflow.condemned:
-        return _NEVER
-    cancellers = _cancellers(workflow, step)
-    known = [_span_of(other) for other in cancellers if standing(other) is Standing.PRESENT]
-    return min(known, default=_Span(NOWHERE, _NO_END) if cancellers else _NEVER)
+def _undoings(workflow: Workflow, step: Step, *, surely: bool = True) -> Iterator[tuple[Step, _Span]]:
+    """Yield what covers a step and was undone, by amends or by its agent, and where that stands."""
+    for coverer in _coverers(workflow, step, surely=surely):
+        undo = coverer.undo
+        if undo is not None and (_has_taken(undo) or undo.by_agent_at_ms):
+            state = UndoState.UNDONE if _has_taken(undo) else UndoState.LOSS
+            yield coverer, _Span(undo.covered_before, undo.over_offset, undo.by_agent_at_ms, state)
+    for coverer, canceller in _kept_and_cancelled(workflow, step, surely=surely):
+        if standing(canceller) is Standing.PRESENT:
+            yield coverer, _span_of(canceller)
+        elif not _is_being_found_out(workflow, canceller, step):
+            yield coverer, _Span(NOWHERE, _NO_END)  # nothing is surely gone with it, and anything may be
+
+
+def _kept_and_cancelled(workflow: Workflow, step: Step, *, surely: bool) -> Iterator[tuple[Step, Step]]:
+    """Yield what nobody condemned and covers a step, itself or through others, with each call of its agent that may
+    have undone it."""
+    below, seen = [step], set[int]()
+    while below:
+        for coverer in _coverers(workflow, below.pop(), surely=surely):
+            if coverer.number not in workflow.condemned and coverer.number not in seen:
+                seen.add(coverer.number)
+                below.append(coverer)
+                yield from ((coverer, canceller) for canceller in _cancellers(workflow, coverer))
+
+
+def waits_for_agents_undo(workflow: Workflow, step: Step) -> bool:
+    """Whether it is still being found out if the agent has undone what covers this step, before its savepoint."""
+    return any(
+        _is_being_found_out(workflow, call, step) for _, call in _kept_and_cancelled(workflow, step, surely=False)
+    )
+
+
+def _is_being_found_out(workflow: Workflow, call: Step, step: Step) -> bool:
+    """Whether `step` can wait to hear what became of a call. Not of an earlier one that is unknown: to be sent again,
+    that would wait for the step in turn."""
+    climbs = standing(call) is Standing.UNKNOWN and call.number in workflow.condemned and call.undo is None
+    return (climbs and call.first_offset > step.first_offset) or standing(call) is Standing.OPEN
 
 
 def _cancellers(workflow: Workflow, step: Step) -> list[Step]:
@@ -261,14 +295,17 @@ def _cancellers(workflow: Workflow, step: Step) -> list[Step]:
     if contract is None or contract.undo is None or not contract.undo.agent_tool:
         return []
     numbers = workflow.coverage.users_of(contract.undo.agent_tool, ids_of_undo(step))
-    return [workflow.steps[n] for n in sorted(numbers) if standing(workflow.steps[n]) is not Standing.ABSENT]
+    calls, made_at = (workflow.steps[number] for number in sorted(numbers)), first_sent(step)
+    later = (call for call in calls if any(attempt.started_offset > made_at for attempt in _made(call)))
+    return [call for call in later if standing(call) is not Standing.ABSENT]
 
 
 def _span_of(canceller: Step) -> _Span:
     """Return where an agent's own undo took effect. Without an answer it may have landed behind any later call."""
     answered = (a.ended_offset for a in canceller.attempts if a.state is AttemptState.SUCCEEDED)
     until = max(min(answered, default=_NO_END), canceller.outcome_offset)
-    return _Span(canceller.first_offset, until, canceller.first_at_ms)
+    state = UndoState.UNDONE if standing(canceller) is Standing.PRESENT else UndoState.LOSS
+    return _Span(canceller.first_offset, until, canceller.first_at_ms, state)
 
 
 def _made(step: Step) -> Iterator[Attempt]:
@@ -302,30 +339,20 @@ def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_m
     """The agent made `canceller`: whatever it undid is undone, and it is no effect to be undone itself. Return what was
     closed, as it was before."""
     numbers = workflow.coverage.undone_by(canceller)
-    if not numbers or canceller.flow is None:
+    if not numbers:
         return []
     if not _can_be_closed(workflow, canceller) and not _is_left_standing(canceller):
         return []
-    is_known = standing(canceller) is Standing.PRESENT
     closed: dict[tuple[str, ...], Step] = {}
     for step in sorted((workflow.steps[n] for n in numbers), key=lambda s: s.first_offset, reverse=True):
         ids = tuple(sorted(ids_of_undo(step)))
-        if step.first_offset >= first_sent(canceller) or ids in closed:
-            continue
-        if not set(ids) <= set(canceller.flow.uses) or not _can_be_closed(workflow, step):
-            continue
-        closed[ids] = step
-        whether = "" if is_known else "if at all, "
-        evidence = f"{whether}undone by the agent itself with {canceller.tool_name} (step {canceller.step_id})"
-        state = UndoState.UNDONE if is_known else UndoState.LOSS
-        workflow.put(_closed(step, state, _span_of(canceller), evidence, at_ms))
-        if not is_known:
-            for other in [workflow.steps[n] for n in sorted(workflow.owing)]:
-                if step.number in workflow.coverage.coverers_of(other) and step.first_offset < other.first_offset:
-                    _close_with(workflow, other, step, _span_of(canceller), state, at_ms)
+        if step.first_offset < first_sent(canceller) and ids not in closed and _can_be_closed(workflow, step):
+            closed[ids] = step
+            evidence = f"undone by the agent itself with {canceller.tool_name} (step {canceller.step_id})"
+            workflow.put(_closed(step, _span_of(canceller), evidence, at_ms))
     if closed:
         evidence = "the agent undid earlier steps with it"
-        workflow.put(_closed(canceller, UndoState.NOTHING, _Span(offset + 1, NOWHERE), evidence, at_ms))
+        workflow.put(_closed(canceller, _Span(offset + 1, NOWHERE, state=UndoState.NOTHING), evidence, at_ms))
     return list(closed.values())
 
 
@@ -342,11 +369,12 @@ def close_if_agent_undid(workflow: Workflow, step: Step, offset: int, at_ms: int
     return [closed for other in cancellers for closed in close_undone_by_agent(workflow, other, offset, at_ms)]
 
 
-def _closed(step: Step, state: UndoState, span: _Span, evidence: str, at_ms: int) -> Step:
+def _closed(step: Step, span: _Span, how: str, at_ms: int) -> Step:
+    evidence = f"if at all, {how}" if span.state is UndoState.LOSS else how
     undo = step.undo or Undo()
     closed = replace(
         undo,
-        state=state,
+        state=span.state,
         covered_before=span.since,
         over_offset=span.until,
         by_agent_at_ms=span.by_agent_at_ms,
@@ -379,9 +407,7 @@ def with_doubt(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
 
 def _perhaps_undone_with(workflow: Workflow, step: Step, undo: Undo) -> Iterator[Step]:
     began = min((a.started_offset for a in _made(step) if not is_covered(a, undo)), default=_NO_END)
-    for coverer in _coverers(workflow, step, surely=False):
-        if began < _undone_within(workflow, coverer).until:
-            yield coverer
+    yield from (coverer for coverer, span in _undoings(workflow, step, surely=False) if began < span.until)
     for canceller in _cancellers(workflow, step):
-        if first_sent(canceller) <= step.first_offset and any(began < a.started_offset for a in _made(canceller)):
+        if first_sent(canceller) <= step.first_offset and not _is_being_found_out(workflow, canceller, step):
             yield canceller

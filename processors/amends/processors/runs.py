@@ -15,6 +15,7 @@ from heapq import heappop, heappush
 
 from amends.processors.chain import Chain
 from amends.processors.dependencies import Dependencies, Rank
+from amends.processors.elsewhere import waits_for_agents_undo
 from amends.processors.state import CLOSED_UNDO, Step, UndoState, arguments_of, has_open_attempt, settles_at_ms
 from amends.processors.undos import given_up_at_ms
 from amends.processors.windows import is_closed
@@ -81,7 +82,7 @@ def _of_tool(
         contract = workflow.contract_of(step)
         if step.child is not None and step.undo is not None and step.undo.state is UndoState.DUE:
             made.children.append(step)
-        if contract is None or has_open_attempt(step):
+        if contract is None or _waits_for_a_call(workflow, step):
             continue
         if step.undo is not None and step.undo.state is UndoState.OPEN:
             free -= 1
@@ -96,6 +97,11 @@ def _of_tool(
             elif due_ms is not None:
                 found.append((rank, step, contract))
     return found[: max(0, free)]
+
+
+def _waits_for_a_call(workflow: Workflow, step: Step) -> bool:
+    """Whether the end of a call decides what there is to undo."""
+    return has_open_attempt(step) or (workflow.coverage.is_used and waits_for_agents_undo(workflow, step))
 
 
 def _due_at_ms(step: Step, contract: Contract, now_ms: int) -> int | None:
@@ -137,7 +143,7 @@ def _run(workflow: Workflow, dependencies: Dependencies | Chain, step: Step, con
 def _member(workflow: Workflow, number: int, lane: str, now_ms: int) -> tuple[Step, Contract] | None:
     step = workflow.steps[number]
     contract = workflow.contract_of(step)
-    if contract is None or lane_of(contract) != lane or has_open_attempt(step):
+    if contract is None or lane_of(contract) != lane or _waits_for_a_call(workflow, step):
         return None
     due_ms = _due_at_ms(step, contract, now_ms)
     return (step, contract) if due_ms is not None and due_ms <= now_ms else None
