@@ -6,8 +6,8 @@ import contextlib
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Annotated, NewType, TypedDict
-from urllib.parse import urlencode
+from typing import TYPE_CHECKING, Annotated, Generic, NewType, TypedDict, TypeVar
+from urllib.parse import quote, urlencode
 
 import pytest
 from pydantic import BaseModel, SecretStr
@@ -17,9 +17,13 @@ from amends.producers import workflow
 from amends.producers.testing import memory_runtime
 from amends.schemas.codec import encode
 from amends.tools import ContractError, Secret, irreversible, read_only, secret
-from amends.tools.secrecy import is_secret
+from amends.tools.secrecy import is_secret, texts_of, without
 
-PASSWORD = 'hunter2 "ä\\\n'
+if TYPE_CHECKING:
+    from decimal import Decimal
+
+T = TypeVar("T")
+PASSWORD = 'hunter2/ "ä\\\n'
 Password = TypeAliasType("Password", Annotated[str, Secret])
 Token = NewType("Token", SecretStr)
 
@@ -32,6 +36,11 @@ class Login(BaseModel):
 class Account:
     others: list[Account]
     login: Login | None
+    balance: Decimal | None = None
+
+
+class Box(BaseModel, Generic[T], extra="allow"):
+    content: T
 
 
 class Form(TypedDict):
@@ -64,7 +73,7 @@ def assert_fails_without_the_secret() -> Iterator[None]:
     assert b"hunter2" not in written
 
 
-@pytest.mark.parametrize("hint", [Password, Token, Login, Account, Form, dict[str, list[Form]]])
+@pytest.mark.parametrize("hint", [Password, Token, Login, Account, Box[Login], Form, dict[str, list[Form]]])
 def test_a_mark_counts_behind_an_alias_and_on_a_field(hint: object) -> None:
     assert is_secret(hint)
 
@@ -73,7 +82,7 @@ def test_a_model_whose_secret_masks_itself_is_recorded() -> None:
     assert not is_secret(Masked)
 
 
-@pytest.mark.parametrize("spelt", [str, repr, str.strip, json.dumps, lambda text: urlencode({"password": text})])
+@pytest.mark.parametrize("spelt", [str, repr, str.strip, json.dumps, quote, lambda text: urlencode({"password": text})])
 def test_a_field_of_a_secret_is_in_no_error_however_that_spells_it(spelt: Callable[[str], str]) -> None:
     with assert_fails_without_the_secret():
         log_in(Account([], Login(password=PASSWORD)), spelt)
@@ -93,3 +102,18 @@ def test_the_secret_of_a_workflow_within_is_in_no_error_of_the_one_around_it(*, 
 def test_a_mark_above_the_decorator_of_the_tool_is_refused() -> None:
     with pytest.raises(ContractError, match="below the tool's decorator"):
         secret("spelt")(log_in)
+
+
+@irreversible("secrecy.unmask")
+def unmask(masked: Masked) -> None:
+    raise ValueError(f"refused: {masked.password.get_secret_value()}")
+
+
+def test_a_field_that_masks_itself_is_in_no_error() -> None:
+    with assert_fails_without_the_secret():
+        unmask(Masked(password=SecretStr(PASSWORD), next=None))
+
+
+def test_all_fields_of_a_secret_go_and_short_ones_leave_other_words_whole() -> None:
+    texts = texts_of(Box[int].model_validate({"content": 3, "mode": "r", "token": "hunter2"}))
+    assert without(texts, "503 for order 3, xhunter2") == "503 for order (secret), x(secret)"

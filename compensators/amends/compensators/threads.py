@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, ContextVar, copy_context
@@ -25,7 +26,7 @@ class NotingExecutor(ThreadPoolExecutor):
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future = super().submit(fn, *args, **kwargs)
         started = _started.get()
-        if started is not None:
+        if started is not None and fn not in (socket.getaddrinfo, socket.getnameinfo):  # the loop's own send nothing
             started[:] = [*(other for other in started if not other.done()), future]
         return future
 

@@ -32,6 +32,7 @@ from amends.tools.resolve import (
     written_by_call,
 )
 from amends.tools.returned import reported_error
+from amends.tools.secrecy import without
 
 MESSAGE_CHARACTERS_MAX = 2_000
 RESOURCE_IDS_MAX = 100
@@ -233,9 +234,7 @@ def failure(error: BaseException, secrets: Collection[str] = ()) -> Failure:
 
 def redacted(message: str, secrets: Collection[str]) -> str:
     """Return a message as the ledger takes it, without `secrets`."""
-    for secret in sorted(filter(None, tuple(secrets)), key=len, reverse=True):  # a longer one may hold a shorter one
-        message = message.replace(secret, "(secret)")
-    return _text(message)
+    return _text(without(secrets, message))
 
 
 def _succeeded(started: StepEvent, call: Call, result: Returned, limits: Limits, wall_ms: int) -> StepEvent:

@@ -97,6 +97,7 @@ class Session:
         self.live: _Live | None = None
         self._options = options
         self._begun = False
+        self._secrets_around: set[str] = set()
 
     @property
     def scope(self) -> Scope:
@@ -166,7 +167,8 @@ class Session:
             mark=runtime.next_attempt(),
         )
         self.live = _Live(Scope(opening, runtime), runtime, observe)
-        self.scope.secrets = secrets_here()
+        self._secrets_around = secrets_here()
+        self.scope.secrets.update(self._secrets_around)
         return open_flow(opening, None if observe else options.parent or parent)
 
     def _terms(self, runtime: Runtime) -> ScopeTerms:
@@ -270,6 +272,8 @@ class Session:
             self.outcome = LeftOpen("AMENDS_MODE=off")
             return None
         scope = self.scope
+        if error is not None:  # it goes on to the workflow around this one
+            self._secrets_around.update(scope.secrets)
         if scope.inherited():
             self.outcome = LeftOpen("the scope belongs to the process that opened it")
             return None

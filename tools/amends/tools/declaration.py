@@ -222,12 +222,12 @@ class Tool:
             filled = named if key_name is None else {**named, key_name: key}
             return function(*own, *positional, **filled)
 
-        if not self.shape.secrets:
+        if not self.shape.secrets and not self.shape.masking:
             return BoundCall(self, {n: snapshot(value) for n, value in given.items()}, options, invoke)
         hidden = {name: given[name] for name in self.shape.secrets}
         shown = {name: self._secret(name, hidden[name]) if name in hidden else v for name, v in given.items()}
         recorded = {name: snapshot(value) for name, value in shown.items()}  # the body may change what it was given
-        texts = {text for value in hidden.values() for text in texts_of(value)}
+        texts = {text for n in self.shape.masking.union(hidden) for text in texts_of(given[n], whole=n in hidden)}
         secrets_here().update(texts)  # also of a call that only reads, which no runner sees
         return BoundCall(self, recorded, options, invoke, tuple(sorted(texts, key=len, reverse=True)))
 

@@ -19,6 +19,7 @@ from amends.schemas.facts import UNKNOWN_OFFSET
 from amends.schemas.slots import quick
 from amends.tools import callbacks
 from amends.tools.errors import ContractError, OutsideWorkflow
+from amends.tools.secrecy import without
 
 if TYPE_CHECKING:
     from amends.tools.declaration import Tool
@@ -62,9 +63,7 @@ class BoundCall:
 
     def redact(self, text: str) -> str:
         """Return `text`, such as an exception's message, without the call's secrets."""
-        for value in self.secrets:
-            text = text.replace(value, "(secret)") if value else text
-        return text
+        return without(self.secrets, text)
 
 
 class Runner(Protocol):

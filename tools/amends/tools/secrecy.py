@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import inspect
 import json
 import re
 import typing
@@ -12,8 +13,10 @@ from typing import Annotated, Any, cast
 from pydantic import BaseModel, SecretBytes, SecretStr
 
 from amends.tools.errors import ContractError
+from amends.tools.hints import evaluated
 
 AnyCallable = Callable[..., Any]
+_SHORT_MAX = 3
 _RESERVED = re.compile(rb"[^\w.~-]")  # what a URL spells with a percent sign: RFC 3986, 2.3
 
 
@@ -52,16 +55,25 @@ def revealed(value: object) -> object:
     return reveal() if callable(reveal) else value
 
 
-def texts_of(value: object, within: tuple[int, ...] = ()) -> Iterator[str]:
-    """Yield the texts in a secret value that must not show up elsewhere, also as messages and URLs spell them."""
+def without(secrets: Iterable[str], message: str) -> str:
+    """Return a message without these texts. A very short one goes where it is a word: it is a part of many."""
+    found = sorted((text for text in tuple(secrets) if text and text in message), key=len, reverse=True)
+    patterns = (re.escape(text) if len(text) > _SHORT_MAX else rf"(?<!\w){re.escape(text)}(?!\w)" for text in found)
+    return re.sub("|".join(patterns), "(secret)", message) if found else message
+
+
+def texts_of(value: object, within: tuple[int, ...] = (), *, whole: bool = True) -> Iterator[str]:
+    """Yield the texts in a value that must not show up elsewhere, also as messages and URLs spell them: all where it is
+    a secret as a `whole`, else those that pydantic masks."""
+    whole = whole or isinstance(value, SecretStr | SecretBytes)
     value = revealed(value)
     parts = _parts_of(value)
     if parts is not None:
         for part in () if id(value) in within else parts:
-            yield from texts_of(part, (*within, id(value)))
-    elif isinstance(value, bytes):
+            yield from texts_of(part, (*within, id(value)), whole=whole)
+    elif whole and isinstance(value, bytes):
         yield from filter(None, (repr(value)[2:-1], *_spellings(value.decode("utf-8", "replace"))))
-    elif value is not None:
+    elif whole and value is not None:
         yield from filter(None, _spellings(str(value)))
 
 
@@ -71,7 +83,7 @@ def _parts_of(value: object) -> Iterable[object] | None:
     if isinstance(value, list | tuple | set | frozenset):
         return cast("Iterable[object]", value)
     if isinstance(value, BaseModel):
-        return vars(value).values()
+        return [*vars(value).values(), *(value.model_extra or {}).values()]
     if dataclasses.is_dataclass(value):
         return [getattr(value, field.name, None) for field in dataclasses.fields(value)]
     return None
@@ -79,42 +91,56 @@ def _parts_of(value: object) -> Iterable[object] | None:
 
 def _spellings(text: str) -> set[str]:
     in_url = _RESERVED.sub(lambda found: b"%%%02X" % ord(found[0]), text.encode("utf-8", "replace")).decode()
-    return {text, text.strip(), repr(text)[1:-1], json.dumps(text)[1:-1], in_url, in_url.replace("%20", "+")}
+    quoted = (repr(text)[1:-1], json.dumps(text)[1:-1])
+    return {text, text.strip(), *quoted, in_url, in_url.replace("%20", "+"), in_url.replace("%2F", "/")}
 
 
 def is_secret(hint: Any) -> bool:
-    """Whether an argument of this type is a secret as a whole: it is marked, or any field in it is."""
-    return _holds_secret(hint, set(), is_field=False)
+    """Whether an argument of this type is a secret as a whole: it is marked or masked, or any field in it is marked. A
+    field that pydantic masks hides itself, and the rest of its model is recorded."""
+    return any(_is_mark(part) or (_is_mask(part) and not is_field) for part, is_field in _types_in(hint, set()))
 
 
-def _holds_secret(hint: Any, seen: set[int], *, is_field: bool) -> bool:
-    """A field that pydantic masks hides itself, and the rest of its model is recorded."""
-    if isinstance(hint, typing.ForwardRef):
-        hint = hint.__forward_arg__
-    if isinstance(hint, str):  # not understood: rather a digest too many than a secret on the ledger
-        return re.search(r"\bSecret\b" if is_field else "Secret", hint) is not None
-    if hint in (SecretStr, SecretBytes):
-        return not is_field
-    origin, parts = typing.get_origin(hint), typing.get_args(hint)
-    if origin is Annotated:
-        is_marked = any(mark is Secret or isinstance(mark, Secret) for mark in parts[1:])
-        return is_marked or _holds_secret(parts[0], seen, is_field=is_field)
-    if origin is typing.Literal:
-        return False
-    if origin is not None:
-        return any(_holds_secret(part, seen, is_field=is_field) for part in (origin, *parts))
-    if id(hint) in seen:
-        return False
-    seen.add(id(hint))
-    return any(_holds_secret(part, seen, is_field=is_field or isinstance(hint, type)) for part in _made_of(hint))
+def holds_masked(hint: Any) -> bool:
+    """Whether anything in a value of this type may be a secret that pydantic masks."""
+    return any(_is_mask(part) for part, _ in _types_in(hint, set()))
+
+
+def _is_mark(part: Any) -> bool:
+    if isinstance(part, str):  # not understood: rather a digest too many than a secret on the ledger
+        return re.search(r"\bSecret\b", part) is not None
+    return part is Secret or isinstance(part, Secret)
+
+
+def _is_mask(part: Any) -> bool:
+    return "Secret" in part if isinstance(part, str) else part is SecretStr or part is SecretBytes
+
+
+def _types_in(hint: Any, seen: set[int], *, is_field: bool = False) -> Iterator[tuple[Any, bool]]:
+    """Yield a type, and all types and marks that it is made of, each with whether it is of a field."""
+    yield hint.__forward_arg__ if isinstance(hint, typing.ForwardRef) else hint, is_field
+    origin = typing.get_origin(hint)
+    if origin is None and id(hint) not in seen:
+        parts, is_field = _made_of(hint), is_field or isinstance(hint, type)
+        seen.update([id(hint)] if parts else [])
+    else:  # texts are values of a Literal, or words of an Annotated
+        has_words = origin in (typing.Literal, Annotated)
+        parts = [part for part in (origin, *typing.get_args(hint)) if not (has_words and isinstance(part, str))]
+    for part in parts:
+        yield from _types_in(part, seen, is_field=is_field) if part is not None else ()
 
 
 def _made_of(hint: Any) -> list[Any]:
     """Return the types of a class's fields, or the one that an alias stands for."""
     try:
-        if isinstance(hint, type):
-            return list(typing.get_type_hints(hint, include_extras=True).values())
-        return [getattr(hint, name) for name in ("__value__", "__supertype__") if hasattr(hint, name)]
-    except Exception:  # annotations are arbitrary code: those that can't be evaluated are judged as they are written
-        bases = getattr(hint, "__mro__", ())
-        return [written for base in bases for written in vars(base).get("__annotations__", {}).values()]
+        if not isinstance(hint, type):
+            return [getattr(hint, name) for name in ("__value__", "__supertype__") if hasattr(hint, name)]
+        if issubclass(hint, BaseModel):
+            return [field.rebuild_annotation() for field in hint.model_fields.values()]
+        return [
+            evaluated(annotation, getattr(inspect.getmodule(base), "__dict__", {}))
+            for base in hint.__mro__
+            for annotation in inspect.get_annotations(base).values()
+        ]
+    except (NameError, ValueError):  # evaluated on demand, and of names that only type checkers know
+        return []

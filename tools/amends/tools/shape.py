@@ -11,14 +11,14 @@ import inspect
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
-from types import SimpleNamespace
 from typing import Any, Final, cast
 
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
 from pydantic.errors import PydanticSchemaGenerationError, PydanticUndefinedAnnotation
 
 from amends.tools.errors import ArgumentsDoNotFit, ContractError
-from amends.tools.secrecy import is_secret, secret_names
+from amends.tools.hints import evaluated
+from amends.tools.secrecy import holds_masked, is_secret, secret_names
 from amends.tools.step import Step
 
 AnyCallable = Callable[..., Any]
@@ -77,6 +77,7 @@ class Shape:
     key_name: str | None
     step_name: str | None
     secrets: frozenset[str]
+    masking: frozenset[str]  # those that may hold secrets which mask themselves
     asynchronous: bool
     signature: inspect.Signature  # the callable's own, whole
     returns: Any  # the hint of what a call gives, awaited
@@ -163,6 +164,7 @@ def shape_of(function: AnyCallable, *, handler: bool = False) -> Shape:
         key_name=key_name,
         step_name=step_name,
         secrets=frozenset(marked | {n for n in recorded if is_secret(hints[n])}),
+        masking=frozenset(n for n in recorded if holds_masked(hints[n])),
         asynchronous=_is_asynchronous(function, target, returns),
         signature=signature,
         returns=_awaited(returns),
@@ -198,12 +200,7 @@ def _hint(annotation: Any, target: object) -> Any:
     """The annotation as a type; the text itself where its names are not (yet) known; Any where there is none."""
     if annotation is inspect.Parameter.empty:
         return Any
-    holder = SimpleNamespace(__annotations__={"it": annotation})
-    try:
-        found = typing.get_type_hints(holder, globalns=getattr(target, "__globals__", {}), include_extras=True)
-        return found["it"]
-    except Exception:  # annotations are arbitrary code: one that can't be evaluated is only less to check
-        return annotation
+    return evaluated(annotation, getattr(target, "__globals__", {}))
 
 
 def _is_step(hint: Any) -> bool:
