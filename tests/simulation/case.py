@@ -3,6 +3,7 @@ the fold."""
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Set
 from dataclasses import dataclass
@@ -281,11 +282,13 @@ class Case:
         """Return the epoch in which the step of a deed was first started."""
         return self.starts[self.steps[reference]][0][0]
 
-    def condemned_by(self, turn: Turn, step_id: str) -> bool:
+    def condemned_by(self, turn: Turn, step_id: str, as_of: float = math.inf) -> bool:
         """The protocol's own words: a STARTED of an ended epoch, behind the savepoint if there is one."""
         if turn.final and turn.offset == NOWHERE:
             return True
-        return any(at > turn.offset and (turn.final or epoch <= turn.epoch) for epoch, at in self.starts[step_id])
+        return any(
+            as_of >= at > turn.offset and (turn.final or epoch <= turn.epoch) for epoch, at in self.starts[step_id]
+        )
 
     def is_condemned(self, workflow: Workflow, step_id: str) -> bool:
         return any(self.condemned_by(turn, step_id) for turn in workflow.header.turns)

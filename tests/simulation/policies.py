@@ -144,7 +144,7 @@ class _Account:
             step = self._workflow.find(step_id)
             if step is None or step.effect is not Effect.IRREVERSIBLE or at > offset:
                 continue
-            if any(at < offset and case.condemned_by(turn, step_id) for turn, at in case.turns[self._instance]):
+            if any(at < offset and case.condemned_by(turn, step_id, offset) for turn, at in case.turns[self._instance]):
                 continue
             is_known = case.sure[step_id].get(attempt, offset + 1) <= offset
             if not is_known or any(at <= offset for at in case.present[step_id]):

@@ -190,6 +190,11 @@ FORCED = {
     (720149, "drawn", "policies,families,forgetting"): "failed re-sends spent the agent's budget",
     (62003035, "usurped", "covering"): "a person had an undo tried again while the covering one ran",
     (70004361, "usurped", "covering,odd clocks,taking back"): "a call landed behind the agent's own undo: it stayed",
+    (
+        72011197,
+        "haunted",
+        "covering,odd tools,policies,savepoints,slow tools,taking back",
+    ): "the judge knew of a later send",
 }
 """Seeds that broke a promise once with these layers on a family, whatever is drawn for them."""
 
