@@ -134,6 +134,7 @@ MENDED = {
     40114074: "an undo compared with the before-image of a later send that was not made, and found nothing to do",
     40112204: "what had waited for a covering undo in vain was taken to be out of its row (the judge's fault)",
     40130305: "an outage let the facts of one agent through, and another was silent beside it (the harness's fault)",
+    40271509: "a deed was taken to be there that a stranger, and then a late repeat, wrote over (the world's fault)",
 }
 """Seeds beyond those below that broke a promise once."""
 

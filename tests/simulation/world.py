@@ -421,9 +421,10 @@ class World:
         """A repeat of a call sets what it set. What another had set since is there no more, and was not undone: a call
         that sets what others set, too, is declared to do nothing when it is repeated, and that is true of it alone."""
         value = self.read(register)
-        over = next((other for other in self.deeds if other is not deed and other.id == value), None)
-        if over is not None and over.is_there:
-            over.replaced_at_ms = now_ms
+        for other in self.deeds:
+            is_later = other.register == register and other.number > deed.number  # whoever has written over it since
+            if other.is_there and (is_later or other.id == value):
+                other.replaced_at_ms = now_ms
         deed.replaced_at_ms = None
         self._registers[register] = Written(now_ms, deed.id)
 
