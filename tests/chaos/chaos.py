@@ -211,10 +211,11 @@ class Chaos:
     def _judge(self, wrong: list[str], lasted_s: float) -> Verdict:
         verdict = Verdict(self.seed, *self.watch.counts(), asked=self.outside.asked, wrong=wrong)
         verdict.growth, verdict.growth_max = self.memory.growth(lasted_s), growth_max(verdict.begun, lasted_s)
+        grown = self.memory.unexplained(lasted_s, verdict.growth_max, disturbed=bool(self.faults.done))
         wrong += [
             f"the memory of {name} grew by {mb:.1f} MB a minute, at most {verdict.growth_max:.1f} is explained"
             for name, mb in verdict.growth.items()
-            if mb > verdict.growth_max
+            if name in grown
         ]
         verdict.faults.update({kind.value: count for kind, count in self.faults.done.items()})
         said = self.troupe.heard()

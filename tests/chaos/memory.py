@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import statistics
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import combinations
 from typing import NamedTuple
@@ -24,6 +25,11 @@ KEPT_KB = 5.0
 what has closed for an hour, as bytes: 2 to 3 kB each. One in ten workflows here waits for a person and is kept decoded,
 at 25 kB. A processor folds half of all: that makes 3 kB. One that kept all of them decoded held 12 kB for each, and is
 found; it did until 2026-12-24."""
+
+STEP_MB = {"processor": 100.0, "compensator": 10.0}
+"""What a part may take once where partitions move, which over a minute or two looks like a slope. With a state that did
+not grow a processor held 91 to 197 MB through 72 takeovers (Faust: 179 to 232 through 36), and 130 (185) after
+`malloc_trim`. Compensators that were spared for a quarter of an hour grew by 0.5 to 0.9 MB a minute, in such steps."""
 
 
 class Sample(NamedTuple):
@@ -50,13 +56,23 @@ class Memory:
     def growth(self, seconds: float) -> dict[str, float]:
         """Return by how many MB a minute each part grew in the later half of a run of `seconds`, if it lived for long
         enough."""
-        found: dict[str, float] = {}
+        return {name: _slope(later) * 60 for name, later in self._judged(seconds)}
+
+    def unexplained(self, seconds: float, mb_a_minute: float, *, disturbed: bool) -> list[str]:
+        """Return the parts that grew by more than so much; in a run that was `disturbed`, and by more than a step."""
+        found: list[str] = []
+        for name, later in self._judged(seconds):
+            beyond_mb = (_slope(later) - mb_a_minute / 60) * (later[-1].at_s - later[0].at_s)
+            if beyond_mb > (STEP_MB.get(name.partition("-")[0], 0) if disturbed else 0):
+                found.append(name)
+        return found
+
+    def _judged(self, seconds: float) -> Iterator[tuple[str, list[Sample]]]:
         for name, samples in self.samples.items():
             since_s = max(seconds / 2, samples[0].at_s + WARM_AFTER_S)
             later = [sample for sample in samples if sample.at_s >= since_s]
             if later and later[-1].at_s - later[0].at_s >= SEEN_FOR_S:
-                found[name] = _slope(later) * 60
-        return found
+                yield name, later
 
 
 def growth_max(workflows: int, seconds: float) -> float:

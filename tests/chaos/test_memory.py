@@ -41,3 +41,19 @@ def test_a_part_that_was_replaced_too_soon_is_not_judged() -> None:
 
 def test_more_workflows_may_leave_more() -> None:
     assert growth_max(0, 300) < growth_max(1_000, 300) < growth_max(1_000, 150)
+
+
+@pytest.mark.parametrize(
+    ("name", "mb_a_minute", "disturbed", "fails"),
+    [
+        ("compensator-1", 5, True, False),
+        ("compensator-1", 12, True, True),
+        ("agents-1", 3, True, True),
+        ("processor-1", 3, False, True),
+    ],
+)
+def test_only_where_partitions_move_a_step_in_two_minutes_is_no_leak(
+    name: str, mb_a_minute: float, *, disturbed: bool, fails: bool
+) -> None:
+    samples = held(lambda at_s: at_s * mb_a_minute / 60, until_s=RUN_S / 2 + 120).samples["part"]
+    assert Memory({name: samples}).unexplained(RUN_S, 2, disturbed=disturbed) == [name] * fails
