@@ -184,7 +184,7 @@ class Theatre:
             case Act.KILL_CALLER:
                 return self._kill_caller(run, strike, port)
             case Act.FREEZE_CALLER:
-                self._freeze_caller(run, strike, port)
+                return self._freeze_caller(run, strike, port)
         return False
 
     def _kill_caller(self, run: Run, strike: Strike, port: int) -> bool:
@@ -194,25 +194,27 @@ class Theatre:
             run.agent.kill()
             return True
         part = self._compensator(run, port)
-        if part is None:
-            return False
-        self._tell(f"it is {part.name}", run)
-        self.stage.kill(part)
+        if part is not None:
+            self._tell(f"it is {part.name}", run)
+            self.stage.kill(part)
         return True
 
-    def _freeze_caller(self, run: Run, strike: Strike, port: int) -> None:
+    def _freeze_caller(self, run: Run, strike: Strike, port: int) -> bool:
         if not strike.call.undoes:
             assert run.agent is not None
             pid = run.agent.pid
             signal_tree(pid, signal.SIGSTOP)
             threading.Timer(FROZEN_MS / 1000, signal_tree, (pid, signal.SIGCONT)).start()
-            return
+            return False
         part = self._compensator(run, port)
         if part is not None:
             self._tell(f"it is {part.name}", run)
             self.stage.freeze(part, FROZEN_MS)
+        return part is None
 
     def _compensator(self, run: Run, port: int) -> Part | None:
+        """Return who calls. The call of one who is gone is not to be passed on: the search may have held it for longer
+        than its remote has to settle (A1), and it would land behind the next attempt."""
         found = caller_of(port, list(self.stage.compensators))
         if found is None:
             self._tell("its caller is gone already", run)
