@@ -359,7 +359,8 @@ def test_a_ledger_has_one_application_id_and_an_application_id_one_ledger(world:
     world.await_folded(ledger.write(20))
     other = KafkaSettings(**(world.kafka.model_dump(exclude_unset=True) | {"topic_prefix": f"{ours}-staging"}))
     create_topics(other, engine)
-    for kafka, application_id in ((world.kafka, f"{ours}-second"), (other, ours)):
+    second = [(world.kafka, f"{ours}-second")] if engine == FAUST else []  # the other's: see test_processor.py
+    for kafka, application_id in (*second, (other, ours)):
         code, words = refused(kafka, AMENDS, engine, AMENDS_PROCESSOR__APPLICATION_ID=application_id)
         assert (code, "AMENDS_PROCESSOR__APPLICATION_ID" in words) == (78, True), words
     world.await_folded(ledger.write(20))
