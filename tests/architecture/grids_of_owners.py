@@ -11,6 +11,7 @@ from amends.compensators.effects import LedgerFact
 from amends.compensators.ownership import Lost, Owned, Released, standing_of_undo
 from amends.compensators.registry import ClaimRequest, Closing, MemoryRegistry, State
 from amends.schemas.facts import (
+    COVERED_BY,
     Decision,
     Fact,
     Party,
@@ -81,6 +82,9 @@ FOUND: Mapping[str, Fact | None] = {
     "UNDONE of an earlier attempt": _undo(UndoStatus.UNDONE, 1),
     "NOTHING_TO_UNDO, FAILED of an earlier attempt": _undo(UndoStatus.NOTHING_TO_UNDO, 1),
     "UNDONE of an earlier generation": _undo(UndoStatus.UNDONE, 4, 0),
+    "another began an undo that this one may cover, or the other way round": UndoEvent(
+        "w", "s9", 0, 0, UndoStatus.STARTED, "another", attributes={COVERED_BY: "s1"}
+    ),
     "a record nobody can read": None,
     "a step of the workflow started": StepEvent("w", "s9", "p", 0, StepStatus.STARTED, "tool"),
     "the workflow failed in the epoch of the command": WorkflowEvent("w", 1, WorkflowStatus.FAILED),

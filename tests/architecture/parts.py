@@ -39,6 +39,7 @@ PURE = (
     "amends.processors.closing",
     "amends.processors.condemned",
     "amends.processors.contracts",
+    "amends.processors.covered_order",
     "amends.processors.dependencies",
     "amends.processors.diagnosis",
     "amends.processors.echoing",

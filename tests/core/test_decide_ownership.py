@@ -8,6 +8,7 @@ from itertools import permutations, product
 import pytest
 from tests.core.stage import AS_OF, WORKFLOW_OFFSET, entry, resend, run_of
 
+from amends.compensators.attempt import Member
 from amends.compensators.effects import LedgerFact
 from amends.compensators.ownership import Lost, Owned, Released, resend_is_void, standing_of_undo
 from amends.schemas.facts import (
@@ -191,3 +192,19 @@ def test_a_resend_is_void_once_the_step_moved_on(fact: Fact | None, void: bool) 
     placed = [LedgerFact(AS_OF + 1, fact)]
     assert (resend_is_void(resend(), "mine", AS_OF + 2, placed) is not None) == void
     assert resend_is_void(resend(), "mine", AS_OF + 1, placed) is None
+
+
+@pytest.mark.parametrize(("first", "second"), [("cart", "item"), ("item", "cart")])
+def test_of_an_undo_and_one_that_may_cover_it_the_first_runs_unless_they_are_one_run(first: str, second: str) -> None:
+    entries = {
+        "cart": entry("cart"),
+        "item": replace(entry("item"), covered_by=("shop", "cart")),
+        "else": entry("else"),
+    }
+
+    def standing_behind(name: str, owner: str) -> type:
+        started = Member(COMMAND, entries[name], owner, 1).event(UndoStatus.STARTED)
+        return type(standing_of_undo(COMMAND, entries[second], "me", AS_OF + 2, [LedgerFact(AS_OF + 1, started)]))
+
+    assert standing_behind(first, "other") is Released
+    assert standing_behind(first, "me") is standing_behind("else", "other") is Owned

@@ -605,6 +605,19 @@ def test_a_call_that_raced_its_covering_undo_needs_no_person_where_a_second_undo
     assert (asks_first, on.incidents()) == ({item.verify is not None}, {})
 
 
+def test_a_call_between_two_attempts_of_its_covering_undo_is_in_doubt_where_the_first_may_have_taken() -> None:
+    on = ledger()
+    on.start()
+    did(on, "cart", ["c-1"], ["cart-1"], contract=covering("cart", "item"))
+    fail(on)
+    on.undo("cart", UndoStatus.STARTED)
+    on.undo("cart", UndoStatus.UNKNOWN)
+    did(on, "i1", ["cart-1"], contract=contract_of("item"))
+    on.undo("cart", UndoStatus.STARTED, attempt=1)
+    on.undo("cart", UndoStatus.UNDONE, attempt=1)
+    assert (on.phase, on.incidents()) == ("TURNED", {"undo_failed": "OPEN"})
+
+
 def test_a_call_that_began_behind_its_covering_undo_is_undone_alone() -> None:
     on = ledger()
     turned_twice(on)

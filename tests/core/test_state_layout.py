@@ -33,7 +33,7 @@ KEPT = (
 )
 """What stands in the changelog, by position."""
 
-LAYOUTS = {2: "83e72d024eafe992"}
+LAYOUTS = {2: "b76d747528ce5a3c"}
 """Of the names of all fields. A line for each layout; those of releases are never changed."""
 
 

@@ -87,9 +87,9 @@ FAMILIES: dict[str, Callable[..., Mix]] = {
 LAYERS = {"savepoints": 0.4, "odd tools": 0.4, "forgetting": 0.4, "odd clocks": 0.4, "families": 0.25, "budgets": 0.2}
 LAYERS |= {"slow tools": 0.2, "approvals": 0.15, "plans": 0.2, "standing alone": 0.3, "containing": 0.1}
 LAYERS |= {"folding anew": 0.1, "editing": 0.1, "retention": 0.1, "unread": 0.1}
-LAYERS |= {"policies": 0.25, "covering": 0.15, "taking back": 0.15, "hurried undos": 0.1}
+LAYERS |= {"policies": 0.25, "covering": 0.15, "taking back": 0.15, "hurried undos": 0.1, "entangled": 0.7}
 """What may come on top of a family of disturbances, and how often: each is drawn from a stream of its own."""
-SINCE = {"editing": 2_000_000, "retention": 3_000_000, "unread": 7_000_000}
+SINCE = {"editing": 2_000_000, "retention": 3_000_000, "unread": 7_000_000, "entangled": 100_000_000}
 SINCE |= dict.fromkeys(("policies", "covering", "taking back", "hurried undos"), 20_000_000)
 """From which seed on a layer may be drawn: a new one begins behind those that are kept, which stay what they were."""
 LOOKS_MS = 1_000
@@ -164,7 +164,7 @@ def drawn(
         scripts = [with_policies(script, rules) for script in scripts]
     if "covering" in layers:
         carts = Random(f"{seed} covering")
-        scripts = [with_covering(script, carts) for script in scripts]
+        scripts = [with_covering(script, carts, entangled="entangled" in layers) for script in scripts]
     if "taking back" in layers:
         regrets = Random(f"{seed} taking back")
         scripts = [with_taking_back(script, regrets) for script in scripts]

@@ -198,9 +198,9 @@ def with_policies(script: Script, chance: Random) -> Script:
     )
 
 
-def with_covering(script: Script, chance: Random) -> Script:
+def with_covering(script: Script, chance: Random, *, entangled: bool) -> Script:
     """Let the undo of a call undo what was made later of what it made, too: the cart, and with it what is in there.
-    That is built on nothing else: what it was built on beside is not held by it (decision 0019)."""
+    If `entangled` that is built on other calls beside, and else on none."""
     tools = list(script.tools)
     may_cover = [n for n, tool in enumerate(tools[:-1]) if not tool.kind.irreversible and not tool.kind.compares]
     if not may_cover:
@@ -211,6 +211,9 @@ def with_covering(script: Script, chance: Random) -> Script:
     for number in range(first + 1, len(tools)):
         if chance.random() < 0.7 and not tools[number].kind.irreversible and not tools[number].kind.compares:
             covered.append(tools[number].name)
+            if entangled:
+                bases[number] = tuple(sorted({first, *bases[number]}))
+                continue
             tools[number] = Tool(tools[number].name, tools[number].kind, "", tools[number].beside)
             bases[number], told[number] = (first,), ()
     beside = replace(tools[first].beside, covers=tuple(covered))

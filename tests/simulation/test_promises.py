@@ -196,6 +196,7 @@ FORCED = {
         "haunted",
         "covering,odd tools,policies,savepoints,slow tools,taking back",
     ): "the judge knew of a later send",
+    (2321, "drawn", "covering,editing,entangled,slow tools"): "a call behind an unanswered covering undo was lost",
 }
 """Seeds that broke a promise once with these layers on a family, whatever is drawn for them."""
 

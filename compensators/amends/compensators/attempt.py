@@ -51,7 +51,7 @@ from amends.compensators.effects import (
 )
 from amends.compensators.ownership import CLOSING
 from amends.schemas.commands import UndoCommand, UndoEntry
-from amends.schemas.facts import Failure, UndoEvent, UndoStatus
+from amends.schemas.facts import COVERED_BY, Failure, UndoEvent, UndoStatus
 from amends.schemas.slots import quick
 
 
@@ -76,6 +76,7 @@ class Member:
         key_refused: bool = False,
     ) -> UndoEvent:
         """Return a fact about the attempt."""
+        covered_by = self.entry.covered_by
         return UndoEvent(
             workflow_id=self.command.workflow_id,
             step_id=self.entry.step_id,
@@ -92,6 +93,7 @@ class Member:
             output_payload=output_payload,
             error=error,
             traceparent=self.command.traceparent,
+            attributes={COVERED_BY: " ".join(covered_by)} if covered_by and status is UndoStatus.STARTED else {},
         )
 
 

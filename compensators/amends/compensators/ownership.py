@@ -8,7 +8,8 @@ An undo, from the facts of its workflow between the command's `as_of` and one's 
   was announced (it may be built on this one), more of the workflow may have been condemned (what goes before this one),
   the time in which it can be undone ran out, a person decided on this undo, or had another run or done (it may cover
   this one), an earlier generation turned out to be done after all, an earlier attempt turned out to have failed (the
-  budget may be spent, and the undo a person's), or it was heard that the remote does an earlier attempt later.
+  budget may be spent, and the undo a person's), it was heard that the remote does an earlier attempt later, or
+  somebody else is at an undo that may cover this one, or that this one may cover.
 - *owned* otherwise.
 
 A record nobody can read may be another's STARTED, so the attempt counts as lost: writing RELEASED for an attempt that
@@ -24,6 +25,7 @@ from amends.compensators.effects import LedgerFact
 from amends.schemas.commands import ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.facts import (
     ACCEPTED,
+    COVERED_BY,
     UNKNOWN_OFFSET,
     Decision,
     Fact,
@@ -81,7 +83,7 @@ def standing_of_undo(
         return Lost(closed=True)
     if any(_takes(fact, entry, owner) for fact in before):
         return Lost(closed=False)
-    reasons = (_moves(fact, command, entry) for fact in before)
+    reasons = (_moves(fact, command, entry) or _overlaps(fact, entry, owner) for fact in before)
     reason = next((reason for reason in reasons if reason), None)
     return Owned() if reason is None else Released(reason)
 
@@ -131,6 +133,17 @@ def _moves(fact: Fact | None, command: UndoCommand, entry: UndoEntry) -> str | N
             return f"attempt {fact.attempt} turned out to have failed after the undo was planned"
         case _:
             return None
+
+
+def _overlaps(fact: Fact | None, entry: UndoEntry, owner: str) -> str | None:
+    """No plan has an undo beside one that covers it, but a command of an earlier plan may still be under way."""
+    if not isinstance(fact, UndoEvent) or fact.owner == owner:
+        return None
+    if fact.step_id in entry.covered_by and fact.status in (UndoStatus.STARTED, UndoStatus.UNDONE):
+        return f"the undo of step {fact.step_id} ({fact.tool_name}), which may cover this one, came first"
+    if entry.step_id in fact.attributes.get(COVERED_BY, "").split():
+        return f"the undo of step {fact.step_id} ({fact.tool_name}), which this one may cover, came first"
+    return None
 
 
 def _may_condemn(fact: WorkflowEvent | StepEvent | Timeout, command: UndoCommand) -> bool:

@@ -191,7 +191,8 @@ def waits_for_people(workflow: Workflow) -> bool:
     if workflow.header.observe or not (halted or workflow.coverage.is_used):  # else what is dead holds nothing
         return False
     ready = [rank[2] for queue in workflow.order_of_undoing().ready.values() for rank in queue]
-    if not all(_is_dead(workflow, number) for number in ready):
+    kept_back = workflow.kept_back()
+    if not all(_is_dead(workflow, number) or number in kept_back for number in ready):
         return False
     return not any(_comes_to_light(workflow, number) for number in workflow.unsure & workflow.owing)
 

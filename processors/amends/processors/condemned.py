@@ -6,7 +6,7 @@ A step that nobody condemned is left alone, save that a claim of success asks wh
 
 from __future__ import annotations
 
-from amends.processors import attempts, children, elsewhere, undos, windows
+from amends.processors import attempts, children, covered_order, elsewhere, undos, windows
 from amends.processors.ladder import Rung, climb
 from amends.processors.state import (
     ABSENT,
@@ -56,8 +56,8 @@ def _bring_on_with_others(workflow: Workflow, number: int, before: Undo | None, 
     if workflow.header.observe:
         return
     steps, coverage = workflow.steps, workflow.coverage
-    concerned = workflow.owing if coverage.kept_undone_by(steps[number]) else coverage.undone_by(steps[number])
-    undone = [steps[other] for other in sorted(concerned)]
+    concerned = _with_covered(workflow, coverage.undone_by(steps[number]) | coverage.kept_undone_by(steps[number]))
+    undone = [steps[other] for other in sorted(concerned & workflow.condemned)]
     if number in workflow.condemned:
         elsewhere.close_undone_by_agent(workflow, steps[number], offset, at_ms)
         bring_on(workflow, number, offset, at_ms)
@@ -69,8 +69,22 @@ def _bring_on_with_others(workflow: Workflow, number: int, before: Undo | None, 
     _tell_covered(workflow, sorted(changed), offset, at_ms)
 
 
+def _with_covered(workflow: Workflow, numbers: set[int]) -> set[int]:
+    """Return these steps and all that their undos may cover, themselves or through others."""
+    found, new = set[int](), numbers
+    while new:
+        found |= new
+        new = {other for number in new for other in _covered_by(workflow, workflow.steps[number])} - found
+    return found
+
+
+def _covered_by(workflow: Workflow, step: Step) -> set[int]:
+    contract = workflow.contract_of(step)
+    return workflow.coverage.covered_by(step, contract.undo.covers if contract and contract.undo else ())
+
+
 def _has_changed(before: Undo | None, undo: Undo | None) -> bool:
-    return (before and (before.state, before.doubt)) != (undo and (undo.state, undo.doubt))
+    return (before and (before.state, before.doubt, before.alone)) != (undo and (undo.state, undo.doubt, undo.alone))
 
 
 def _tell_covered(workflow: Workflow, changed: list[int], offset: int, at_ms: int) -> None:
@@ -82,12 +96,12 @@ def _tell_covered(workflow: Workflow, changed: list[int], offset: int, at_ms: in
         if contract is None or contract.undo is None or not contract.undo.covers:
             continue
         workflow.put(elsewhere.with_end_noted(step, offset))
-        for other in (workflow.steps[n] for n in sorted(workflow.owing) if n != step.number):
-            if other.tool_name in contract.undo.covers:
-                workflow.index(other)
-                bring_on(workflow, other.number, offset, at_ms)
-                if _has_changed(other.undo, workflow.steps[other.number].undo):
-                    changed.append(other.number)
+        covered = _covered_by(workflow, step) & workflow.owing
+        for other in (workflow.steps[n] for n in sorted(covered) if n != step.number):
+            workflow.index(other)
+            bring_on(workflow, other.number, offset, at_ms)
+            if _has_changed(other.undo, workflow.steps[other.number].undo):
+                changed.append(other.number)
 
 
 def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
@@ -117,6 +131,8 @@ def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
         step = _without_warning(step, at_ms)
     workflow.put(step)
     if workflow.coverage.is_used:
+        step = covered_order.with_way(workflow, step)
+        workflow.put(step)
         elsewhere.let_settle_first(workflow, step)
 
 

@@ -14,7 +14,7 @@ given up on, or found nothing at the first attempt, they are undone as if nothin
 still change the world, because an attempt of it is open or unknown, and, until the covering undo has begun, one of
 which an undo of its own may have taken. Where the undo that was given up on may have taken, they wait for the person
 who finds that out: undone alone they might be undone twice. Their windows don't wait, and he is warned before they
-close.
+close. What they were built on beside is kept in order by `covered_order`.
 
 *Perhaps.* A call that was under way at the same time as the undo that covers it may be gone with that, or not. So may
 one that only some sends name, its own or those of the agent's undo. Its undo is in doubt, and no key helps, for the two
@@ -64,6 +64,8 @@ class _Span(NamedTuple):
 
 
 _NO_END = 1 << 53
+COVERERS_MAX = 64
+"""Covering steps that a command names for one undo: the latest, which are undone first."""
 
 
 class _Undoable:
@@ -90,15 +92,21 @@ class Coverage:
 
     def __init__(self) -> None:
         self._coverers: _Names = {}
+        self._unseen: dict[str, set[int]] = {}  # by the tool they cover: steps of which nobody knows what they made
         self._undone_with = _Undoable()  # of condemned steps
         self._kept = _Undoable()  # like these, of steps that cover others and that nobody condemned
-        self._users: _Names = {}  # calls of the tools with which agents undo
-        self._agent_tools: set[str] = set()
+        self._users: _Names = {}  # calls of the tools that are covered, and with which agents undo
+        self._used_tools: set[str] = set()
 
     @property
     def is_used(self) -> bool:
         """Whether any step declares such a thing."""
         return bool(self._coverers or self._undone_with.ids)
+
+    @property
+    def has_coverers(self) -> bool:
+        """Whether the undo of any step covers others, or may turn out to."""
+        return bool(self._unseen)
 
     def note(self, step: Step, contract: Contract | None, steps: Iterable[Step], *, condemned: bool) -> None:
         """Take one of `steps`. What covers others may have been undone by its agent though nobody condemned it."""
@@ -106,17 +114,24 @@ class Coverage:
             return
         for tool in contract.undo.covers:
             _enter(self._coverers, tool, _given(step), step)
+            unseen = self._unseen.setdefault(tool, set())
+            (unseen.add if step.flow.makes is None else unseen.discard)(step.number)
         if tool := contract.undo.agent_tool:
             (self._undone_with if condemned else self._kept).note(tool, step)
-            if tool not in self._agent_tools:
-                self._agent_tools.add(tool)
-                for other in steps:
-                    self.note_use(other)
+        tools = {*contract.undo.covers, contract.undo.agent_tool}
+        if not tools <= self._used_tools:
+            self._used_tools |= tools
+            for other in steps:
+                self.note_use(other)
 
     def note_use(self, step: Step) -> None:
-        """Take a step with which its agent may have undone another."""
-        if step.tool_name in self._agent_tools and step.flow is not None:
-            _enter(self._users, step.tool_name, step.flow.uses, step)
+        """Take a step that may be covered, or with which its agent may have undone another."""
+        if step.tool_name in self._used_tools:
+            _enter(self._users, step.tool_name, _taken(step, surely=False), step)
+
+    def covered_by(self, step: Step, tools: Iterable[str]) -> set[int]:
+        """Return the calls of these tools that the undo of a step may cover."""
+        return {number for tool in tools for number in _found(self._users, tool, _given(step))}
 
     def users_of(self, tool: str, ids: Iterable[str]) -> set[int]:
         """Return the calls of an agent's undo that name all these ids."""
@@ -132,6 +147,10 @@ class Coverage:
         if not self._coverers or step.effect is Effect.IRREVERSIBLE:
             return set()
         return _found(self._coverers, step.tool_name, _taken(step, surely=surely))
+
+    def unseen_coverers_of(self, step: Step) -> set[int]:
+        """Return the steps whose undo may turn out to cover this one, once it is known what they made."""
+        return self._unseen.get(step.tool_name, set())
 
     def undone_by(self, step: Step) -> set[int]:
         """Return the steps that this one, of an agent, may have undone."""
@@ -193,12 +212,38 @@ def waits_for_covering_undo(workflow: Workflow, step: Step) -> bool:
     return any(c.undo is not None and c.undo.state is not UndoState.DEAD for c in _covering(workflow, step))
 
 
-def _covering(workflow: Workflow, step: Step) -> Iterator[Step]:
+def above(workflow: Workflow, step: Step, *, alone_too: bool = False) -> list[Step]:
+    """Return the step that this one waits to be closed with, the one that that waits for, and so on.
+
+    Args:
+        alone_too: as if it were not undone alone.
+    """
+    found: list[Step] = []
+    while (coverer := next(_covering(workflow, step, alone_too=alone_too and not found), None)) is not None:
+        found.append(step := coverer)
+    return found
+
+
+def may_cover(workflow: Workflow, step: Step) -> tuple[str, ...]:
+    """Return the ids of the steps whose undo may undo this one, too, itself or through others, whatever is known of
+    them by now."""
+    coverage, below, found = workflow.coverage, [step], set[int]()
+    while below and len(found) < COVERERS_MAX:
+        step = below.pop()
+        for number in sorted((coverage.coverers_of(step, surely=False) | coverage.unseen_coverers_of(step)) - found):
+            if workflow.steps[number].first_offset < step.first_offset:
+                found.add(number)
+                below.append(workflow.steps[number])
+    return tuple(workflow.steps[number].step_id for number in sorted(found)[-COVERERS_MAX:])
+
+
+def _covering(workflow: Workflow, step: Step, *, alone_too: bool = False) -> Iterator[Step]:
     """Yield the steps with whose undo this one may be closed."""
     if not _can_be_closed(workflow, step):
         return
+    goes_first = _is_in_doubt(step) or (step.undo is not None and step.undo.alone and not alone_too)
     for coverer in _coverers(workflow, step):
-        if covers_now(workflow, coverer) and (_is_in_doubt(coverer) or not _is_in_doubt(step)):
+        if covers_now(workflow, coverer) and (_is_in_doubt(coverer) or not goes_first):
             yield coverer
 
 
@@ -249,13 +294,19 @@ def _has_taken(undo: Undo) -> bool:
     return undo.state is UndoState.UNDONE or (undo.state is UndoState.NOTHING and undo.doubt)
 
 
+def _taken_from(undo: Undo) -> int:
+    """Return from where on a closed undo may have taken. Behind an attempt of unknown end the next one may only have
+    found it done."""
+    return min([undo.covered_before, *(offset for _, offset in undo.started)]) if undo.doubt else undo.covered_before
+
+
 def _undoings(workflow: Workflow, step: Step, *, surely: bool = True) -> Iterator[tuple[Step, _Span]]:
     """Yield what covers a step and was undone, by amends or by its agent, and where that stands."""
     for coverer in _coverers(workflow, step, surely=surely):
         undo = coverer.undo
         if undo is not None and (_has_taken(undo) or undo.by_agent_at_ms):
             state = UndoState.UNDONE if _has_taken(undo) else UndoState.LOSS
-            yield coverer, _Span(undo.covered_before, undo.over_offset, undo.by_agent_at_ms, state)
+            yield coverer, _Span(_taken_from(undo), undo.over_offset, undo.by_agent_at_ms, state)
     for coverer, canceller in _kept_and_cancelled(workflow, step, surely=surely):
         if standing(canceller) is Standing.PRESENT:
             yield coverer, _span_of(canceller)
@@ -272,7 +323,7 @@ def _kept_and_cancelled(workflow: Workflow, step: Step, *, surely: bool) -> Iter
             if coverer.number not in workflow.condemned and coverer.number not in seen:
                 seen.add(coverer.number)
                 below.append(coverer)
-                yield from ((coverer, canceller) for canceller in _cancellers(workflow, coverer))
+                yield from ((coverer, canceller) for canceller in cancellers(workflow, coverer))
 
 
 def waits_for_agents_undo(workflow: Workflow, step: Step) -> bool:
@@ -289,7 +340,7 @@ def _is_being_found_out(workflow: Workflow, call: Step, step: Step) -> bool:
     return (climbs and call.first_offset > step.first_offset) or standing(call) is Standing.OPEN
 
 
-def _cancellers(workflow: Workflow, step: Step) -> list[Step]:
+def cancellers(workflow: Workflow, step: Step) -> list[Step]:
     """Return the calls with which an agent has undone a step, or may have."""
     contract = workflow.contract_of(step)
     if contract is None or contract.undo is None or not contract.undo.agent_tool:
@@ -335,6 +386,11 @@ def may_have_undone(workflow: Workflow, step: Step) -> bool:
     return (standing(step) is Standing.UNKNOWN or has_open_attempt(step)) and bool(workflow.coverage.undone_by(step))
 
 
+def may_have_undone_kept(workflow: Workflow, step: Step) -> bool:
+    """Whether nobody knows if this step, an agent's own, has undone one that covers others and is not condemned."""
+    return standing(step) in (Standing.OPEN, Standing.UNKNOWN) and bool(workflow.coverage.kept_undone_by(step))
+
+
 def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_ms: int) -> list[Step]:
     """The agent made `canceller`: whatever it undid is undone, and it is no effect to be undone itself. Return what was
     closed, as it was before."""
@@ -365,8 +421,8 @@ def _is_left_standing(canceller: Step) -> bool:
 
 def close_if_agent_undid(workflow: Workflow, step: Step, offset: int, at_ms: int) -> list[Step]:
     """A step came to light: the agent may have undone it before that. Return what was closed, as it was before."""
-    cancellers = _cancellers(workflow, step) if _can_be_closed(workflow, step) else []
-    return [closed for other in cancellers for closed in close_undone_by_agent(workflow, other, offset, at_ms)]
+    calls = cancellers(workflow, step) if _can_be_closed(workflow, step) else []
+    return [closed for other in calls for closed in close_undone_by_agent(workflow, other, offset, at_ms)]
 
 
 def _closed(step: Step, span: _Span, how: str, at_ms: int) -> Step:
@@ -408,6 +464,6 @@ def with_doubt(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
 def _perhaps_undone_with(workflow: Workflow, step: Step, undo: Undo) -> Iterator[Step]:
     began = min((a.started_offset for a in _made(step) if not is_covered(a, undo)), default=_NO_END)
     yield from (coverer for coverer, span in _undoings(workflow, step, surely=False) if began < span.until)
-    for canceller in _cancellers(workflow, step):
+    for canceller in cancellers(workflow, step):
         if first_sent(canceller) <= step.first_offset and not _is_being_found_out(workflow, canceller, step):
             yield canceller

@@ -175,7 +175,7 @@ class Outbox:
             epoch=header.epoch,
             lane=lane,
             as_of=header.folded_to,
-            entries=(entry(step, contract, now_ms),),
+            entries=(entry(workflow, step, contract, now_ms),),
             timestamp_ms=now_ms,
         )
         letter = DeadLetter(

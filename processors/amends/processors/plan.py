@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 
 from amends.processors.agenda import NEVER, Due
+from amends.processors.elsewhere import may_cover
 from amends.processors.ladder import Rung, climb, span_of
 from amends.processors.runs import BOUNDS, Bounds, Run, ready
 from amends.processors.state import (
@@ -182,7 +183,7 @@ def probe_name(step_id: str, number: int, attempts: tuple[str, ...]) -> tuple[ob
 
 def _run(workflow: Workflow, run: Run, as_of: int, now_ms: int) -> UndoCommand:
     header = workflow.header
-    entries = tuple(entry(step, contract, now_ms) for step, contract in run)
+    entries = tuple(entry(workflow, step, contract, now_ms) for step, contract in run)
     safe = all(e.idempotency is not Idempotency.NEITHER for e in entries)
     return UndoCommand(
         workflow_id=header.workflow_id,
@@ -198,7 +199,7 @@ def _run(workflow: Workflow, run: Run, as_of: int, now_ms: int) -> UndoCommand:
     )
 
 
-def entry(step: Step, contract: Contract, now_ms: int) -> UndoEntry:
+def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> UndoEntry:
     """Return one undo of a command, for the attempt that is granted."""
     undo = step.undo or Undo()
     terms = contract.undo or UndoTerms(handler=step.tool_name, lane="default")
@@ -226,6 +227,7 @@ def entry(step: Step, contract: Contract, now_ms: int) -> UndoEntry:
         compares=contract.restores == COMPARE,
         polls=now_ms < undo.accepted_until_ms and shows_whether_undone(contract),
         not_after_ms=forgotten_at_ms(undo, contract),
+        covered_by=may_cover(workflow, step) if workflow.coverage.has_coverers else (),
     )
 
 

@@ -9,9 +9,10 @@ those that order allows, the one whose window closes first goes first, then the 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from heapq import heappop, heappush
+from itertools import islice
 
 from amends.processors.chain import Chain
 from amends.processors.dependencies import Dependencies, Rank
@@ -52,11 +53,12 @@ class Ready:
 def ready(workflow: Workflow, bounds: Bounds, now_ms: int, wake: Callable[[int], None]) -> Ready:
     """Return what can be commanded now; `wake` is told when more can be, where only time is waited for."""
     made = Ready([], [], [])
-    dependencies = workflow.order_of_undoing()
+    dependencies, kept_back = workflow.order_of_undoing(), workflow.kept_back()
     under_way: Counter[str] = Counter()
     heads: list[tuple[Rank, Step, Contract]] = []
     for queue in dependencies.ready.values():
-        heads.extend(_of_tool(workflow, queue[:EXAMINED_MAX], bounds, now_ms, wake, under_way, made))
+        free = (rank for rank in queue if rank[2] not in kept_back) if kept_back else queue
+        heads.extend(_of_tool(workflow, islice(free, EXAMINED_MAX), bounds, now_ms, wake, under_way, made))
     for _, step, contract in sorted(heads, key=lambda head: head[0]):
         lane = lane_of(contract)
         if under_way[lane] < bounds.of_lane:
@@ -67,7 +69,7 @@ def ready(workflow: Workflow, bounds: Bounds, now_ms: int, wake: Callable[[int],
 
 def _of_tool(
     workflow: Workflow,
-    queue: list[Rank],
+    queue: Iterable[Rank],
     bounds: Bounds,
     now_ms: int,
     wake: Callable[[int], None],
@@ -143,7 +145,12 @@ def _run(workflow: Workflow, dependencies: Dependencies | Chain, step: Step, con
 def _member(workflow: Workflow, number: int, lane: str, now_ms: int) -> tuple[Step, Contract] | None:
     step = workflow.steps[number]
     contract = workflow.contract_of(step)
-    if contract is None or lane_of(contract) != lane or _waits_for_a_call(workflow, step):
+    if (
+        contract is None
+        or lane_of(contract) != lane
+        or number in workflow.kept_back()
+        or _waits_for_a_call(workflow, step)
+    ):
         return None
     due_ms = _due_at_ms(step, contract, now_ms)
     return (step, contract) if due_ms is not None and due_ms <= now_ms else None

@@ -7,12 +7,13 @@ kept by step number and brought up to date for the one step that changed.
 from __future__ import annotations
 
 from bisect import insort
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from amends.processors.agenda import NOTHING_DUE, Agenda
 from amends.processors.chain import STEPS_MAX, Chain
+from amends.processors.covered_order import KeptBack
 from amends.processors.dependencies import WINDOW_OPEN, Dependencies
 from amends.processors.elsewhere import Coverage, is_covered_by_another, may_have_undone, waits_for_covering_undo
 from amends.processors.policies import policy_of
@@ -87,6 +88,7 @@ class Workflow:
     ladders: Agenda = NOTHING_DUE  # unknown and climbing steps, by when they leave the ladder
     _marks: dict[int, int] = field(default_factory=dict)  # which of the sets above a step is in
     _dependencies: Dependencies | None = None
+    _kept_back: KeptBack | None = None
     _moved: set[int] = field(default_factory=set)  # steps that changed since the order was last asked for
     _names_data: bool = False  # whether any step says what it names: then what was built on what is no chain
     coverage: Coverage = field(default_factory=Coverage)  # who may undo whom beside its own undo
@@ -232,7 +234,7 @@ class Workflow:
         """Rebuild every index, after a restore or a turn."""
         self.by_id = {step.step_id: step.number for step in self.steps}
         self.order = sorted((step.first_offset, step.number) for step in self.steps)
-        self._dependencies, self.coverage = None, Coverage()
+        self._dependencies, self._kept_back, self.coverage = None, None, Coverage()
         for step in self.steps:
             self.index(step)
 
@@ -252,8 +254,21 @@ class Workflow:
             for number in sorted(self._moved):
                 step = self.steps[number]
                 self._dependencies.put(step, self._told(step), self._holds(step), self._closes_at_ms(step))
+                if self._kept_back is not None and self._kept_back.is_true_of(step):
+                    self._kept_back.note(self, step)
+                else:
+                    self._kept_back = None
         self._moved.clear()
         return self._dependencies
+
+    def kept_back(self) -> Container[int]:
+        """Return the steps that wait, whatever `order_of_undoing` says, because a covered step was built on them."""
+        order = self.order_of_undoing() if self.coverage.has_coverers else None
+        if not isinstance(order, Dependencies):  # in a chain all is before a covering step, or behind it
+            return ()
+        if self._kept_back is None:
+            self._kept_back = KeptBack(self, order)
+        return self._kept_back
 
     @property
     def is_in_one_order(self) -> bool:

@@ -38,6 +38,7 @@ class UndoEntry:
     compares: bool = False  # undo only if the world still shows what the step wrote
     polls: bool = False  # the remote took the undo and may still be at it: ask `verify`, run nothing
     not_after_ms: int | None = None  # by the lane's wall clock: after it the remote has forgotten the key; None: never
+    covered_by: tuple[str, ...] = ()  # steps whose undo may do this one's work, too: the two never run side by side
 
 
 @quick

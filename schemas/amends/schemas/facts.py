@@ -113,6 +113,9 @@ BEHIND = "behind"
 """Attribute of a SAVEPOINT: the last place of the ledger that its agent had been acknowledged. One of the same name
 that stands behind that is this fact, written before: an agent that takes a savepoint again knows where it was."""
 
+COVERED_BY = "covered_by"
+"""The attribute in which an undo's STARTED names the steps whose undo may cover it, with blanks between."""
+
 ACCEPTED = "amends.Accepted"
 """`Failure.type` of an attempt that ended UNKNOWN because the remote took the request and does it later (202)."""
 
