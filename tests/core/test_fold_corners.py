@@ -463,7 +463,7 @@ def test_an_undo_whose_started_could_not_be_read_is_not_done_again(end: UndoStat
     assert ledger.phase == "COMPENSATED"
 
 
-def test_an_effect_that_landed_since_is_undone_though_the_started_of_the_undo_could_not_be_read() -> None:
+def test_an_effect_that_may_have_landed_since_is_told_though_the_started_of_the_undo_could_not_be_read() -> None:
     ledger = Ledger()
     contract = contract_of("x", call=Idempotency.NATURAL)
     ledger.start()
@@ -472,8 +472,7 @@ def test_an_effect_that_landed_since_is_undone_though_the_started_of_the_undo_co
     ledger.started("x", contract, attempt="p2")
     ledger.ended("x", StepStatus.SUCCEEDED, attempt="p2")
     ledger.undo("x", UndoStatus.UNDONE)
-    ledger.wait(1_000)
-    assert ledger.commanded()[-1] == [("x", 1, 0)]
+    assert (ledger.phase, ledger.incidents()) == ("TURNED", {"undo_failed": "OPEN"})
 
 
 @pytest.mark.parametrize("first_ends", [StepStatus.SUCCEEDED, StepStatus.UNKNOWN])

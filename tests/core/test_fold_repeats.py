@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from tests.core.ledger import Ledger, contract_of
 
-from amends.schemas.contract import Idempotency
-from amends.schemas.facts import Party, StepEvent, StepStatus, UndoStatus, WorkflowStatus
+from amends.schemas.commands import UndoCommand
+from amends.schemas.contract import Contract, Idempotency
+from amends.schemas.facts import Decision, Party, StepEvent, StepStatus, UndoStatus, WorkflowStatus
 
 NATURAL = contract_of("natural", call=Idempotency.NATURAL)
 
@@ -82,3 +84,35 @@ def test_a_resend_given_up_on_is_sent_again_only_when_what_is_in_the_lane_has_dr
     ledger.wait(1_500)
     assert ledger.resends()[-1].attempts == ("p1", "c1", "c2", "c3")
     assert len(ledger.resends()) == 2
+
+
+def sent_again_beside_its_undo(contract: Contract, *, attempts: int) -> Ledger:
+    """A sleeper makes the call once more behind the first attempt's start: before or after that took, nobody knows."""
+    ledger = Ledger()
+    ledger.start()
+    ledger.did("natural", contract)
+    ledger.said(WorkflowStatus.FAILED)
+    ledger.undo("natural", UndoStatus.STARTED)
+    ledger.started("natural", contract, attempt="p2")
+    ledger.ended("natural", StepStatus.SUCCEEDED, attempt="p2")
+    for attempt in range(1, attempts):
+        ledger.undo("natural", UndoStatus.UNKNOWN, attempt=attempt - 1)
+        ledger.undo("natural", UndoStatus.STARTED, attempt=attempt)
+    ledger.sent.clear()
+    ledger.undo("natural", UndoStatus.UNDONE, attempt=attempts - 1)
+    ledger.wait(2_000)
+    return ledger
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+def test_a_call_sent_again_beside_its_keyed_undo_is_neither_undone_twice_nor_forgotten(attempts: int) -> None:
+    ledger = sent_again_beside_its_undo(NATURAL, attempts=attempts)
+    assert (ledger.commanded(), ledger.incidents()) == ([], {"undo_failed": "OPEN"})
+    ledger.resolve("natural", Decision.RETRY, writer=Party.PERSON)
+    assert ledger.commanded()[0][0][:2] == ("natural", 1)
+
+
+def test_a_call_sent_again_beside_its_undo_is_looked_for_where_the_remote_can_be_asked() -> None:
+    ledger = sent_again_beside_its_undo(contract_of("natural", call=Idempotency.NATURAL, verify=True), attempts=1)
+    asked = {(entry.generation, entry.verify_first) for run in ledger.of(UndoCommand) for entry in run.entries}
+    assert (asked, ledger.incidents()) == ({(1, True)}, {})

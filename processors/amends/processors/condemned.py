@@ -92,10 +92,6 @@ def _tell_covered(workflow: Workflow, changed: list[int], offset: int, at_ms: in
     does what that covers in turn."""
     while changed:
         step = workflow.steps[changed.pop()]
-        contract = workflow.contract_of(step)
-        if contract is None or contract.undo is None or not contract.undo.covers:
-            continue
-        workflow.put(elsewhere.with_end_noted(step, offset))
         covered = _covered_by(workflow, step) & workflow.owing
         for other in (workflow.steps[n] for n in sorted(covered) if n != step.number):
             workflow.index(other)
@@ -204,6 +200,9 @@ def _with_undo(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     due = undos.with_undo_due(step, at_ms)
     obstacle = _obstacle(workflow, step, at_ms)
     if obstacle is None:
+        if undo is not None and elsewhere.raced_its_undo(step):
+            why = "it was sent again while it was being undone, and may be there anew or gone"
+            return elsewhere.doubted(due, workflow.contract_of(step), why, offset, at_ms)
         return due
     kind, reason = obstacle
     if elsewhere.is_covered_by_another(workflow, step):

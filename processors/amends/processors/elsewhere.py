@@ -17,9 +17,9 @@ who finds that out: undone alone they might be undone twice. Their windows don't
 close. What they were built on beside is kept in order by `covered_order`.
 
 *Perhaps.* A call that was under way at the same time as the undo that covers it may be gone with that, or not. So may
-one that only some sends name, its own or those of the agent's undo. Its undo is in doubt, and no key helps, for the two
-undos have two: it runs where a repeat does nothing, asks first where the remote can be asked, and is a person's
-otherwise.
+one that only some sends name, its own or those of the agent's undo, and one that was sent again while its own undo ran.
+Its undo is in doubt, and no key helps, for the two undos have two: it runs where a repeat does nothing, asks first
+where the remote can be asked, and is a person's otherwise.
 """
 
 from __future__ import annotations
@@ -282,14 +282,6 @@ def close_if_covered(workflow: Workflow, step: Step, at_ms: int) -> bool:
     return False
 
 
-def with_end_noted(coverer: Step, offset: int) -> Step:
-    """Return a step that covers others, whose undo has changed at `offset`: if it took, it is over there."""
-    undo = coverer.undo
-    if undo is None or not _has_taken(undo) or undo.over_offset != NOWHERE:
-        return coverer
-    return replace(coverer, undo=replace(undo, over_offset=offset))
-
-
 def _has_taken(undo: Undo) -> bool:
     return undo.state is UndoState.UNDONE or (undo.state is UndoState.NOTHING and undo.doubt)
 
@@ -297,7 +289,7 @@ def _has_taken(undo: Undo) -> bool:
 def _taken_from(undo: Undo) -> int:
     """Return from where on a closed undo may have taken. Behind an attempt of unknown end the next one may only have
     found it done."""
-    return min([undo.covered_before, *(offset for _, offset in undo.started)]) if undo.doubt else undo.covered_before
+    return undos.first_begun(undo, undo.covered_before) if undo.doubt else undo.covered_before
 
 
 def _undoings(workflow: Workflow, step: Step, *, surely: bool = True) -> Iterator[tuple[Step, _Span]]:
@@ -448,17 +440,33 @@ def _closed(step: Step, span: _Span, how: str, at_ms: int) -> Step:
 
 def with_doubt(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     """Return the step with the undo that is due in doubt, if it may have been undone otherwise."""
-    undo, contract = step.undo, workflow.contract_of(step)
-    if undo is None or undo.state is not UndoState.DUE or undo.doubt or contract is None or contract.undo is None:
+    undo = step.undo
+    if undo is None or undo.state is not UndoState.DUE or undo.doubt:
         return step
     other = next(_perhaps_undone_with(workflow, step, undo), None)
     if other is None:
         return step
-    step = replace(step, undo=replace(undo, doubt=True, not_before_ms=at_ms + contract.undo.settle_ms))
+    why = f"it may have been undone with {other.tool_name} (step {other.step_id})"
+    return doubted(step, workflow.contract_of(step), why, offset, at_ms)
+
+
+def raced_its_undo(step: Step) -> bool:
+    """Whether all that a closed undo does not speak for may have landed before that took, and so have added nothing."""
+    undo = step.undo
+    if undo is None or not _has_taken(undo):
+        return False
+    answered = (a for a in step.attempts if a.state is AttemptState.SUCCEEDED and not is_covered(a, undo))
+    return all(attempt.started_offset < undo.over_offset for attempt in answered)
+
+
+def doubted(step: Step, contract: Contract | None, why: str, offset: int, at_ms: int) -> Step:
+    """Return the step with its undo, which is due, in doubt: a person's, where a second one could do harm."""
+    if step.undo is None or contract is None or contract.undo is None:
+        return step
+    step = replace(step, undo=replace(step.undo, doubt=True, not_before_ms=at_ms + contract.undo.settle_ms))
     if contract.undo.idempotency is Idempotency.NATURAL or undos.shows_whether_undone(contract):
         return step
-    reason = f"it may have been undone with {other.tool_name} (step {other.step_id}), and the remote can't be asked"
-    return undos.with_undo_dead(step, undos.UNDO_FAILED, reason, offset, at_ms)
+    return undos.with_undo_dead(step, undos.UNDO_FAILED, f"{why}, and the remote can't be asked", offset, at_ms)
 
 
 def _perhaps_undone_with(workflow: Workflow, step: Step, undo: Undo) -> Iterator[Step]:

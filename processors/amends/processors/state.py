@@ -154,7 +154,7 @@ class Undo:
     edited_offset: int = NOWHERE  # where that ruling stands
     edited_arguments: str = ""  # what he gave: JSON
     retry_until_ms: int = 0  # when the time of the budget is over; 0: nothing of it is spent, or it has none
-    over_offset: int = NOWHERE  # of one that covers others: a call that began behind this was not undone with it
+    over_offset: int = NOWHERE  # where it closed: a call that began behind this was not undone with it
     by_agent_at_ms: int = 0  # when its agent began to undo it by itself, which waited for no call to settle
     alone: bool = False  # it is made though another would cover it, for the sake of the order (`covered_order`)
 

@@ -20,6 +20,8 @@ Rules
 - RELEASED and DEFERRED did nothing and spend nothing. UNKNOWN may have taken: the next attempt asks first (`doubt`).
 - The time of a budget begins with the first attempt that is spent. What could only be tried again behind its end is
   given up on at once, and what waits until then for whatever reason by a Timeout. An attempt under way may end.
+- A close speaks for the sends that had ended when its attempt began; where it may be the remembered answer to an
+  earlier attempt, when the first one did.
 - Only a person leaves DEAD. While an attempt is open a ruling waits for its end and yields to UNDONE.
 - FAILED for good because the world has changed since is DEAD of a kind of its own: nothing is wrong with the remote.
 - The generation rises here alone: by `retry` when nothing of the old one is in doubt, when the remote refused the key
@@ -67,7 +69,7 @@ def fold_undo_event(step: Step, fact: UndoEvent, contract: Contract | None, offs
     if fact.status is _STARTED:
         return _started(step, undo, fact, offset, at_ms)
     if fact.status is _UNDONE or fact.status is _NOTHING_TO_UNDO:
-        return _closed(step, undo, fact, at_ms)
+        return _closed(step, undo, fact, contract, offset, at_ms)
     if fact.generation != undo.generation or fact.attempt != undo.attempt:
         if fact.status is UndoStatus.UNKNOWN:
             return _taken_later(step, undo, fact, contract, at_ms)
@@ -218,7 +220,7 @@ def _started(step: Step, undo: Undo, fact: UndoEvent, offset: int, at_ms: int) -
     return replace(step, undo=replace(undo, **changes))
 
 
-def _closed(step: Step, undo: Undo, fact: UndoEvent, at_ms: int) -> Step:
+def _closed(step: Step, undo: Undo, fact: UndoEvent, contract: Contract | None, offset: int, at_ms: int) -> Step:
     if fact.generation < undo.floor or fact.generation > undo.generation:
         return step
     current = (fact.generation, fact.attempt) == (undo.generation, undo.attempt)
@@ -233,15 +235,30 @@ def _closed(step: Step, undo: Undo, fact: UndoEvent, at_ms: int) -> Step:
     if since == NOWHERE:  # its STARTED could not be read: it began behind the first end, or it had not been granted
         ends = (a.ended_offset for a in step.attempts if a.ended_offset >= undo.covered_before)
         since = 1 + min(ends, default=undo.covered_before - 1)
+    if undo.doubt and not fact.verified and _answers_as_before(contract):
+        since = first_begun(undo, since)
     closed = replace(
         undo,
         state=UndoState.UNDONE if undone else UndoState.NOTHING,
         covered_before=since,
+        over_offset=offset,
         evidence=in_words(fact.evidence),
         pending="",
         version=undo.version + (1 if undo.state is UNDO_DEAD else 0),
     )
     return _without_troubles(replace(step, undo=closed), at_ms, "the undo took")
+
+
+def _answers_as_before(contract: Contract | None) -> bool:
+    """Whether a repeat of the undo is answered from its key, though a repeat of the call has done it anew since."""
+    if contract is None or contract.undo is None:
+        return False
+    return contract.undo.idempotency is Idempotency.KEY and contract.call.idempotency is Idempotency.NATURAL
+
+
+def first_begun(undo: Undo, at_latest: int) -> int:
+    """Return where the first attempt of an undo's generation began."""
+    return min([at_latest, *(offset for _, offset in undo.started)])
 
 
 def _failed(step: Step, undo: Undo, fact: UndoEvent, contract: Contract | None, offset: int, at_ms: int) -> Step:
@@ -375,7 +392,13 @@ def _ruled(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
     state = UndoState.UNDONE if undo.pending == Decision.MARK_UNDONE.value else UndoState.LOSS
     by = undo.pending_by
     closed = replace(
-        undo, state=state, covered_before=offset, version=undo.version + 1, evidence=f"ruled by {by}", pending=""
+        undo,
+        state=state,
+        covered_before=offset,
+        over_offset=offset,
+        version=undo.version + 1,
+        evidence=f"ruled by {by}",
+        pending="",
     )
     return _without_troubles(replace(step, undo=closed), at_ms, by)
 
