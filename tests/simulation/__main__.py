@@ -6,12 +6,11 @@ from __future__ import annotations
 import argparse
 import gc
 import multiprocessing
-import os
 import sys
 import time
-from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
+from collections.abc import Iterable
 from functools import partial
+from itertools import islice
 from pathlib import Path
 
 from tests.simulation import log
@@ -22,8 +21,7 @@ from tests.simulation.shrink import shrunk
 SHRUNK_MAX = 3
 """Failing seeds of many that are told at once."""
 PLAYED_BEFORE = 3
-RUNS_OF_A_CHILD = 400
-"""Seeds that a child of the runner plays, about, before it ends with all it has left behind (some 230 kB a run)."""
+SEEDS_AT_ONCE = 50
 BESIDE_THE_POINT = ("sends to", "HEARTBEAT")
 
 
@@ -58,13 +56,16 @@ def _tell(seed: int, *, family: str = "", layers: frozenset[str] | None = None, 
 
 def _one(seed: int, keeps_a1: bool) -> tuple[int, list[str], float]:
     before_s = time.process_time()
-    words = [str(broken) for broken in play(seed, keeps_a1=keeps_a1).broken]
+    try:
+        words = [str(broken) for broken in play(seed, keeps_a1=keeps_a1).broken]
+    except Exception as error:  # one seed does not end a million; telling it raises again
+        words = [f"it raised {error!r}"]
+    gc.collect(0)
     return seed, words, time.process_time() - before_s
 
 
 def _prepare() -> None:
-    """What is imported, and compiled for the first run, lives for ever. Of what a run leaves behind nothing is
-    collected: its children end before that is much."""
+    """What is imported, and compiled for the first run, lives for ever. What a run leaves is collected behind it."""
     for seed in range(PLAYED_BEFORE):
         play(seed)
     gc.collect()
@@ -72,36 +73,30 @@ def _prepare() -> None:
     gc.disable()
 
 
-def _played(first: int, runs: int, *, keeps_a1: bool) -> Iterator[tuple[int, list[str], float]]:
-    """Play the seeds on all cores, in order, by children that are forked anew now and then."""
-    cores, one = os.cpu_count() or 1, partial(_one, keeps_a1=keeps_a1)
-    at_once = RUNS_OF_A_CHILD * cores
-    for begins in range(first, first + runs, at_once):
-        ends = min(begins + at_once, first + runs)
-        with ProcessPoolExecutor(cores, multiprocessing.get_context("fork")) as pool:
-            yield from pool.map(one, range(begins, ends), chunksize=8)
-
-
-def _play_on(first: int, runs: int, *, keeps_a1: bool) -> Played:
-    """Play seeds, and tell each that breaks a promise."""
+def _told(first: int, runs: int, played: Iterable[tuple[int, list[str], float]], commit: str) -> Played:
+    """Take the ends of so many runs, and tell each that breaks a promise."""
     began_s, spent_s, broken = time.monotonic(), 0.0, list[int]()
-    for seed, words, run_s in _played(first, runs, keeps_a1=keeps_a1):
+    for seed, words, run_s in islice(played, runs):
         spent_s += run_s
         if words:
             broken.append(seed)
             print(f"seed {seed}: {'; '.join(words)}", flush=True)
-    return Played(first, runs, broken, time.monotonic() - began_s, spent_s, log.commit())
+    return Played(first, runs, broken, time.monotonic() - began_s, spent_s, commit)
 
 
 def _many(first: int, runs: int, file: Path | None, *, keeps_a1: bool) -> int:
     before = log.read(file) if file is not None else []
     _prepare()  # once: the others are forked from here
     new: list[Played] = []
-    for stretch in log.left(first, runs, before):
-        new.append(_play_on(*stretch, keeps_a1=keeps_a1))
-        if file is not None:
-            log.write(file, new[-1])
-            print(new[-1].in_words(), flush=True)
+    stretches, commit = list(log.left(first, runs, before)), log.commit()
+    seeds = (seed for begins, count in stretches for seed in range(begins, begins + count))
+    with multiprocessing.get_context("fork").Pool() as pool:
+        played = pool.imap(partial(_one, keeps_a1=keeps_a1), seeds, SEEDS_AT_ONCE)
+        for stretch in stretches:
+            new.append(_told(*stretch, played, commit))
+            if file is not None:
+                log.write(file, new[-1])
+                print(new[-1].in_words(), flush=True)
     gc.enable()  # shortening plays many more, here
     print(log.summed(first, runs, [*before, *new]))
     bad = [seed for played in new for seed in played.broken]

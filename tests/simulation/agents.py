@@ -59,9 +59,8 @@ _NOT_AT_ONCE = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Waiting:
-    task: Task
     effect: Any
     look: Callable[[], Any]
     end_ms: int
@@ -180,8 +179,8 @@ class AgentProcess(Process):
 
     def start(self) -> None:
         schedule = self._pipeline.schedule
-        task = Task(schedule, self, self._play(), lambda effect, answer: self._perform(task, effect, answer))
-        schedule.after(0, task.start, self)
+        self._task = Task(schedule, self, self._play(), self._perform)
+        schedule.after(0, self._task.start, self)
         self._beat()
 
     def _play(self) -> Life:
@@ -207,7 +206,7 @@ class AgentProcess(Process):
 
     # --- effects ----------------------------------------------------------------------------------------------------
 
-    def _perform(self, task: Task, effect: Any, answer: Callable[[Any], None]) -> None:
+    def _perform(self, effect: Any, answer: Callable[[Any], None]) -> None:
         scope, pipeline = self._scope, self._pipeline
         if type(effect) not in _NOT_AT_ONCE:  # most are
             answer(scope.at_once(effect))
@@ -225,14 +224,14 @@ class AgentProcess(Process):
                 | asks.AwaitApproval()
             ):
                 look, within_ms = scope._looked_for(effect)
-                self._waiting = _Waiting(task, effect, look, pipeline.schedule.now_ms + within_ms)
+                self._waiting = _Waiting(effect, look, pipeline.schedule.now_ms + within_ms)
                 pipeline.schedule.after(within_ms, self._look, self)
                 self._look()
             case asks.Follow() | asks.ReadHistory() | asks.ReadOthers():
                 try:
                     found = scope.perform(effect)
                 except LedgerUnavailable as error:
-                    task.throw(error)
+                    self._task.throw(error)
                 else:
                     answer(found)
             case Begin(child=child, parent=parent):
@@ -268,9 +267,9 @@ class AgentProcess(Process):
         try:
             answer = self._scope._found(waiting.effect, found)
         except AmendsError as error:
-            waiting.task.throw(error)
+            self._task.throw(error)
         else:
-            waiting.task.answer(answer)
+            self._task.answer(answer)
 
     def _invoke(self, effect: asks.Invoke, answer: Callable[[Any], None]) -> None:
         pipeline, mix, schedule = self._pipeline, self._pipeline.mix, self._pipeline.schedule

@@ -2,7 +2,7 @@
 
 A fact is read by both owners of its partition, by the read back of each attempt, by a resumed agent and by the judge;
 of a hundred checkpoints a handful is ever restored. Facts and state can't be changed, so what one has read is shared.
-What is shared went through the real codec: state whenever it is restored, and of the facts one in `LOOKED_AT_EACH`.
+What is shared went through the real codec: state whenever it is restored, and of the records one in `LOOKED_AT_EACH`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
-from amends.processors import contracts, folding, partition, reading, records, refolding, refolds, slots
+from amends.processors import contracts, folding, outbox, partition, reading, records, refolding, refolds, slots
 from amends.processors.emission import LedgerRecord
 from amends.processors.timers import Silences
 from amends.schemas import codec
@@ -21,7 +21,7 @@ from amends.schemas.codec import Record
 from amends.schemas.facts import Fact
 from amends.schemas.framing import Headed
 
-CONTRACTS_MAX = 4_096
+CONTRACTS_MAX = 65_536
 LOOKED_AT_EACH = 16
 
 _contract = lru_cache(CONTRACTS_MAX)(codec.decode)
@@ -29,12 +29,12 @@ _known: dict[bytes, Record] = {}  # of the run
 _read: dict[int, Fact] = {}  # by record: all of them live as long as the run
 
 
-def encoded(fact: Fact) -> bytes:
+def encoded(record: Record) -> bytes:
     """What `codec.encode` makes of it; what it will be decoded to is known from now on."""
-    data = codec.encode(fact)
+    data = codec.encode(record)
     if len(_known) % LOOKED_AT_EACH == 0:
-        assert codec.decode(data) == fact
-    _known[data] = fact
+        assert codec.decode(data) == record
+    _known[data] = record
     return data
 
 
@@ -61,6 +61,11 @@ class Kept(bytes):
 
     what: tuple[Any, ...]
     read: Any = None
+    _data = b""
+
+    def encoded(self, encode: Callable[..., bytes]) -> bytes:
+        self._data = self._data or encode(*self.what)
+        return self._data
 
 
 def _kept(data: bytes, *what: Any) -> Kept:
@@ -73,7 +78,7 @@ def _lazily(encode: Callable[..., bytes], decode: Callable[[bytes], Any]) -> Cal
     def decode_kept(data: bytes) -> Any:
         assert isinstance(data, Kept)
         if data.read is None:
-            data.read = decode(encode(*data.what))
+            data.read = decode(data.encoded(encode))
         return data.read
 
     return decode_kept
@@ -90,10 +95,10 @@ def _lazy_records() -> SimpleNamespace:
     lazy.encode_header = lambda header: _kept(b"[", header)
     lazy.decode_header = _lazily(real.encode_header, real.decode_header)
     lazy.encode_step = lambda step: _kept(b"[", step)
-    lazy.is_live = lambda data: real.is_live(real.encode_step(*data.what))
+    lazy.is_live = lambda data: real.is_live(data.encoded(real.encode_step))
     lazy.decode_step = _lazily(real.encode_step, real.decode_step)
     lazy.encode_partition = encode_partition
-    lazy.decode_partition = lambda data: real.decode_partition(real.encode_partition(*data.what))  # may be changed
+    lazy.decode_partition = lambda data: real.decode_partition(data.encoded(real.encode_partition))  # mutable
     return lazy
 
 
@@ -105,6 +110,7 @@ def shared_decoding() -> Iterator[None]:
     lazy = _lazy_records()
     shared: tuple[tuple[Any, str, Any], ...] = (
         (reading, "decode", decoded),
+        (outbox, "encode_value", encoded),
         (contracts, "decode", _contract),
         (folding, "read_fact", read_fact),
         (refolds, "read_fact", read_fact),

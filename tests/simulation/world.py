@@ -156,7 +156,7 @@ class Beside:
 PLAINLY = Beside()
 
 
-@lru_cache(4_096)
+@lru_cache(65_536)
 def _declared(tool: str, kind: Kind, account: str, beside: Beside) -> tuple[Contract, bytes]:
     contract = replace(contract_of(tool, kind, account), failed_calls_max=beside.failed_calls_max)
     if contract.undo is not None and (beside.covers or beside.agent_tool):

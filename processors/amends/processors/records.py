@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import astuple, fields
+from dataclasses import fields
 from itertools import starmap
 from operator import attrgetter
 from typing import Any
@@ -70,6 +70,7 @@ _APPROVAL = 21
 _CHILD = 22
 _UNDO_NAMES = tuple(f.name for f in fields(Undo))
 _undo_row = attrgetter(*_UNDO_NAMES)
+_trouble_row = attrgetter(*(f.name for f in fields(Trouble)))
 
 
 def header_key(workflow_key: bytes, started: int) -> bytes:
@@ -117,7 +118,7 @@ def decode_parked(data: bytes) -> Parked | None:
 def encode_header(header: Header) -> bytes:
     row: list[Any] = list(_header_row(header))
     if header.troubles:
-        row[_TROUBLES] = [astuple(t) for t in header.troubles]
+        row[_TROUBLES] = [_trouble_row(t) for t in header.troubles]
     return _encode(row).encode()
 
 
@@ -161,7 +162,7 @@ def encode_step(step: Step) -> bytes:
         step.probed_at_ms,
         step.resends,
         None if undo is None else _undo_row(undo),
-        [astuple(t) for t in step.troubles] if step.troubles else (),
+        [_trouble_row(t) for t in step.troubles] if step.troubles else (),
         step.flow,
         step.call_digest,
     ]

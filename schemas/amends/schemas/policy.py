@@ -93,6 +93,7 @@ class UnreadablePolicy(ValueError):  # noqa: N818 - it says what is the case
     """Not a policy, or one of a version that has more to say than this one understands."""
 
 
+@lru_cache(maxsize=1_024)
 def encode_policy(policy: Policy) -> bytes:
     """Return the policy as a JSON object that holds what differs from the default."""
     values = {
