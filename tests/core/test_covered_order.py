@@ -115,6 +115,33 @@ def test_an_undo_names_what_may_turn_out_to_cover_it() -> None:
     assert named == [("item", ("cart",)), ("cart", ())]
 
 
+def test_nothing_goes_alone_while_an_undo_further_up_may_be_taking_it() -> None:
+    on = shopped("shop", "cart shop", "product")
+    on.undo("shop", UndoStatus.STARTED)
+    did(on, "item", ["cart", "product"])
+    on.undo("shop", UndoStatus.UNKNOWN)
+    on.wait(2_000)
+    assert not any("item" in run for run in commanded(on))
+
+
+def test_what_only_some_sends_name_waits_for_the_covering_undo_and_is_in_doubt_where_that_may_have_taken() -> None:
+    on, item = shopped("cart"), contract_of("item", call=Idempotency.KEY)
+    on.undo("cart", UndoStatus.STARTED)
+    begin(on, "item", ["x-1"], contract=item)
+    on.ended("item", StepStatus.UNKNOWN)
+    begin(on, "item", ["x-1", "cart"], contract=item, attempt="p2")
+    on.ended("item", StepStatus.SUCCEEDED, attempt="p2")
+    on.wait(1_500)
+    on.undo("cart", UndoStatus.UNKNOWN)
+    assert (commanded(on), on.incidents()) == ([["cart"]], {"undo_failed": "OPEN"})
+
+
+def test_a_covered_step_whose_window_has_closed_stays_covered() -> None:
+    on = shopped("cart", "product", "item cart product", item=contract_of("item", window_ms=0))
+    on.wait(1_000)
+    assert (commanded(on), on.incidents()) == ([["cart"]], {})
+
+
 def drawn_calls(chance: random.Random) -> list[str]:
     tools = ("shop", "cart", "cart", "item", "item", "item", "product", "product")
     names = [f"{chance.choice(tools)}{number}" for number in range(chance.randint(4, 12))]

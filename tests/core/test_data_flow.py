@@ -37,6 +37,14 @@ IDS = [
     "octo/hello",
     "alice@example.com",
     "BK-12",
+    "/srv/data",
+    "./a/b",
+    "~/.ssh",
+    "reports/may/",
+    "C:\\data",
+    "#general",
+    "@ada",
+    "https://a.org/b?x=y",
     "+491511234567",
     "v1.2.3a",
     "0f8fad5b-d9cb-469f-a165-70867728950e",
@@ -102,7 +110,8 @@ def test_a_field_name_counts_with_three_digits_or_more() -> None:
 
 
 def test_a_declared_id_counts_whatever_it_looks_like() -> None:
-    assert ids_made({"status": "ok"}, {"number": "7"}) == (id_digest("7"),)
+    assert ids_made({"status": "ok"}, {"number": "7"}) == (id_digest("7"), UNKNOWN_ID)  # no input shows a 7
+    assert ids_made({}, {"charge": "ch_1"}) == (id_digest("ch_1"),)
 
 
 def test_a_live_output_and_its_record_give_the_same_ids() -> None:

@@ -160,7 +160,7 @@ PLAINLY = Beside()
 def _declared(tool: str, kind: Kind, account: str, beside: Beside) -> tuple[Contract, bytes]:
     contract = replace(contract_of(tool, kind, account), failed_calls_max=beside.failed_calls_max)
     if contract.undo is not None and (beside.covers or beside.agent_tool):
-        arguments = {"id": "output.id"} if beside.agent_tool else contract.undo.arguments
+        arguments = {"id": "output.id"} if beside.agent_tool or not kind.from_input else contract.undo.arguments
         undo = replace(contract.undo, covers=beside.covers, agent_tool=beside.agent_tool, arguments=arguments)
         contract = replace(contract, undo=undo)
     return contract, encode(contract)

@@ -40,23 +40,30 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
     before = workflow.steps[number].undo if number < len(workflow.steps) else None
     workflow.put(step)
     if workflow.coverage.is_used:
-        _bring_on_with_others(workflow, number, before, offset, at_ms)
+        changed = _bring_on_with_others(workflow, number, offset, at_ms)
+        if _has_changed(before, workflow.steps[number].undo):
+            changed.add(number)
+        _tell_covered(workflow, changed, offset, at_ms)
     elif number in workflow.condemned:
         bring_on(workflow, number, offset, at_ms)
 
 
 def bring_all_on(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Bring on every condemned step."""
-    for number in sorted(workflow.condemned):
-        put(workflow, workflow.steps[number], offset, at_ms)
+    for number in [number for _, number in workflow.order if number in workflow.condemned]:
+        if workflow.coverage.is_used:  # what it covers comes later, and need not be told
+            workflow.index(workflow.steps[number])
+            _tell_covered(workflow, _bring_on_with_others(workflow, number, offset, at_ms), offset, at_ms)
+        else:
+            bring_on(workflow, number, offset, at_ms)
 
 
-def _bring_on_with_others(workflow: Workflow, number: int, before: Undo | None, offset: int, at_ms: int) -> None:
-    """Bring on a step, those that its agent may have undone with it, and those that any of these covers."""
+def _bring_on_with_others(workflow: Workflow, number: int, offset: int, at_ms: int) -> set[int]:
+    """Bring on a step, and those that its agent may have undone with it; return those of these whose undo changed."""
     if workflow.header.observe:
-        return
+        return set()
     steps, coverage = workflow.steps, workflow.coverage
-    concerned = _with_covered(workflow, coverage.undone_by(steps[number]) | coverage.kept_undone_by(steps[number]))
+    concerned = _with_covered(workflow, coverage.meant_by(steps[number]))
     undone = [steps[other] for other in sorted(concerned & workflow.condemned)]
     if number in workflow.condemned:
         elsewhere.close_undone_by_agent(workflow, steps[number], offset, at_ms)
@@ -64,9 +71,7 @@ def _bring_on_with_others(workflow: Workflow, number: int, before: Undo | None, 
         undone += elsewhere.close_if_agent_undid(workflow, steps[number], offset, at_ms)
     for step in undone:
         bring_on(workflow, step.number, offset, at_ms)
-    touched = [(number, before), *((step.number, step.undo) for step in undone)]
-    changed = {other for other, was in touched if _has_changed(was, steps[other].undo)}
-    _tell_covered(workflow, sorted(changed), offset, at_ms)
+    return {step.number for step in undone if _has_changed(step.undo, steps[step.number].undo)}
 
 
 def _with_covered(workflow: Workflow, numbers: set[int]) -> set[int]:
@@ -87,17 +92,14 @@ def _has_changed(before: Undo | None, undo: Undo | None) -> bool:
     return (before and (before.state, before.doubt, before.alone)) != (undo and (undo.state, undo.doubt, undo.alone))
 
 
-def _tell_covered(workflow: Workflow, changed: list[int], offset: int, at_ms: int) -> None:
+def _tell_covered(workflow: Workflow, changed: set[int], offset: int, at_ms: int) -> None:
     """The undoing of these steps has changed: what they cover waits for it, is closed with it, or goes on alone. So
     does what that covers in turn."""
-    while changed:
-        step = workflow.steps[changed.pop()]
-        covered = _covered_by(workflow, step) & workflow.owing
-        for other in (workflow.steps[n] for n in sorted(covered) if n != step.number):
-            workflow.index(other)
-            bring_on(workflow, other.number, offset, at_ms)
-            if _has_changed(other.undo, workflow.steps[other.number].undo):
-                changed.append(other.number)
+    steps = workflow.steps
+    covered = _with_covered(workflow, {other for number in changed for other in _covered_by(workflow, steps[number])})
+    for number in sorted(covered & workflow.owing, key=lambda number: steps[number].first_offset):
+        workflow.index(steps[number])
+        bring_on(workflow, number, offset, at_ms)
 
 
 def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
@@ -122,13 +124,12 @@ def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
     if what is PRESENT and not _is_blocked(step):
         step = _with_undo(workflow, step, offset, at_ms)
         if workflow.coverage.is_used:
+            step = covered_order.with_way(workflow, step, at_ms)
             step = elsewhere.with_doubt(workflow, step, offset, at_ms)
     if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
     workflow.put(step)
     if workflow.coverage.is_used:
-        step = covered_order.with_way(workflow, step)
-        workflow.put(step)
         elsewhere.let_settle_first(workflow, step)
 
 

@@ -28,7 +28,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from amends.processors.state import ABSENT, DataFlow, Step, standing
-from amends.schemas.data_flow import UNKNOWN_ID
+from amends.schemas.data_flow import UNKNOWN_ID, VALUE
 
 ANY = "*"
 """What every step claims: as a writer if it must stand in order with all."""
@@ -69,7 +69,7 @@ def claims_of(step: Step) -> frozenset[Claim]:
         return _BARRIER
     made = flow.makes or ()
     given = _READS if flow.touches else _WRITES
-    claims = {Claim(name, given) for name in flow.uses if name not in made}
+    claims = {Claim(name, given) for name in flow.uses if name not in made and name[:1] != VALUE}
     claims.update(Claim(name, _WRITES) for name in made if name != UNKNOWN_ID)
     claims.update(Claim(f"key {name}", _WRITES) for name in flow.touches)
     seen = flow.makes is not None and UNKNOWN_ID not in made
@@ -79,7 +79,7 @@ def claims_of(step: Step) -> frozenset[Claim]:
 
 def _is_known(flow: DataFlow) -> bool:
     named = (*flow.uses, *flow.touches)
-    return bool(named) and UNKNOWN_ID not in named
+    return any(name[:1] != VALUE for name in named) and UNKNOWN_ID not in named
 
 
 @dataclass(slots=True)

@@ -1,14 +1,14 @@
 """Steps that are undone otherwise than by an undo of their own.
 
 *By the agent itself.* An undo may name the tool with which an agent does the same (`agent_tool`). A later step of that
-tool that is known to have happened, and whose input names every id that the undo would have used, has undone the step:
-both are closed. While nobody knows whether it happened, the step waits for it, incident or not. So it does where a
-person lets the agent's step stand (`accept_loss`): what it undid stays undone; and if nobody knows whether it did, the
-loss of the two is accepted, and of what is covered with them. One such step closes the latest of those that the same
-ids stand for, and no other: three bookings that were one id each time are three.
+tool that is known to have happened, and whose input names all that the undo is aimed at (`Target`), has undone the
+step: both are closed. While nobody knows whether it happened, the step waits for it, incident or not. So it does where
+a person lets the agent's step stand (`accept_loss`): what it undid stays undone; and if nobody knows whether it did,
+the loss of the two is accepted, and of what is covered with them. One such step closes the latest of those that the
+same ids stand for, and no other: three bookings that were one id each time are three.
 
 *By the undo of another step.* An undo may name tools whose steps it covers (`covers`): those that were made later and
-name what its step made, or touch what it touches, with each of their sends. They wait for it, are not undone by
+name what it is aimed at, or touch what it touches, with each of their sends. They wait for it, are not undone by
 themselves, and are closed with it once it is UNDONE, or found nothing after an attempt that may have taken. If it is
 given up on, or found nothing at the first attempt, they are undone as if nothing covered them; so is a step that may
 still change the world, because an attempt of it is open or unknown, and, until the covering undo has begun, one of
@@ -18,8 +18,9 @@ close. What they were built on beside is kept in order by `covered_order`.
 
 *Perhaps.* A call that was under way at the same time as the undo that covers it may be gone with that, or not. So may
 one that only some sends name, its own or those of the agent's undo, and one that was sent again while its own undo ran.
-Its undo is in doubt, and no key helps, for the two undos have two: it runs where a repeat does nothing, asks first
-where the remote can be asked, and is a person's otherwise.
+So may one of whose undo's target the agent's call names the ids and not the rest, unless that call is surely about
+another step. Its undo is in doubt, and no key helps, for the two undos have two: it runs where a repeat does nothing,
+asks first where the remote can be asked, and is a person's otherwise.
 """
 
 from __future__ import annotations
@@ -45,8 +46,8 @@ from amends.processors.state import (
     settles_at_ms,
     standing,
 )
-from amends.schemas.contract import Contract, Effect, Idempotency
-from amends.schemas.data_flow import UNKNOWN_ID, ids_recorded
+from amends.schemas.contract import Contract, Effect, Idempotency, UndoTerms
+from amends.schemas.data_flow import UNKNOWN_ID, Target, target_of
 
 if TYPE_CHECKING:
     from amends.processors.workflow import Workflow
@@ -64,97 +65,140 @@ class _Span(NamedTuple):
 
 
 _NO_END = 1 << 53
+_KEY = "key "
 COVERERS_MAX = 64
-"""Covering steps that a command names for one undo: the latest, which are undone first."""
+"""Covering steps that are looked at for one undo: the latest, which are undone first."""
 
 
-class _Undoable:
-    """Steps by the call with which an agent would undo them. Each stands under the rarest of the ids that such a call
-    names: all may share that of their account."""
+_ANY = frozenset({""})
+"""What every call names."""
+
+
+class _Named:
+    """Steps by all that a call of some tool must name to be about them. Each stands under the rarest of these names:
+    all may share that of their account."""
 
     def __init__(self) -> None:
-        self.ids: dict[int, frozenset[str]] = {}
-        self._names: _Names = {}
+        self.names: dict[int, frozenset[str]] = {}
+        self._steps: _Names = {}
 
-    def note(self, tool: str, step: Step) -> None:
-        ids = frozenset(ids_of_undo(step))
-        if ids and self.ids.get(step.number) != ids:
-            self.ids[step.number] = ids
-            _enter(self._names, tool, [min(ids, key=lambda name: len(self._names.get((tool, name), ())))], step)
+    def note(self, tools: Iterable[str], step: Step, names: frozenset[str]) -> None:
+        if not names:
+            self.names.pop(step.number, None)
+        elif self.names.get(step.number) != names:
+            self.names[step.number] = names
+            for tool in tools:
+                _, rarest = min((len(self._steps.get((tool, name), ())), name) for name in names)
+                _enter(self._steps, tool, [rarest], step)
 
-    def named_by(self, call: Step) -> set[int]:
-        uses = () if call.flow is None else call.flow.uses
-        return {number for number in _found(self._names, call.tool_name, uses) if self.ids[number].issubset(uses)}
+    def named_by(self, call: Step, *, surely: bool = False) -> set[int]:
+        named = {*_ANY, *_taken(call, surely=surely)} if self.names else set[str]()
+        return {n for n in _found(self._steps, call.tool_name, named) if n in self.names and self.names[n] <= named}
 
 
 class Coverage:
     """Who may undo whom, by tool and by what they name. Only what is declared costs anything."""
 
     def __init__(self) -> None:
-        self._coverers: _Names = {}
-        self._unseen: dict[str, set[int]] = {}  # by the tool they cover: steps of which nobody knows what they made
-        self._undone_with = _Undoable()  # of condemned steps
-        self._kept = _Undoable()  # like these, of steps that cover others and that nobody condemned
+        self.is_used = False
+        """Whether any step declares such a thing."""
+        self.has_coverers = False
+        self._aimed = _Named()  # steps that cover others, by what their undo is aimed at
+        self._coverers: _Names = {}  # the same, by anything they made or touch
+        self._unseen: dict[str, set[int]] = {}  # by the tool they cover: those of which nobody knows what they made
+        self._undone_with = _Named()  # condemned steps that an agent can undo
+        self._kept = _Named()  # like these, of steps that cover others and that nobody condemned
+        self._vague = _Named()  # those of both whose target is vague, by its ids alone
         self._users: _Names = {}  # calls of the tools that are covered, and with which agents undo
         self._used_tools: set[str] = set()
+        self._noted: dict[int, tuple[object, ...]] = {}  # what the target of a step was found from
 
-    @property
-    def is_used(self) -> bool:
-        """Whether any step declares such a thing."""
-        return bool(self._coverers or self._undone_with.ids)
-
-    @property
-    def has_coverers(self) -> bool:
-        """Whether the undo of any step covers others, or may turn out to."""
-        return bool(self._unseen)
-
-    def note(self, step: Step, contract: Contract | None, steps: Iterable[Step], *, condemned: bool) -> None:
-        """Take one of `steps`. What covers others may have been undone by its agent though nobody condemned it."""
-        if contract is None or contract.undo is None or step.flow is None:
-            return
-        for tool in contract.undo.covers:
+    def note(self, step: Step, terms: UndoTerms, steps: Iterable[Step], *, condemned: bool) -> bool:
+        """Take one of `steps`; return whether `bases_of` a later one may have changed. What covers others may have been
+        undone by its agent though nobody condemned it."""
+        if step.flow is None:
+            return False
+        self.is_used = True
+        self.has_coverers |= bool(terms.covers)
+        for tool in terms.covers:
             _enter(self._coverers, tool, _given(step), step)
             unseen = self._unseen.setdefault(tool, set())
             (unseen.add if step.flow.makes is None else unseen.discard)(step.number)
-        if tool := contract.undo.agent_tool:
-            (self._undone_with if condemned else self._kept).note(tool, step)
-        tools = {*contract.undo.covers, contract.undo.agent_tool}
+        tools = {*terms.covers, terms.agent_tool}
         if not tools <= self._used_tools:
             self._used_tools |= tools
             for other in steps:
                 self.note_use(other)
+        if step.undo_arguments is None or self._noted.get(step.number) == (step.undo_arguments, step.flow, condemned):
+            return False
+        self._noted[step.number] = (step.undo_arguments, step.flow, condemned)
+        self._note_target(step, terms, target_of(step.undo_arguments, terms.arguments), condemned=condemned)
+        about = (self.calls_about(step, terms.agent_tool, vaguely=vaguely) for vaguely in (False, True))
+        return bool(self.covered_by(step, terms.covers)) or any(about)
+
+    def _note_target(self, step: Step, terms: UndoTerms, target: Target, *, condemned: bool) -> None:
+        if terms.covers:  # who names the cart need not name its owner, too
+            self._aimed.note(terms.covers, step, (target.ids.intersection(_given(step)) or target.ids) | target.values)
+        if terms.agent_tool:
+            target = target.or_else(name for name in _given(step) if not name.startswith(_KEY))
+            (self._undone_with if condemned else self._kept).note([terms.agent_tool], step, target.names)
+            self._vague.note([terms.agent_tool], step, target.ids | _ANY if target.is_vague else frozenset())
 
     def note_use(self, step: Step) -> None:
         """Take a step that may be covered, or with which its agent may have undone another."""
         if step.tool_name in self._used_tools:
-            _enter(self._users, step.tool_name, _taken(step, surely=False), step)
+            _enter(self._users, step.tool_name, (*_ANY, *_taken(step, surely=False)), step)
+
+    def target_of(self, step: Step) -> frozenset[str]:
+        """Return what an agent's undo names that is surely about this step; nothing where none can be."""
+        return self._undone_with.names.get(step.number) or self._kept.names.get(step.number, frozenset())
+
+    def calls_about(self, step: Step, tool: str, *, vaguely: bool = False) -> set[int]:
+        """Return the calls of an agent's undo that name all of a step's target, or the ids of one that is vague."""
+        return self._users_of(tool, self._vague.names.get(step.number, ()) if vaguely else self.target_of(step))
 
     def covered_by(self, step: Step, tools: Iterable[str]) -> set[int]:
         """Return the calls of these tools that the undo of a step may cover."""
-        return {number for tool in tools for number in _found(self._users, tool, _given(step))}
+        aim = self._aimed.names.get(step.number, ())
+        return {n for tool in tools for n in _found(self._users, tool, _given(step)) | self._users_of(tool, aim)}
 
-    def users_of(self, tool: str, ids: Iterable[str]) -> set[int]:
-        """Return the calls of an agent's undo that name all these ids."""
-        each = [self._users.get((tool, name), set()) for name in ids]
+    def _users_of(self, tool: str, names: Iterable[str]) -> set[int]:
+        each = [self._users.get((tool, name), set()) for name in names]
         return min(each, key=len).intersection(*each) if each else set()
 
-    def kept_undone_by(self, step: Step) -> set[int]:
-        """Return the steps that cover others, that nobody condemned, and that this one may have undone."""
-        return self._kept.named_by(step)
-
     def coverers_of(self, step: Step, *, surely: bool = True) -> set[int]:
-        """Return the steps whose undo may cover this one, `surely` whichever send took effect. Never one of class I."""
-        if not self._coverers or step.effect is Effect.IRREVERSIBLE:
+        """Return the steps whose undo may cover this one; `surely`: whichever send took effect, and not by something
+        else that their output names, where their undo is aimed at anything. Never one of class I."""
+        if not self.has_coverers or step.effect is Effect.IRREVERSIBLE:
             return set()
-        return _found(self._coverers, step.tool_name, _taken(step, surely=surely))
+        found = self._aimed.named_by(step, surely=surely)
+        for name in _taken(step, surely=surely):
+            giving = self._coverers.get((step.tool_name, name), ())
+            found.update(n for n in giving if not surely or name.startswith(_KEY) or n not in self._aimed.names)
+        return found
 
     def unseen_coverers_of(self, step: Step) -> set[int]:
         """Return the steps whose undo may turn out to cover this one, once it is known what they made."""
         return self._unseen.get(step.tool_name, set())
 
-    def undone_by(self, step: Step) -> set[int]:
+    def undone_by(self, call: Step) -> set[int]:
         """Return the steps that this one, of an agent, may have undone."""
-        return self._undone_with.named_by(step)
+        return self._undone_with.named_by(call)
+
+    def kept_undone_by(self, call: Step) -> set[int]:
+        """Return the steps that cover others, that nobody condemned, and that this one may have undone."""
+        return self._kept.named_by(call)
+
+    def is_surely_about_any(self, call: Step) -> bool:
+        return bool(self.undone_by(call) or self.kept_undone_by(call))
+
+    def meant_by(self, call: Step) -> set[int]:
+        """Return the steps that an agent's undo is about, condemned or not; if it names none in full, any it may be."""
+        return (self.undone_by(call) | self.kept_undone_by(call)) or self._vague.named_by(call)
+
+    def bases_of(self, call: Step) -> set[int]:
+        """Return the steps that a call may undo, or be covered by, though no id may show that it was built on them."""
+        return self.meant_by(call) | self._aimed.named_by(call)
 
 
 def _enter(names: _Names, tool: str, named: Iterable[str], step: Step) -> None:
@@ -167,22 +211,18 @@ def _found(names: _Names, tool: str, wanted: Iterable[str]) -> set[int]:
 
 
 def _given(step: Step) -> Iterator[str]:
+    """Yield what a step touches, and what it made: not what its output only repeats of its input."""
     if step.flow is not None:
-        yield from (f"key {name}" for name in step.flow.touches if name != UNKNOWN_ID)
-        yield from (name for name in step.flow.makes or () if name != UNKNOWN_ID)
+        yield from (_KEY + name for name in step.flow.touches if name != UNKNOWN_ID)
+        yield from (name for name in step.flow.makes or () if name != UNKNOWN_ID and name not in step.flow.uses)
 
 
 def _taken(step: Step, *, surely: bool) -> Iterator[str]:
     """Yield what any send of a step named, or `surely` each: nobody knows which of them took effect."""
     if step.flow is not None:
         left_out = (UNKNOWN_ID, *step.flow.varied) if surely else (UNKNOWN_ID,)
-        yield from (f"key {name}" for name in step.flow.touches if name not in left_out)
+        yield from (_KEY + name for name in step.flow.touches if name not in left_out)
         yield from (name for name in step.flow.uses if name not in left_out)
-
-
-def ids_of_undo(step: Step) -> tuple[str, ...]:
-    """Return the ids among the arguments of a step's undo."""
-    return () if step.undo_arguments is None else ids_recorded(step.undo_arguments)
 
 
 # --- by the undo of another step ------------------------------------------------------------------------------------
@@ -212,21 +252,20 @@ def waits_for_covering_undo(workflow: Workflow, step: Step) -> bool:
     return any(c.undo is not None and c.undo.state is not UndoState.DEAD for c in _covering(workflow, step))
 
 
-def above(workflow: Workflow, step: Step, *, alone_too: bool = False) -> list[Step]:
-    """Return the step that this one waits to be closed with, the one that that waits for, and so on.
+def above(workflow: Workflow, step: Step, *, alone_too: bool = False) -> Iterator[Step]:
+    """Yield the step that this one waits to be closed with, the one that that waits for, and so on.
 
     Args:
         alone_too: as if it were not undone alone.
     """
-    found: list[Step] = []
-    while (coverer := next(_covering(workflow, step, alone_too=alone_too and not found), None)) is not None:
-        found.append(step := coverer)
-    return found
+    coverer = next(_covering(workflow, step, alone_too=alone_too), None)
+    while coverer is not None:
+        yield coverer
+        coverer = next(_covering(workflow, coverer), None)
 
 
-def may_cover(workflow: Workflow, step: Step) -> tuple[str, ...]:
-    """Return the ids of the steps whose undo may undo this one, too, itself or through others, whatever is known of
-    them by now."""
+def may_cover(workflow: Workflow, step: Step) -> list[Step]:
+    """Return the steps whose undo may undo this one, too, itself or through others, whatever is known of them."""
     coverage, below, found = workflow.coverage, [step], set[int]()
     while below and len(found) < COVERERS_MAX:
         step = below.pop()
@@ -234,16 +273,22 @@ def may_cover(workflow: Workflow, step: Step) -> tuple[str, ...]:
             if workflow.steps[number].first_offset < step.first_offset:
                 found.add(number)
                 below.append(workflow.steps[number])
-    return tuple(workflow.steps[number].step_id for number in sorted(found)[-COVERERS_MAX:])
+    return [workflow.steps[number] for number in sorted(found)[-COVERERS_MAX:]]
+
+
+def may_be_going_with_another(workflow: Workflow, step: Step) -> bool:
+    """Whether an undo is under way that may undo this step, too, and none of its own."""
+    undoing = workflow.undoing
+    return bool(undoing) and step.number not in undoing and any(c.number in undoing for c in may_cover(workflow, step))
 
 
 def _covering(workflow: Workflow, step: Step, *, alone_too: bool = False) -> Iterator[Step]:
     """Yield the steps with whose undo this one may be closed."""
     if not _can_be_closed(workflow, step):
         return
-    goes_first = _is_in_doubt(step) or (step.undo is not None and step.undo.alone and not alone_too)
+    goes_first = is_in_doubt(step) or (step.undo is not None and step.undo.alone and not alone_too)
     for coverer in _coverers(workflow, step):
-        if covers_now(workflow, coverer) and (_is_in_doubt(coverer) or not goes_first):
+        if covers_now(workflow, coverer) and (is_in_doubt(coverer) or not goes_first):
             yield coverer
 
 
@@ -252,7 +297,7 @@ def _coverers(workflow: Workflow, step: Step, *, surely: bool = True) -> Iterato
     return (coverer for coverer in found if coverer.first_offset < step.first_offset)
 
 
-def _is_in_doubt(step: Step) -> bool:
+def is_in_doubt(step: Step) -> bool:
     """Whether an undo of the step is under way, or may have taken."""
     return step.undo is not None and (step.undo.state is UndoState.OPEN or step.undo.doubt)
 
@@ -306,16 +351,21 @@ def _undoings(workflow: Workflow, step: Step, *, surely: bool = True) -> Iterato
             yield coverer, _Span(NOWHERE, _NO_END)  # nothing is surely gone with it, and anything may be
 
 
-def _kept_and_cancelled(workflow: Workflow, step: Step, *, surely: bool) -> Iterator[tuple[Step, Step]]:
-    """Yield what nobody condemned and covers a step, itself or through others, with each call of its agent that may
-    have undone it."""
+def _kept_above(workflow: Workflow, step: Step, *, surely: bool) -> Iterator[Step]:
+    """Yield what nobody condemned and covers a step, itself or through others."""
     below, seen = [step], set[int]()
     while below:
         for coverer in _coverers(workflow, below.pop(), surely=surely):
             if coverer.number not in workflow.condemned and coverer.number not in seen:
                 seen.add(coverer.number)
                 below.append(coverer)
-                yield from ((coverer, canceller) for canceller in cancellers(workflow, coverer))
+                yield coverer
+
+
+def _kept_and_cancelled(workflow: Workflow, step: Step, *, surely: bool) -> Iterator[tuple[Step, Step]]:
+    """Yield each of these with each call of its agent that may have undone it."""
+    kept = _kept_above(workflow, step, surely=surely)
+    return ((coverer, canceller) for coverer in kept for canceller in cancellers(workflow, coverer))
 
 
 def waits_for_agents_undo(workflow: Workflow, step: Step) -> bool:
@@ -332,13 +382,19 @@ def _is_being_found_out(workflow: Workflow, call: Step, step: Step) -> bool:
     return (climbs and call.first_offset > step.first_offset) or standing(call) is Standing.OPEN
 
 
-def cancellers(workflow: Workflow, step: Step) -> list[Step]:
-    """Return the calls with which an agent has undone a step, or may have."""
+def cancellers(workflow: Workflow, step: Step, *, vaguely: bool = False) -> list[Step]:
+    """Return the calls with which an agent has undone a step, or may have.
+
+    Args:
+        vaguely: those of which nobody can tell whether they are about this step.
+    """
     contract = workflow.contract_of(step)
     if contract is None or contract.undo is None or not contract.undo.agent_tool:
         return []
-    numbers = workflow.coverage.users_of(contract.undo.agent_tool, ids_of_undo(step))
+    numbers = workflow.coverage.calls_about(step, contract.undo.agent_tool, vaguely=vaguely)
     calls, made_at = (workflow.steps[number] for number in sorted(numbers)), first_sent(step)
+    if vaguely:
+        calls = (call for call in calls if not workflow.coverage.is_surely_about_any(call))
     later = (call for call in calls if any(attempt.started_offset > made_at for attempt in _made(call)))
     return [call for call in later if standing(call) is not Standing.ABSENT]
 
@@ -391,9 +447,9 @@ def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_m
         return []
     if not _can_be_closed(workflow, canceller) and not _is_left_standing(canceller):
         return []
-    closed: dict[tuple[str, ...], Step] = {}
+    closed: dict[frozenset[str], Step] = {}
     for step in sorted((workflow.steps[n] for n in numbers), key=lambda s: s.first_offset, reverse=True):
-        ids = tuple(sorted(ids_of_undo(step)))
+        ids = workflow.coverage.target_of(step)
         if step.first_offset < first_sent(canceller) and ids not in closed and _can_be_closed(workflow, step):
             closed[ids] = step
             evidence = f"undone by the agent itself with {canceller.tool_name} (step {canceller.step_id})"
@@ -475,3 +531,7 @@ def _perhaps_undone_with(workflow: Workflow, step: Step, undo: Undo) -> Iterator
     for canceller in cancellers(workflow, step):
         if first_sent(canceller) <= step.first_offset and not _is_being_found_out(workflow, canceller, step):
             yield canceller
+    for meant in (step, *_kept_above(workflow, step, surely=False)):
+        yield from cancellers(workflow, meant, vaguely=True)
+    if not is_covered_by_another(workflow, step):  # else it waits to hear
+        yield from (c for c in may_cover(workflow, step) if c.undo and c.undo.doubt and covers_now(workflow, c))

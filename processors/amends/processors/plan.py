@@ -227,7 +227,7 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
         compares=contract.restores == COMPARE,
         polls=now_ms < undo.accepted_until_ms and shows_whether_undone(contract),
         not_after_ms=forgotten_at_ms(undo, contract),
-        covered_by=may_cover(workflow, step) if workflow.coverage.has_coverers else (),
+        covered_by=tuple(c.step_id for c in may_cover(workflow, step)) if workflow.coverage.has_coverers else (),
     )
 
 

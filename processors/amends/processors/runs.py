@@ -16,7 +16,7 @@ from itertools import islice
 
 from amends.processors.chain import Chain
 from amends.processors.dependencies import Dependencies, Rank
-from amends.processors.elsewhere import waits_for_agents_undo
+from amends.processors.elsewhere import may_be_going_with_another, waits_for_agents_undo
 from amends.processors.state import CLOSED_UNDO, Step, UndoState, arguments_of, has_open_attempt, settles_at_ms
 from amends.processors.undos import given_up_at_ms
 from amends.processors.windows import is_closed
@@ -102,8 +102,12 @@ def _of_tool(
 
 
 def _waits_for_a_call(workflow: Workflow, step: Step) -> bool:
-    """Whether the end of a call decides what there is to undo."""
-    return has_open_attempt(step) or (workflow.coverage.is_used and waits_for_agents_undo(workflow, step))
+    """Whether the end of a call, or of another's undo, decides what there is to undo."""
+    if workflow.coverage.is_used and (
+        waits_for_agents_undo(workflow, step) or may_be_going_with_another(workflow, step)
+    ):
+        return True
+    return has_open_attempt(step)
 
 
 def _due_at_ms(step: Step, contract: Contract, now_ms: int) -> int | None:

@@ -199,7 +199,9 @@ class Workflow:
         owing = condemned and owed(step, contract) is not ABSENT
         terms = contract.undo if contract is not None else None
         if terms is not None and (terms.covers or (condemned and terms.agent_tool)):
-            self.coverage.note(step, contract, self.steps, condemned=condemned)
+            changes_order = self.coverage.note(step, terms, self.steps, condemned=condemned)
+            if changes_order:
+                self._dependencies = self._kept_back = None
         self.coverage.note_use(step)
         more = (_CONDEMNED if condemned else 0) | (_OWING if owing else 0)
         if not condemned and is_spared(step, self.header.turns):
@@ -254,10 +256,8 @@ class Workflow:
             for number in sorted(self._moved):
                 step = self.steps[number]
                 self._dependencies.put(step, self._told(step), self._holds(step), self._closes_at_ms(step))
-                if self._kept_back is not None and self._kept_back.is_true_of(step):
-                    self._kept_back.note(self, step)
-                else:
-                    self._kept_back = None
+            if self._kept_back is not None:
+                self._kept_back.note(self, self._moved)
         self._moved.clear()
         return self._dependencies
 
@@ -285,10 +285,10 @@ class Workflow:
         return None
 
     def _told(self, step: Step) -> Sequence[int]:
-        """Return the steps that this one says it was built on."""
-        if step.flow is None or not step.flow.after:
-            return ()
-        return [self.by_id[name] for name in step.flow.after if name in self.by_id]
+        """Return the steps that this one says it was built on, or that a declaration says so of."""
+        after = () if step.flow is None else step.flow.after
+        told = [self.by_id[name] for name in after if name in self.by_id] if after else ()
+        return [*told, *self.coverage.bases_of(step)] if self.coverage.is_used else told
 
     def _holds(self, step: Step) -> bool:
         """Whether a step is to be brought to its end before what it was built on. One that is covered is undone with

@@ -16,8 +16,8 @@ of a tool that was declared repeatable, and that of an absent step with a before
 
 A model that plans again gives the same call another id. So a call with a model's id is also met by what it asks: an
 equal one that is PRESENT, OPEN or UNKNOWN is its step, or it is refused, as its tool declares (`duplicates`). Not so if
-the step was taken back by the agent's own undo since. A step of which a person was asked and that was never sent is met
-by what it asks, too.
+the step was taken back by the agent's own undo since; if nobody can tell whether that was about it, it is pending. A
+step of which a person was asked and that was never sent is met by what it asks, too.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ from amends.producers.effects import (
     AdmitAgain,
     Admitted,
     Closed,
+    IdTaken,
+    NotMade,
     Pending,
     Recorded,
     Repeated,
@@ -39,7 +41,8 @@ from amends.producers.effects import (
 from amends.producers.known_steps import WITHOUT_EFFECT, KnownStep, answer_to, is_forgotten
 from amends.producers.savepoints import IN_FLIGHT, Place, Savepoints
 from amends.schemas.commands import Phase
-from amends.schemas.contract import ALLOW, REFUSE, Contract, Idempotency
+from amends.schemas.contract import ALLOW, REFUSE, Contract, Idempotency, UndoTerms
+from amends.schemas.data_flow import Target, deciding, target_of
 from amends.schemas.facts import (
     Decision,
     Fact,
@@ -65,6 +68,9 @@ class CallBook:
         self._counts: Counter[str] = Counter()
         self._steps: dict[str, KnownStep] = {}
         self._newest: dict[str, str] = {}  # call id -> step id
+        self._met_as: dict[str, str] = {}  # id of a call that was planned again -> the step that answered it
+        self._deciding: dict[str, frozenset[str]] = {}  # by tool that undoes earlier calls, or is covered by them
+        self._agent_tools: set[str] = set()
         self._savepoints = Savepoints()
 
     def __len__(self) -> int:
@@ -89,11 +95,12 @@ class CallBook:
     def admit(self, call: Admit, attempt: str, wall_ms: int) -> Admission:
         """Return which step and attempt a call is, or why it is not made."""
         identity, step = self._named(call)
-        if step is not None and step.present and identity != step.call_id and call.contract.duplicates == REFUSE:
-            return Repeated(step.step_id, step.payload)
-        if step is not None and identity != step.call_id and call.contract.duplicates == REFUSE and not step.unsent():
-            return Pending(step.step_id, open=step.open())
-        known = None if step is None else answer_to(call, step, wall_ms)
+        undo, tool_name = call.contract.undo, call.contract.tool_name
+        if undo is not None and (undo.agent_tool or undo.covers):
+            self._agent_tools.add(undo.agent_tool)
+            for tool in (undo.agent_tool, *undo.covers):
+                self._deciding[tool] = self._deciding.get(tool, frozenset()) | deciding(undo.arguments)
+        known = None if step is None else self._answer(call, identity, step, wall_ms)
         if known is not None:
             return known
         if call.standing.phase is not Phase.RUNNING:
@@ -104,15 +111,31 @@ class CallBook:
         if step is None or ((not keyed or past) and not _is_first(step, call.contract)):
             own = attempt if call.repeatable or not keyed else None
             named = step_id(self._workflow_id, call.standing.workflow_offset, identity, epoch, own)
-            kept = call.call_id is not None or call.tool_call_id is not None
-            step = KnownStep(named, identity, epoch, wall_ms, True, kept, call.contract.tool_name, call.call_digest)
+            kept = call.call_id is not None or call.tool_call_id is not None or tool_name in self._agent_tools
+            step = KnownStep(named, identity, epoch, wall_ms, True, kept, tool_name, call.call_digest)
             self._steps[named] = step
         self._newest[identity] = step.step_id
+        self._met_as.pop(identity, None)
         again = step.open() or step.unknown()
         step.here, step.call_digest = True, call.call_digest
         step.attempts[attempt] = StepStatus.STARTED
         step.places[attempt] = Place(epoch, IN_FLIGHT)
-        return Admitted(step.step_id, step.call_id, attempt, self._told(call.after), step.captured, again)
+        told, named_so = self._told(call.after), self._deciding.get(tool_name, frozenset())
+        return Admitted(step.step_id, step.call_id, attempt, told, step.captured, again, named_so)
+
+    def _answer(self, call: Admit, identity: str, step: KnownStep, wall_ms: int) -> NotMade | None:
+        """Return what is answered to a call that is met again; None if it is made."""
+        if step.tool_name not in ("", call.contract.tool_name):
+            return IdTaken(identity, step.tool_name)
+        if identity != step.call_id:
+            self._met_as[identity] = step.step_id
+            if self._may_be_taken_back(step, call.contract):
+                return Pending(step.step_id, open=False)
+            if call.contract.duplicates == REFUSE and step.present:
+                return Repeated(step.step_id, step.payload)
+            if call.contract.duplicates == REFUSE and not step.unsent():
+                return Pending(step.step_id, open=step.open())
+        return answer_to(call, step, wall_ms)
 
     def admit_again(self, again: AdmitAgain) -> Admission:
         """Return whether a call is still to be made now that its intent stands on the ledger, and what other processes
@@ -134,6 +157,7 @@ class CallBook:
             once = once and not read_late
             if not statuses or (once and not step.present):
                 continue
+            self._met_as[admitted.call_id] = step.step_id
             if step.present:
                 refused = call.contract.duplicates == REFUSE and step.call_id != admitted.call_id
                 return Repeated(step.step_id, step.payload) if refused else Recorded(step.step_id, step.payload)
@@ -199,7 +223,7 @@ class CallBook:
 
     def _told(self, after: tuple[str, ...]) -> tuple[str, ...]:
         """The steps of these calls; what no call here is named by is taken for the id of a step."""
-        return tuple(self._newest.get(name, name) for name in after)
+        return tuple(self._met_as.get(name) or self._newest.get(name, name) for name in after)
 
     def _counted(self, canonical: str) -> str:
         number = self._counts[canonical]
@@ -251,14 +275,22 @@ class CallBook:
 
     def _taken_back(self, step: KnownStep, contract: Contract) -> bool:
         """Whether the agent has undone `step` by itself, with the tool that does the same as its undo."""
-        tool = contract.undo.agent_tool if contract.undo is not None else ""
-        if not tool or not step.present:
+        undo = contract.undo
+        return undo is not None and any(_is_about(call, _target(step, undo)) for call in self._undoing(step, undo))
+
+    def _may_be_taken_back(self, step: KnownStep, contract: Contract) -> bool:
+        """Whether the agent has undone something by itself, and nobody can tell whether that was `step`."""
+        undo = contract.undo
+        calls = [] if undo is None else self._undoing(step, undo)
+        if undo is None or not calls or not (target := _target(step, undo)).is_vague:
             return False
-        made = set(step.makes)
-        return any(
-            s.tool_name == tool and s.present and s.sent_at() > step.sent_at() and not made.isdisjoint(s.uses)
-            for s in self._steps.values()
-        )
+        others = [_target(other, undo) for other in self._steps.values() if other.tool_name == step.tool_name]
+        return any(target.ids.issubset(c.uses) and not any(_is_about(c, other) for other in others) for c in calls)
+
+    def _undoing(self, step: KnownStep, undo: UndoTerms) -> list[KnownStep]:
+        """Return the calls that were made behind a step with the tool that does the same as its undo."""
+        calls = self._steps.values() if undo.agent_tool and step.present else ()
+        return [c for c in calls if c.tool_name == undo.agent_tool and c.present and c.sent_at() > step.sent_at()]
 
     def _asked_for(self, call: Admit) -> KnownStep | None:
         """Return an equal call of which a person was asked and that is neither made nor under way."""
@@ -288,10 +320,9 @@ class CallBook:
         step.tool_name = step.tool_name or fact.tool_name
         step.call_digest = step.call_digest or fact.call_digest
         step.requested = step.requested or fact.status is StepStatus.REQUESTED
+        step.undo_arguments = fact.undo_arguments or step.undo_arguments
         if fact.status is StepStatus.SUCCEEDED:
-            step.present = True
-            if step.kept:
-                step.makes = fact.makes
+            step.present, step.makes = True, fact.makes
             whole = fact.payload_digest is None and (step.kept or kept)
             step.payload = _unless_cut(fact.output_payload) if whole else None
             step.images.clear()
@@ -308,10 +339,20 @@ class CallBook:
         if step is None:
             return
         if fact.decision is Decision.PRESENT:
-            step.present = True
+            step.present, step.makes = True, fact.makes or step.makes
             step.payload = _unless_cut(fact.output_payload)
+            step.undo_arguments = fact.undo_arguments or step.undo_arguments
         elif fact.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
             step.absent.update(fact.attempts)
+
+
+def _target(step: KnownStep, undo: UndoTerms) -> Target:
+    made = (name for name in step.makes if name not in step.uses)
+    return target_of(step.undo_arguments or b"{}", undo.arguments).or_else(made)
+
+
+def _is_about(call: KnownStep, target: Target) -> bool:
+    return bool(target.names) and target.names.issubset(call.uses)
 
 
 def _unless_cut(payload: bytes | None) -> bytes | None:

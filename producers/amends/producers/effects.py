@@ -109,6 +109,7 @@ class Admitted:
     after: tuple[str, ...] = ()  # ids of the steps it was built on, as told
     captured: bytes | None = None  # the before-image of an earlier attempt of the step
     again: bool = False  # an earlier attempt may have had the step's effect
+    deciding: frozenset[str] = frozenset()  # arguments that may say which earlier call it undoes, or is covered by
 
 
 @quick
@@ -145,7 +146,16 @@ class Closed:
     """The call would be a new one, and the workflow makes none any more: it has claimed success."""
 
 
-NotMade = Recorded | Pending | Repeated | Closed
+@quick
+@dataclass(frozen=True, slots=True)
+class IdTaken:
+    """The caller's own id names a call of another tool."""
+
+    call_id: str
+    tool_name: str
+
+
+NotMade = Recorded | Pending | Repeated | Closed | IdTaken
 Admission = Admitted | NotMade
 
 # --- effects --------------------------------------------------------------------------------------------------------

@@ -37,6 +37,7 @@ from amends.producers.effects import (
     CallFlow,
     Closed,
     Effect,
+    IdTaken,
     Instant,
     Invoke,
     NotMade,
@@ -171,6 +172,8 @@ def _answered(admission: NotMade, subject: str, terms: ScopeTerms, standing: Sta
         return Returned(decode_payload(admission.payload))
     if isinstance(admission, Repeated):
         raise refusals.already_done(subject, admission)
+    if isinstance(admission, IdTaken):
+        raise refusals.id_taken(subject, admission)
     if isinstance(admission, Closed):
         raise refusals.finished(terms.workflow_id, standing)
     raise refusals.pending(subject, admission)

@@ -10,7 +10,7 @@ from amends.producers.outcome import Call, Limits, undo_arguments_known_before
 from amends.producers.preflight import Preflight
 from amends.schemas.contract import STRICT, Contract
 from amends.schemas.contract import Effect as EffectClass
-from amends.schemas.data_flow import RULES, call_digest, ids_in
+from amends.schemas.data_flow import RULES, bounded, call_digest, ids_in, values_in
 from amends.schemas.facts import FENCE, Failure, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.tools.touches import touches_of
 
@@ -69,7 +69,7 @@ def started_of(
     payload: bytes | None,
     wall_ms: int,
 ) -> StepEvent:
-    contract = call.contract
+    contract, uses = call.contract, ids_in(call.arguments)
     return StepEvent(
         workflow_id=terms.workflow_id,
         step_id=admission.step_id,
@@ -92,7 +92,7 @@ def started_of(
         attributes={FENCE: STRICT} if is_strict(contract, approved=admit.approval) else {},
         call_digest=admit.call_digest,
         data_flow=RULES,
-        uses=ids_in(call.arguments),
+        uses=bounded((*uses, *values_in(call.arguments, admission.deciding))) if admission.deciding else uses,
         touches=touches_of(contract, call.arguments),
     )
 

@@ -24,6 +24,7 @@ class KnownStep:
     call_digest: str = ""
     uses: tuple[str, ...] = ()  # digests of ids, for who takes back what
     makes: tuple[str, ...] = ()
+    undo_arguments: bytes | None = None
     requested: bool = False  # a person was asked
     attempts: dict[str, StepStatus] = field(default_factory=dict)
     places: dict[str, Place] = field(default_factory=dict)  # of the STARTED of each attempt

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from amends.producers.effects import Pending, Repeated, Standing, Unwritten, Write
+from amends.producers.effects import IdTaken, Pending, Repeated, Standing, Unwritten, Write
 from amends.schemas.commands import Phase, ToldApproval
 from amends.schemas.facts import Failure
 from amends.schemas.payload import decode_payload
@@ -10,6 +10,7 @@ from amends.tools.errors import (
     AlreadyDone,
     AlreadyRunning,
     AmendsError,
+    ContractError,
     EpochEnded,
     LedgerUnavailable,
     LedgerUncertain,
@@ -163,6 +164,13 @@ def pending(subject: str, found: Pending) -> AmendsError:
         f"{subject}: whether the same call, made before, took effect is unknown, and its remote would do it twice. It "
         "was not made again. What is unknown is cleared up when the workflow ends.",
         step=found.step_id,
+    )
+
+
+def id_taken(subject: str, found: IdTaken) -> AmendsError:
+    return ContractError(
+        f"{subject} was not called: call_id {found.call_id!r} names a call of {found.tool_name} in this workflow. "
+        "Give each call an id of its own."
     )
 
 

@@ -8,7 +8,8 @@ An id is
 - whatever a call declares as an external resource id;
 - a UUID; a text of 6 to 200 characters without white space that has a digit (`pi_3Nk1`, `HAT001`);
 - a text of 3 to 200 characters without white space whose parts are joined by one of `- _ / @ : . # ~ +`
-  (`my-bucket`, `octo/hello`, `alice@example.com`): names that people give;
+  (`my-bucket`, `octo/hello`, `alice@example.com`): names that people give; and paths, channels and addresses, which
+  begin with `/`, `./`, `../`, `~/`, `#`, `@`, a drive or a scheme;
 - a whole number, or the digits of one as text, of six digits or more: 1296269 and "1296269" are one id;
 - an object that has no form in a record, by the digest of its repr;
 - the name of a field, only if it is one by these rules and has three digits or more (`gift_card_7245904`).
@@ -32,7 +33,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from hashlib import sha256
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from amends.schemas.keys import digest
@@ -45,13 +46,15 @@ IDS_MAX = 32
 VALUES_MAX = 2_000
 UNKNOWN_ID = "*"
 """Stands for ids that nobody could name."""
+VALUE = "="
+"""What the digest of an argument begins with that is no id (`values_in`). It orders nothing."""
 
 _DIGITS, _CALL_DIGITS = 12, 16
 _TEXT_MAX = 200
 _NUMBER_MIN, _NUMBER_END = 100_000, 10**40
 _FIELD_DIGITS_MIN = 3
 _ID = re.compile(r"(?=\D*\d)\S{6,200}")
-_NAME = re.compile(r"\w+(?:[-_/@:.#~+]+\w+)+")
+_NAME = re.compile(r"\w+(?:[-_/@:.#~+]+\w+)+/?|(?:[#@]|(?:~|\.{0,2})/|[A-Za-z]:\\|\w+://)\W*\w\S*")
 _DIGIT = re.compile(r"\d")
 _SPACE = re.compile(r"\s")
 _NO_ID = re.compile(
@@ -85,9 +88,11 @@ def ids_in(value: object) -> tuple[str, ...]:
 
 
 def ids_made(output: object, external_resource_ids: Mapping[str, str] | None = None) -> tuple[str, ...]:
-    """Return the digests of what a call gave: the declared ids, whatever they look like, and those in its output."""
-    declared = (id_digest(str(text)) for text in (external_resource_ids or {}).values())
-    return bounded([*declared, *_ids(decoded_form(output))])
+    """Return the digests of what a call gave: the declared ids, and those in its output. A declared one that does not
+    look like an id is not seen among arguments, so any later call may have named it."""
+    declared = [str(text) for text in external_resource_ids.values()] if external_resource_ids else ()
+    unseen = () if all(map(is_id, declared)) else (UNKNOWN_ID,)
+    return bounded([*map(id_digest, declared), *_ids(decoded_form(output)), *unseen])
 
 
 def ids_recorded(payload: bytes, external_resource_ids: Mapping[str, str] | None = None) -> tuple[str, ...]:
@@ -97,6 +102,61 @@ def ids_recorded(payload: bytes, external_resource_ids: Mapping[str, str] | None
     except UnreadablePayload:
         return (UNKNOWN_ID,)
     return ids_made(output, external_resource_ids)
+
+
+class Target(NamedTuple):
+    """What an undo is aimed at, as digests. Here the rules lean the other way: who takes one thing for another leaves
+    an effect behind. So a call is surely about the same thing only if it names all of it."""
+
+    ids: frozenset[str]
+    values: frozenset[str]  # its other arguments: booking 5 of a guest is not his booking 6
+
+    @property
+    def names(self) -> frozenset[str]:
+        """All that a call must name; nothing: no call can."""
+        return self.ids | self.values
+
+    @property
+    def is_vague(self) -> bool:
+        """Whether a call may be about the same thing without naming all of it, and one that names its ids need not."""
+        return bool(self.values) or not self.ids
+
+    def or_else(self, made: Iterable[str]) -> Target:
+        """Return this, or for an undo without arguments, which looks at the whole step, all that its call made."""
+        return self if self.names else Target(frozenset(), frozenset(made))
+
+
+def deciding(expressions: Mapping[str, str]) -> frozenset[str]:
+    """Return which arguments of an undo tell one call's from another's: those that are no JMESPath literals."""
+    return frozenset(name for name, text in expressions.items() if not text.lstrip().startswith(("`", "'")))
+
+
+def target_of(undo_arguments: bytes, expressions: Mapping[str, str]) -> Target:
+    """Return what an undo is aimed at, whose arguments were resolved from `expressions`."""
+    return _target_of(undo_arguments, frozenset(expressions) - deciding(expressions))
+
+
+@lru_cache(maxsize=2_048)
+def _target_of(undo_arguments: bytes, literals: frozenset[str]) -> Target:
+    try:
+        given = {name: value for name, value in decode_payload(undo_arguments).items() if name not in literals}
+    except (UnreadablePayload, AttributeError):
+        given = {}
+    return Target(frozenset(ids_in(given)) - {UNKNOWN_ID}, frozenset(values_in(given, given)))
+
+
+def values_in(arguments: Mapping[str, object], names: Iterable[str]) -> tuple[str, ...]:
+    """Return digests of those of the arguments named that are not made of ids alone, each with its name: 5 nights are
+    not booking 5. Truth values and nulls say nothing."""
+    given = ((name, decoded_form(arguments.get(name))) for name in sorted(names))
+    return tuple(VALUE + canonical_digest([name, value])[:_DIGITS] for name, value in given if not _is_told(value))
+
+
+def _is_told(value: Any) -> bool:
+    """Whether `ids_in` tells all there is to tell of a value."""
+    parts: list[Any] = value if type(value) is list else [value]
+    are_ids = (not isinstance(part, list | dict) and any(_ids(part)) for part in parts)
+    return value is None or type(value) is bool or (len(parts) < IDS_MAX and all(are_ids))
 
 
 def call_digest(canonical: str) -> str:
