@@ -423,11 +423,27 @@ def test_whoever_turned_first_goes_first_after_a_restart_too() -> None:
     assert [command[0][0] for command in ledger.commanded()] == ["w3.pay", "w1.pay", "w2.pay", "w0.pay"]
 
 
-def test_no_more_undos_of_a_tool_begin_in_a_second_than_its_rate_says() -> None:
-    ledger = ledger_of(tool_undos_per_minute=1_200)
+def test_a_run_is_cut_to_the_rate_of_its_lane() -> None:
+    ledger = ledger_of(lane_undos_per_minute=60)
+    ledger.start()
+    for name in "abc":
+        ledger.did(name, contract_of(name))
+    ledger.said(WorkflowStatus.FAILED)
+    ledger.wait(1_500)
+    assert ledger.commanded() == [[("c", 0, 0)]]
+
+
+@pytest.mark.parametrize("whose", ["tool", "lane", "contract"])
+def test_no_more_undos_begin_in_a_second_than_a_rate_says(whose: str) -> None:
+    assert TOOL.undo is not None
+    ledger, tools = {
+        "tool": (ledger_of(tool_undos_per_minute=1_200), [TOOL]),
+        "lane": (ledger_of(lane_undos_per_minute=1_200), [TOOL, replace(TOOL, tool_name="other")]),
+        "contract": (ledger_of(), [replace(TOOL, undo=replace(TOOL.undo, undos_per_minute=1_200))]),
+    }[whose]
     remote = Remote(ledger)
     for number in range(100):
-        turned(ledger, f"w{number}")
+        turned(ledger, f"w{number}", tools[number % len(tools)])
     began_ms, most = ledger.now_ms, 0
     while any_open(ledger):
         remote.work()

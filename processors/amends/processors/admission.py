@@ -250,7 +250,7 @@ class Admission:
                 mine = (slot, place.number)
                 if not self._passes(gate, slot, turn, now_ms, mine, has_place=has_place):
                     return []
-            elif not _goes_on(gate, begun.get(gate, 0), now_ms):
+            elif not _goes_on(gate, begun.get(gate, 0), now_ms) or not _goes_on(lane, len(places), now_ms):
                 break
             begun[gate] = begun.get(gate, 0) + 1
             places.append(place)
@@ -347,6 +347,7 @@ class Admission:
         gate = self._lanes.get(name)
         if gate is None:
             gate = self._lanes[name] = Gate(name, self._terms.share(self._terms.lane_undos_max))
+            self._limit(gate, self._terms.lane_undos_per_minute)
         return gate
 
     def _tool(self, name: str, contract: Contract | None) -> Gate:
@@ -369,8 +370,11 @@ class Admission:
         if own.breaker_failures is not None:
             gate.breaker_terms = dataclasses.replace(terms.breaker, failures=own.breaker_failures)
         gate.grows = gate.breaker_terms.failures > 0
-        per_minute = terms.tool_undos_per_minute if own.undos_per_minute is None else own.undos_per_minute
-        per_s = None if per_minute is None else per_minute / 60 / terms.partitions
+        self._limit(gate, terms.tool_undos_per_minute if own.undos_per_minute is None else own.undos_per_minute)
+
+    def _limit(self, gate: Gate, per_minute: int | None) -> None:
+        """Give a gate this partition's share of a rate."""
+        per_s = None if per_minute is None else per_minute / 60 / self._terms.partitions
         if per_s is None:
             gate.rate = None
         elif gate.rate is None or gate.rate.per_s != per_s:
@@ -378,8 +382,8 @@ class Admission:
 
 
 def _goes_on(gate: Gate, begun: int, now_ms: int) -> bool:
-    """Whether a run goes on with an undo of a tool of which it begins `begun` already. A run that began is not cut for
-    want of places, only where the breaker or the rate says so."""
+    """Whether a run goes on with an undo of a tool, or lane, of which it begins `begun` already. A run that began is
+    not cut for want of places, only where the breaker or the rate says so."""
     if gate.breaker.is_open:
         return False
     if not begun:

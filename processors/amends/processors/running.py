@@ -145,6 +145,7 @@ def fold_of(kafka: KafkaSettings, settings: ProcessorSettings) -> FoldFactory:
         partitions=kafka.partitions,
         lane_undos_max=settings.lane_undos_max,
         tool_undos_max=settings.tool_undos_max,
+        lane_undos_per_minute=settings.lane_undos_per_minute,
         tool_undos_per_minute=settings.tool_undos_per_minute,
     )
     return lambda partition: Partition(partition, terms)

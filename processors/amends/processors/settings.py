@@ -69,6 +69,9 @@ class ProcessorSettings(BaseModel):
     tool_undos_per_minute: int | None = Field(default=None, ge=1)
     """Undos of a tool that begin in a minute, over all partitions, each has its share of it. None: no limit."""
 
+    lane_undos_per_minute: int | None = Field(default=None, ge=1)
+    """The same for all tools of a lane together: where they share one account at a remote, and its quota."""
+
     facts_max: int = Field(default=500, ge=1, le=10_000)
     """Facts folded at most before what they emit is sent."""
 
