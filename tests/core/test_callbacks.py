@@ -374,6 +374,13 @@ async def test_what_says_nothing_is_refused_with_what_is_wrong(post: Post, statu
     assert ledger.written == []
 
 
+async def test_a_webhook_that_names_its_token_can_not_be_played_again_under_another() -> None:
+    ledger = taken_call()
+    assert await Post(said(outcome="absent", amends_token=write_token(UNDO, TOKEN_SECRET))).to(door(ledger)) == 401
+    assert ledger.written == []
+    assert await Post(said(outcome="absent", amends_token=write_token(CALL, TOKEN_SECRET))).to(door(ledger)) == 204
+
+
 async def test_a_reader_of_ones_own_makes_answers_of_a_remotes_webhooks() -> None:
     def read(token: CallbackToken, body: bytes) -> Present | Absent:
         event = json.loads(body)

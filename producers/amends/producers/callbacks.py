@@ -4,7 +4,7 @@ An ASGI application without a framework; any ASGI server runs it:
 `uvicorn --factory amends.producers.callbacks:from_environment`. What the remote sends is signed as Standard Webhooks
 has it; the token in the path says of which attempt it speaks. The answer is on the ledger before the remote is told
 that it was taken, so a remote that tries again until then loses nothing, and one that says a thing twice changes
-nothing.
+nothing. The signature does not cover the path: a body that has `amends_token` is taken under that token alone.
 
     204  taken, or taken before, or nothing that settles anything
     400  the body says nothing that can be read      404  no token of ours        405  only POST
@@ -146,6 +146,9 @@ class CallbackDoor:
             log.warning("a callback was refused: %s", error)
             return 401
         text = path.rpartition(PATH)[2]
+        if _signed_token(body) not in (None, text):
+            log.warning("callback %r was refused: it was signed for another token", message_id)
+            return 401
         if (text, message_id) in self._seen:
             return 204
         return await self._take(text, message_id, body)
@@ -201,6 +204,14 @@ class CallbackDoor:
                 await asyncio.to_thread(self._ledger.close)
                 await send({"type": "lifespan.shutdown.complete"})
                 return
+
+
+def _signed_token(body: bytes) -> object:
+    """Return the token that a webhook names itself, None if it names none."""
+    try:
+        return json.loads(body).get("amends_token")
+    except (ValueError, AttributeError):
+        return None
 
 
 async def _body(receive: Receive, bytes_max: int) -> bytes | None:
