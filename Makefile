@@ -38,7 +38,8 @@ bench: $(STAMP)
 
 # Seeded runs of the whole pipeline in virtual time, on all cores; a failing seed is made short and told.
 N ?= 10000
-SEED ?= 0
+# Lower seeds draw only the layers of their time (tests/simulation/run.py).
+SEED ?= 100000000
 simulate: $(STAMP)
 	$(BIN)/python -m tests.simulation $(SEED) --runs $(N) $(ARGS)
 

@@ -1,4 +1,4 @@
-"""A few cases of the proof on τ²-bench (docs/proof.md), so that it keeps working. `make proof` runs all."""
+"""A few cases of the proof on τ²-bench (docs/proofs.md), so that it keeps working. `make proof` runs all."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tests.simulation import log
 from tests.simulation.log import Played
-from tests.simulation.run import play
+from tests.simulation.run import ALL_LAYERS_FROM, play
 from tests.simulation.shrink import shrunk
 
 SHRUNK_MAX = 3
@@ -27,7 +27,7 @@ BESIDE_THE_POINT = ("sends to", "HEARTBEAT")
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
-    parser.add_argument("seed", type=int, nargs="?", default=0)
+    parser.add_argument("seed", type=int, nargs="?", default=ALL_LAYERS_FROM)
     parser.add_argument("--runs", type=int, default=1, help="how many seeds to play, from SEED on")
     parser.add_argument("--log", type=Path, help="keep what was played in this file, and go on behind it")
     parser.add_argument("--without-a1", action="store_true", help="let processes sleep where A1 says they don't")

@@ -30,6 +30,7 @@ from tests.core.agent_tools import WORLD
 from tests.simulation import mutations as m
 from tests.simulation.judge import A_BUG
 from tests.simulation.run import play
+from tests.simulation.shrink import shrunk
 
 from amends.producers.testing import memory_runtime
 from amends.schemas.facts import UndoStatus
@@ -69,7 +70,7 @@ COVERED = ("covering",)
 TAKEN_BACK = ("taking back",)
 
 MUTATIONS = (
-    Mutation("no read back", 2, "H3", m.no_read_back, "hammered", 0),
+    Mutation("no read back: a claim that expires (SETNX) decides", 2, "H3", m.no_read_back, "hammered", 0),
     Mutation("first in, first out", 3, "", m.first_in_first_out, "drawn", 4),
     Mutation("data flow is not looked at", 3, "", m.data_flow_is_not_looked_at, "drawn", 10),
     Mutation("what turns a workflow releases nothing", 3, "", m.turns_do_not_release, "", 1164181, None),
@@ -234,6 +235,16 @@ def test_the_simulation_sees_that(mutation: Mutation) -> None:
         seen = next((seed for seed in seeds if mutation.breaks in broken_by(mutation, seed)), None)
     assert seen is not None, f"no seed breaks promise {mutation.breaks} {mutation.hole}"
     assert broken_by(mutation, seen) == set(), f"seed {seen} breaks a promise with the rule, too"
+
+
+def test_a_run_that_breaks_a_promise_is_made_short_and_breaks_it_still(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert shrunk(0, family="hammered") is None
+    m.no_read_back(monkeypatch)
+    seed = next(seed for seed in range(SEARCH_MAX) if play(seed, family="hammered").broken)
+    whole, short = play(seed, family="hammered", tell=True), shrunk(seed, family="hammered")
+    assert short is not None
+    assert {broken.promise for broken in short.broken} & {broken.promise for broken in whole.broken}
+    assert 0 < len(short.story) < len(whole.story)
 
 
 @pytest.mark.parametrize("taken_away", BY_FACTS, ids=lambda taken_away: taken_away.__name__)

@@ -6,7 +6,7 @@ A failure names its seed; `python -m tests.simulation SEED` tells the story of t
 from __future__ import annotations
 
 import pytest
-from tests.simulation.run import play
+from tests.simulation.run import ALL_LAYERS_FROM, play
 
 from amends.processors import slots
 
@@ -139,7 +139,7 @@ MENDED = {
 """Seeds beyond those below that broke a promise once."""
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, BATCH))
+@pytest.mark.parametrize("first", range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS, BATCH))
 def test_every_promise_is_kept_whatever_happens(first: int) -> None:
     for seed in range(first, first + BATCH):
         assert play(seed).broken == [], f"python -m tests.simulation {seed}"
