@@ -113,6 +113,7 @@ class Case:
         self.begun_dead: set[tuple[str, str]] = set()  # step and owner: begun when its undo was a person's already
         self.policies: dict[int, Policy] = {}  # by instance, as the STARTED that began it says
         self.seen: dict[int, list[Seen]] = defaultdict(list)  # instance that has a policy -> all its facts
+        self.begun: set[int] = set()  # instances that their STARTED began; others are known by a Carry alone
         self.unknowable: set[int] = set()  # instances that a ledger which forgets lets nobody know
         self.most_under_way: dict[str, int] = {}  # undos at once: by tool, and of all ("")
         self._under_way: dict[tuple[str, int, int], tuple[str, str]] = {}  # attempts started: tool and owner
@@ -253,6 +254,8 @@ class Case:
 
     def _look_at(self, workflow: Workflow, fact: Fact, offset: int) -> None:
         header = workflow.header
+        if header.started_offset == offset:
+            self.begun.add(offset)
         if header.phase is Phase.SUCCEEDED:
             self.succeeded.setdefault(header.started_offset, offset)
         if header.epoch != self._epochs.get(header.started_offset, 0):

@@ -19,7 +19,8 @@ def unknowable(case: Case, owner: Partition, terms: Terms, workflow_ids: Iterabl
 
     Either the instance had closed, and its start was forgotten before somebody woke and wrote to it: the owner tells a
     person that. Or it follows such a one, of which the ledger still held a STARTED that had been refused: for the owner
-    that began an instance, which this one's STARTED resumed, and which has closed since.
+    that began an instance, which this one's STARTED resumed, and which has closed since. Or it is that one, of
+    which the whole ledger knows by the owner's Carry alone.
     """
     found: set[int] = set()
     for workflow_id in workflow_ids:
@@ -32,6 +33,9 @@ def unknowable(case: Case, owner: Partition, terms: Terms, workflow_ids: Iterabl
             for w in held
             if w.header.phase is Phase.NONE and any(trouble.kind == GONE for _, trouble in w.open_troubles())
         }
+        refused = {h.started_offset for h in begun if h.phase in CLOSED and h.started_offset not in case.begun}
+        found |= refused
+        told = [workflow for workflow in told if workflow.header.started_offset not in refused]
         for workflow in told:
             at, at_ms = workflow.header.started_offset, workflow.header.started_at_ms
             had_closed = at in lost and _had_closed(case, terms, workflow_id, at)

@@ -135,6 +135,7 @@ MENDED = {
     40112204: "what had waited for a covering undo in vain was taken to be out of its row (the judge's fault)",
     40130305: "an outage let the facts of one agent through, and another was silent beside it (the harness's fault)",
     40271509: "a deed was taken to be there that a stranger, and then a late repeat, wrote over (the world's fault)",
+    50016948: "a refused STARTED was all that a ledger held, began an instance, and was carried (the judge's fault)",
 }
 """Seeds beyond those below that broke a promise once."""
 
