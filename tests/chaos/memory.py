@@ -26,10 +26,12 @@ what has closed for an hour, as bytes: 2 to 3 kB each. One in ten workflows here
 at 25 kB. A processor folds half of all: that makes 3 kB. One that kept all of them decoded held 12 kB for each, and is
 found; it did until 2026-12-24."""
 
-STEP_MB = {"processor": 100.0, "compensator": 10.0}
+STEP_MB = {"processor": 100.0, "compensator": 10.0, "agents": 5.0}
 """What a part may take once where partitions move, which over a minute or two looks like a slope. With a state that did
 not grow a processor held 91 to 197 MB through 72 takeovers (Faust: 179 to 232 through 36), and 130 (185) after
-`malloc_trim`. Compensators that were spared for a quarter of an hour grew by 0.5 to 0.9 MB a minute, in such steps."""
+`malloc_trim`. Compensators that were spared for a quarter of an hour grew by 0.5 to 0.9 MB a minute, in such steps.
+Agents take 2 to 4 MB at once, all at the same moments, and are flat between: 57 MB at first, 66 at most in 12
+minutes."""
 
 
 class Sample(NamedTuple):

@@ -48,7 +48,9 @@ def test_more_workflows_may_leave_more() -> None:
     [
         ("compensator-1", 5, True, False),
         ("compensator-1", 12, True, True),
-        ("agents-1", 3, True, True),
+        ("agents-1", 3, True, False),
+        ("agents-1", 5, True, True),
+        ("agents-1", 3, False, True),
         ("processor-1", 3, False, True),
     ],
 )
