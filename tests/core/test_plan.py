@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import json
 import random
 from collections.abc import Iterable
 from typing import Any
@@ -14,7 +15,7 @@ from tests.core.ledger import Ledger, contract_of
 from amends.processors.runs import BOUNDS, RUN_MAX
 from amends.schemas.commands import UndoCommand
 from amends.schemas.contract import Contract, Effect, Idempotency
-from amends.schemas.data_flow import RULES, id_digest
+from amends.schemas.data_flow import RULES, id_digest, values_in
 from amends.schemas.facts import Decision, Party, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import Policy, encode_policy
 
@@ -919,9 +920,10 @@ def test_a_turn_costs_the_same_for_each_cancelled_booking_however_many_share_the
         on, calls = ledger(), Calls()
         on.start()
         for number in range(count):
-            arguments = f'{{"booking": "bk-{number}", "account": "acct-1"}}'.encode()
-            did(on, f"b{number}", ["acct-1"], contract=booking(), undo_arguments=arguments)
-            did(on, f"c{number}", ["acct-1", f"bk-{number}"], contract=CANCEL)
+            given = {"booking": number, "account": "acct-1"}
+            did(on, f"b{number}", ["acct-1"], contract=booking(), undo_arguments=json.dumps(given).encode())
+            on.started(f"c{number}", CANCEL, data_flow=RULES, uses=(*ids("acct-1"), *values_in(given, given)))
+            on.ended(f"c{number}", StepStatus.SUCCEEDED, data_flow=RULES)
         with calls.counted():
             fail(on)
         assert on.phase == "COMPENSATED"

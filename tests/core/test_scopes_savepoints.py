@@ -96,7 +96,7 @@ def test_the_story_of_a_prompt_says_what_was_undone_and_what_was_not(folded: Fol
             "What was done since savepoint 'begun' has been undone, and the work goes on from there.\n"
             "- shop.charge: undone"
         )
-        assert "Nothing had been done since." in str(wf.undo_to("begun"))
+        assert "This workflow had begun nothing since." in str(wf.undo_to("begun"))
 
 
 def test_an_agent_waits_until_the_plan_is_closed(folded: Folded) -> None:

@@ -3,16 +3,19 @@ scopes on the real fold."""
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import make_dataclass
 from typing import Any
 
 import pytest
 from tests.core.folded import Folded, folded_runtime
 
+from amends.processors import echoing
 from amends.producers import workflow
-from amends.tools import KEY, compensable, irreversible
-from amends.tools.errors import ContractError, OutcomeUnknown
+from amends.tools import KEY, compensable, irreversible, options
+from amends.tools.errors import AlreadyDone, ContractError, OutcomeUnknown
 
 GUEST = "cus_12345"
 IDS = [(5, 6), ("bk_0005", "bk_0006")]
@@ -48,6 +51,51 @@ def add(guest: str, hotel: str, booking: object) -> str:
 def remove(extra: str, *, idempotency_key: str = KEY) -> None: ...
 
 
+RULES: list[tuple[str, str]] = []
+CUT: list[Exception] = []
+
+
+@compensable("targets.allow", resources=["input.source"])
+def allow(source: str, to: str) -> dict[str, str]:
+    RULES.append((source, to))
+    return {"network": "net_0001"}
+
+
+@allow.undo(
+    arguments={"source": "input.source", "to": "input.to"},
+    idempotency="key",
+    lane="default",
+    agent_tool="targets.revoke",
+    covers=["targets.label"],
+)
+def disallow(source: str, to: str, *, idempotency_key: str = KEY) -> None: ...
+
+
+@compensable("targets.revoke")
+def revoke(source: str, to: str) -> None:
+    RULES.remove((source, to))
+    if CUT:
+        raise CUT.pop()
+
+
+@compensable("targets.label", resources=["input.source"])
+def label(network: str, source: str, to: str) -> None: ...
+
+
+@revoke.undo(arguments={}, idempotency="key", lane="default")
+def unrevoke(*, idempotency_key: str = KEY) -> None: ...
+
+
+@label.undo(arguments={}, idempotency="key", lane="default")
+def unlabel(*, idempotency_key: str = KEY) -> None: ...
+
+
+class Desk:
+    @irreversible("targets.send")
+    def send(self, what: object) -> object:
+        return FREE.pop(0)
+
+
 @pytest.fixture
 def folded() -> Iterator[Folded]:
     with folded_runtime() as found:
@@ -55,10 +103,10 @@ def folded() -> Iterator[Folded]:
 
 
 @contextmanager
-def failing(*free: object) -> Iterator[None]:
-    FREE[:] = free
-    with suppress(ZeroDivisionError), workflow("w"):
-        yield
+def failing(*free: object) -> Iterator[workflow]:
+    FREE[:], RULES[:] = free, ()
+    with suppress(ZeroDivisionError), workflow("w") as wf:
+        yield wf
         raise ZeroDivisionError
 
 
@@ -79,6 +127,17 @@ def test_of_two_bookings_of_one_guest_the_one_is_undone_that_its_agent_left(fold
         booked("B")
         cancel(GUEST, a, nights=6)
     assert ended(folded) == ("COMPENSATED", ["B"])
+
+
+def test_an_agent_that_is_resumed_in_the_middle_undoes_by_itself_what_it_did_before(folded: Folded) -> None:
+    FREE[:] = [5]
+    with workflow("w") as wf:
+        booked("A")
+        wf.leave_open("1h")
+    with suppress(ZeroDivisionError), workflow("w", on_existing="resume"):
+        cancel(GUEST, 5)
+        raise ZeroDivisionError
+    assert ended(folded) == ("COMPENSATED", [])
 
 
 def test_a_person_decides_where_nobody_can_tell_which_booking_its_agent_cancelled(folded: Folded) -> None:
@@ -128,3 +187,62 @@ def test_what_is_built_on_a_call_that_was_planned_again_is_built_on_the_step_tha
         book.options(after=["A again"])("cus_99999", "B")
     first, *_, last_started, _ = folded.ledger.steps("w")
     assert last_started.after == (first.step_id,)
+
+
+def test_two_ids_the_other_way_round_are_another_thing(folded: Folded) -> None:
+    with failing():
+        allow.options(call_id="there")("sg-web", "sg-db")
+        allow.options(call_id="back")("sg-db", "sg-web")
+        revoke("sg-web", "sg-db")
+    assert ended(folded) == ("COMPENSATED", ["back"])
+
+
+def test_neither_a_shared_resource_nor_a_part_of_the_output_makes_a_call_covered(folded: Folded) -> None:
+    with failing():
+        allow.options(call_id="rule")("sg-web", "sg-db")
+        label.options(call_id="of another")("net_0001", "sg-web", "sg-mail")
+    assert ended(folded) == ("COMPENSATED", ["of another", "rule"])
+
+
+@pytest.mark.usefixtures("folded")
+def test_an_agent_undoes_a_second_time_what_it_has_done_anew_and_not_a_third() -> None:
+    with failing():
+        for number, tool in enumerate((allow, revoke, allow, revoke, revoke)):
+            tool.options(tool_call_id=str(number))("sg-web", "sg-db")
+        assert RULES == []
+
+
+@pytest.mark.usefixtures("folded")
+@pytest.mark.parametrize("revoking", ["unknown", "undone"])
+def test_what_may_or_may_not_be_revoked_is_neither_handed_back_nor_made_anew(revoking: str) -> None:
+    with failing() as wf:
+        allow.options(tool_call_id="first")("sg-web", "sg-db")
+        wf.savepoint("allowed")
+        CUT[:] = [TimeoutError()] * (revoking == "unknown")
+        with suppress(TimeoutError):
+            revoke("sg-web", "sg-db")
+            wf.undo_to("allowed")
+        with pytest.raises(OutcomeUnknown):
+            allow.options(tool_call_id="again")("sg-web", "sg-db")
+
+
+@pytest.mark.usefixtures("folded")
+def test_a_call_that_is_only_recorded_like_another_does_not_get_its_result() -> None:
+    buy, sell, desk = make_dataclass("Buy", ["count"]), make_dataclass("Sell", ["count"]), Desk()
+    with failing(*range(9)):
+        assert options(desk.send, tool_call_id="a")(buy(1)) == options(desk.send, tool_call_id="b")(buy(1))
+        for other, order in ((desk, sell(1)), (Desk(), buy(1))):
+            with pytest.raises(AlreadyDone):
+                options(other.send, tool_call_id="c")(order)
+        assert len({options(desk.send, tool_call_id=f"file {n}")(io.BytesIO()) for n in range(6)}) == 6
+
+
+@pytest.mark.usefixtures("folded")
+def test_a_long_story_leaves_out_what_is_undone_not_what_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(echoing, "STEPS_MAX", 2)
+    with failing(1) as wf:
+        wf.savepoint("begun")
+        Desk().send("a mail")
+        for to in ("sg-a", "sg-b", "sg-c"):
+            allow("sg-web", to)
+        assert [step.tool_name for step in wf.undo_to("begun").open] == ["targets.send"]

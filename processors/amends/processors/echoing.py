@@ -67,7 +67,7 @@ def echo_of(workflow: Workflow, now_ms: int) -> WorkflowEcho:
         dead_undos=dead,
         savepoint=_savepoint(workflow),
         turns=tuple(EndedEpoch(t.epoch, t.offset) for t in header.turns),
-        steps=tuple(_told(workflow, s) for s in story.told(workflow)[:STEPS_MAX]) if goes_on else (),
+        steps=tuple(_told(workflow, s) for s in story.at_most(STEPS_MAX, story.told(workflow))) if goes_on else (),
         approvals=approving.told(workflow) if workflow.asked else (),
         scope=header.scope,
         spared=tuple(workflow.steps[n].step_id for n in sorted(workflow.spared)) if goes_on else (),

@@ -8,7 +8,7 @@ the loss of the two is accepted, and of what is covered with them. One such step
 same ids stand for, and no other: three bookings that were one id each time are three.
 
 *By the undo of another step.* An undo may name tools whose steps it covers (`covers`): those that were made later and
-name what it is aimed at, or touch what it touches, with each of their sends. They wait for it, are not undone by
+name all that it is aimed at, with each of their sends. They wait for it, are not undone by
 themselves, and are closed with it once it is UNDONE, or found nothing after an attempt that may have taken. If it is
 given up on, or found nothing at the first attempt, they are undone as if nothing covered them; so is a step that may
 still change the world, because an attempt of it is open or unknown, and, until the covering undo has begun, one of
@@ -109,6 +109,7 @@ class Coverage:
         self._undone_with = _Named()  # condemned steps that an agent can undo
         self._kept = _Named()  # like these, of steps that cover others and that nobody condemned
         self._vague = _Named()  # those of both whose target is vague, by its ids alone
+        self._sure: set[int] = set()  # calls that were found to name some target in full
         self._users: _Names = {}  # calls of the tools that are covered, and with which agents undo
         self._used_tools: set[str] = set()
         self._noted: dict[int, tuple[object, ...]] = {}  # what the target of a step was found from
@@ -132,13 +133,14 @@ class Coverage:
         if step.undo_arguments is None or self._noted.get(step.number) == (step.undo_arguments, step.flow, condemned):
             return False
         self._noted[step.number] = (step.undo_arguments, step.flow, condemned)
+        self._sure.clear()
         self._note_target(step, terms, target_of(step.undo_arguments, terms.arguments), condemned=condemned)
         about = (self.calls_about(step, terms.agent_tool, vaguely=vaguely) for vaguely in (False, True))
         return bool(self.covered_by(step, terms.covers)) or any(about)
 
     def _note_target(self, step: Step, terms: UndoTerms, target: Target, *, condemned: bool) -> None:
-        if terms.covers:  # who names the cart need not name its owner, too
-            self._aimed.note(terms.covers, step, (target.ids.intersection(_given(step)) or target.ids) | target.values)
+        if terms.covers:
+            self._aimed.note(terms.covers, step, target.names)
         if terms.agent_tool:
             target = target.or_else(name for name in _given(step) if not name.startswith(_KEY))
             (self._undone_with if condemned else self._kept).note([terms.agent_tool], step, target.names)
@@ -155,7 +157,9 @@ class Coverage:
 
     def calls_about(self, step: Step, tool: str, *, vaguely: bool = False) -> set[int]:
         """Return the calls of an agent's undo that name all of a step's target, or the ids of one that is vague."""
-        return self._users_of(tool, self._vague.names.get(step.number, ()) if vaguely else self.target_of(step))
+        if vaguely:
+            return self._users_of(tool, self._vague.names.get(step.number, ())) - self._sure
+        return self._users_of(tool, self.target_of(step))
 
     def covered_by(self, step: Step, tools: Iterable[str]) -> set[int]:
         """Return the calls of these tools that the undo of a step may cover."""
@@ -168,13 +172,13 @@ class Coverage:
 
     def coverers_of(self, step: Step, *, surely: bool = True) -> set[int]:
         """Return the steps whose undo may cover this one; `surely`: whichever send took effect, and not by something
-        else that their output names, where their undo is aimed at anything. Never one of class I."""
+        else that they made or touch, where their undo is aimed at anything. Never one of class I."""
         if not self.has_coverers or step.effect is Effect.IRREVERSIBLE:
             return set()
         found = self._aimed.named_by(step, surely=surely)
         for name in _taken(step, surely=surely):
             giving = self._coverers.get((step.tool_name, name), ())
-            found.update(n for n in giving if not surely or name.startswith(_KEY) or n not in self._aimed.names)
+            found.update(n for n in giving if not surely or n not in self._aimed.names)
         return found
 
     def unseen_coverers_of(self, step: Step) -> set[int]:
@@ -190,7 +194,9 @@ class Coverage:
         return self._kept.named_by(call)
 
     def is_surely_about_any(self, call: Step) -> bool:
-        return bool(self.undone_by(call) or self.kept_undone_by(call))
+        if self.undone_by(call) or self.kept_undone_by(call):
+            self._sure.add(call.number)
+        return call.number in self._sure
 
     def meant_by(self, call: Step) -> set[int]:
         """Return the steps that an agent's undo is about, condemned or not; if it names none in full, any it may be."""

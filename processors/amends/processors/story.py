@@ -80,10 +80,25 @@ def what_to_do(kind: str, incident_id: str = "") -> str:
 def story(workflow: Workflow) -> str:
     """Return what became of the workflow, a line per step, true as of its `folded_to`."""
     steps = told(workflow)
-    lines = [_headline(workflow), *(f"- {step.tool_name}: {fate(workflow, step)}" for step in steps[:LINES_MAX])]
+    lines = [_headline(workflow)]
+    lines.extend(f"- {step.tool_name}: {fate(workflow, step)}" for step in at_most(LINES_MAX, steps))
     if len(steps) > LINES_MAX:
-        lines.append(f"- and {len(steps) - LINES_MAX} earlier steps")
+        lines.append(f"- and {len(steps) - LINES_MAX} other steps")
     return "\n".join(lines)
+
+
+def at_most(count: int, steps: list[Step]) -> list[Step]:
+    """Return so many of the steps, in their order. Those of which nothing is left are left out first."""
+    if len(steps) <= count:
+        return steps
+    kept = {step.number for step in sorted(steps, key=_is_gone)[:count]}
+    return [step for step in steps if step.number in kept]
+
+
+def _is_gone(step: Step) -> bool:
+    if step.undo is None:
+        return standing(step) is Standing.ABSENT
+    return step.undo.state in (UndoState.UNDONE, UndoState.NOTHING)
 
 
 def told(workflow: Workflow) -> list[Step]:

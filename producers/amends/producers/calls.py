@@ -23,7 +23,8 @@ step of which a person was asked and that was never sent is met by what it asks,
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from functools import lru_cache
 
 from amends.producers.effects import (
     Admission,
@@ -40,8 +41,9 @@ from amends.producers.effects import (
 )
 from amends.producers.known_steps import WITHOUT_EFFECT, KnownStep, answer_to, is_forgotten
 from amends.producers.savepoints import IN_FLIGHT, Place, Savepoints
+from amends.schemas.codec import UnreadableRecord, decode_as
 from amends.schemas.commands import Phase
-from amends.schemas.contract import ALLOW, REFUSE, Contract, Idempotency, UndoTerms
+from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency, UndoTerms
 from amends.schemas.data_flow import Target, deciding, target_of
 from amends.schemas.facts import (
     Decision,
@@ -70,7 +72,7 @@ class CallBook:
         self._newest: dict[str, str] = {}  # call id -> step id
         self._met_as: dict[str, str] = {}  # id of a call that was planned again -> the step that answered it
         self._deciding: dict[str, frozenset[str]] = {}  # by tool that undoes earlier calls, or is covered by them
-        self._agent_tools: set[str] = set()
+        self._undone_with: dict[str, dict[str, UndoTerms]] = {}  # by tool with which agents undo: whose undos it does
         self._savepoints = Savepoints()
 
     def __len__(self) -> int:
@@ -80,6 +82,7 @@ class CallBook:
         """Take over the facts of earlier instances of this agent, in ledger order."""
         for offset, fact in history:
             if isinstance(fact, StepEvent):
+                self._declared(_contract(fact.contract) if fact.contract else None)
                 self._join(fact, here=False, kept=True)
                 if fact.status is StepStatus.STARTED or fact.attempt not in self._steps[fact.step_id].places:
                     self.placed(fact, offset)  # an intent that is not seen stands before its end, if at all
@@ -95,11 +98,8 @@ class CallBook:
     def admit(self, call: Admit, attempt: str, wall_ms: int) -> Admission:
         """Return which step and attempt a call is, or why it is not made."""
         identity, step = self._named(call)
-        undo, tool_name = call.contract.undo, call.contract.tool_name
-        if undo is not None and (undo.agent_tool or undo.covers):
-            self._agent_tools.add(undo.agent_tool)
-            for tool in (undo.agent_tool, *undo.covers):
-                self._deciding[tool] = self._deciding.get(tool, frozenset()) | deciding(undo.arguments)
+        tool_name = call.contract.tool_name
+        self._declared(call.contract)
         known = None if step is None else self._answer(call, identity, step, wall_ms)
         if known is not None:
             return known
@@ -111,17 +111,24 @@ class CallBook:
         if step is None or ((not keyed or past) and not _is_first(step, call.contract)):
             own = attempt if call.repeatable or not keyed else None
             named = step_id(self._workflow_id, call.standing.workflow_offset, identity, epoch, own)
-            kept = call.call_id is not None or call.tool_call_id is not None or tool_name in self._agent_tools
+            kept = call.call_id is not None or call.tool_call_id is not None or tool_name in self._undone_with
             step = KnownStep(named, identity, epoch, wall_ms, True, kept, tool_name, call.call_digest)
             self._steps[named] = step
         self._newest[identity] = step.step_id
         self._met_as.pop(identity, None)
         again = step.open() or step.unknown()
-        step.here, step.call_digest = True, call.call_digest
+        step.here, step.call_digest, step.unrecorded = True, call.call_digest, call.unrecorded
         step.attempts[attempt] = StepStatus.STARTED
         step.places[attempt] = Place(epoch, IN_FLIGHT)
         told, named_so = self._told(call.after), self._deciding.get(tool_name, frozenset())
         return Admitted(step.step_id, step.call_id, attempt, told, step.captured, again, named_so)
+
+    def _declared(self, contract: Contract | None) -> None:
+        """Learn with which tool an agent undoes what a tool does, and whose calls its undo covers."""
+        if contract is not None and (undo := contract.undo) is not None and (undo.agent_tool or undo.covers):
+            self._undone_with.setdefault(undo.agent_tool, {})[contract.tool_name] = undo
+            for tool in (undo.agent_tool, *undo.covers):
+                self._deciding[tool] = self._deciding.get(tool, frozenset()) | deciding(undo.arguments)
 
     def _answer(self, call: Admit, identity: str, step: KnownStep, wall_ms: int) -> NotMade | None:
         """Return what is answered to a call that is met again; None if it is made."""
@@ -129,11 +136,12 @@ class CallBook:
             return IdTaken(identity, step.tool_name)
         if identity != step.call_id:
             self._met_as[identity] = step.step_id
-            if self._may_be_taken_back(step, call.contract):
+            if self._may_be_taken_back(step, call):
                 return Pending(step.step_id, open=False)
-            if call.contract.duplicates == REFUSE and step.present:
+            refuses = call.contract.duplicates == REFUSE or not call.unrecorded.is_like(step.unrecorded)
+            if refuses and step.present:
                 return Repeated(step.step_id, step.payload)
-            if call.contract.duplicates == REFUSE and not step.unsent():
+            if refuses and not step.unsent():
                 return Pending(step.step_id, open=step.open())
         return answer_to(call, step, wall_ms)
 
@@ -148,7 +156,7 @@ class CallBook:
         keyed = terms.idempotency is not Idempotency.NEITHER
         for step in self._steps.values():
             same = step.call_id == admitted.call_id or (by_what_it_asks and step.call_digest == call.call_digest)
-            if not same or step.condemned(call.standing) or self._taken_back(step, call.contract):
+            if not same or step.condemned(call.standing) or self._taken_back(step, call):
                 continue
             own = step.step_id == admitted.step_id
             statuses = step.statuses_before(again.offset, admitted.attempt) - WITHOUT_EFFECT
@@ -190,6 +198,7 @@ class CallBook:
                 step.places[fact.attempt] = Place(fact.epoch, first)
             if step.kept:
                 step.uses = fact.uses
+                step.is_irreversible = fact.side_effect_classification is Effect.IRREVERSIBLE
 
     def name_savepoints(self, standing: Standing) -> tuple[str, ...]:
         """Return the names of the savepoints that may be undone to, oldest first."""
@@ -266,31 +275,41 @@ class CallBook:
         for step in reversed(self._steps.values()):
             if not step.kept or step.call_digest != call.call_digest or step.condemned(call.standing):
                 continue
-            if not step.may_stand() or self._taken_back(step, call.contract):
+            if not step.may_stand() or self._taken_back(step, call):
                 continue
             if step.present:
                 return step
             maybe = maybe or step
         return maybe
 
-    def _taken_back(self, step: KnownStep, contract: Contract) -> bool:
-        """Whether the agent has undone `step` by itself, with the tool that does the same as its undo."""
-        undo = contract.undo
-        return undo is not None and any(_is_about(call, _target(step, undo)) for call in self._undoing(step, undo))
-
-    def _may_be_taken_back(self, step: KnownStep, contract: Contract) -> bool:
-        """Whether the agent has undone something by itself, and nobody can tell whether that was `step`."""
-        undo = contract.undo
-        calls = [] if undo is None else self._undoing(step, undo)
-        if undo is None or not calls or not (target := _target(step, undo)).is_vague:
+    def _taken_back(self, step: KnownStep, call: Admit) -> bool:
+        """Whether the agent has undone `step` by itself, with the tool that does the same as its undo; or `step` is
+        such an undoing, and the agent has done anew what it undid."""
+        undo, undoes = call.contract.undo, self._undone_with.get(step.tool_name, {})
+        anew = (_target(s, undoes[s.tool_name]) for s in self._behind(step, undoes) if not s.condemned(call.standing))
+        if any(_is_about(step, target) for target in anew):
+            return True
+        if undo is None or not undo.agent_tool:
             return False
-        others = [_target(other, undo) for other in self._steps.values() if other.tool_name == step.tool_name]
-        return any(target.ids.issubset(c.uses) and not any(_is_about(c, other) for other in others) for c in calls)
+        calls = (c for c in self._behind(step, {undo.agent_tool}) if c.present)
+        standing = (c for c in calls if c.is_irreversible or not c.condemned(call.standing))
+        return any(_is_about(c, _target(step, undo)) for c in standing)
 
-    def _undoing(self, step: KnownStep, undo: UndoTerms) -> list[KnownStep]:
-        """Return the calls that were made behind a step with the tool that does the same as its undo."""
-        calls = self._steps.values() if undo.agent_tool and step.present else ()
-        return [c for c in calls if c.tool_name == undo.agent_tool and c.present and c.sent_at() > step.sent_at()]
+    def _may_be_taken_back(self, step: KnownStep, call: Admit) -> bool:
+        """Whether the agent has set about undoing something, and nobody can tell that this has left `step` as it
+        was."""
+        undo = call.contract.undo
+        if undo is None or not undo.agent_tool or not (calls := self._behind(step, {undo.agent_tool})):
+            return False
+        target = _target(step, undo)
+        others = [_target(other, undo) for other in self._steps.values() if other.tool_name == step.tool_name]
+        vague = (c for c in calls if _may_be_about(c, target) and not any(_is_about(c, other) for other in others))
+        return any(_is_about(c, target) for c in calls) or any(vague)
+
+    def _behind(self, step: KnownStep, tools: Collection[str]) -> list[KnownStep]:
+        """Return the calls of these tools that were made, or may have been, behind a step that was."""
+        calls = self._steps.values() if tools and step.present else ()
+        return [c for c in calls if c.tool_name in tools and c.may_stand() and c.sent_at() > step.sent_at()]
 
     def _asked_for(self, call: Admit) -> KnownStep | None:
         """Return an equal call of which a person was asked and that is neither made nor under way."""
@@ -346,6 +365,14 @@ class CallBook:
             step.absent.update(fact.attempts)
 
 
+@lru_cache(maxsize=1_024)
+def _contract(data: bytes) -> Contract | None:
+    try:
+        return decode_as(Contract, data)
+    except UnreadableRecord:
+        return None
+
+
 def _target(step: KnownStep, undo: UndoTerms) -> Target:
     made = (name for name in step.makes if name not in step.uses)
     return target_of(step.undo_arguments or b"{}", undo.arguments).or_else(made)
@@ -353,6 +380,10 @@ def _target(step: KnownStep, undo: UndoTerms) -> Target:
 
 def _is_about(call: KnownStep, target: Target) -> bool:
     return bool(target.names) and target.names.issubset(call.uses)
+
+
+def _may_be_about(call: KnownStep, target: Target) -> bool:
+    return target.is_vague and target.ids.issubset(call.uses)
 
 
 def _unless_cut(payload: bytes | None) -> bytes | None:

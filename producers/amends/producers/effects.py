@@ -16,6 +16,7 @@ from amends.schemas.contract import Contract
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, StepEvent, WorkflowEvent
 from amends.schemas.slots import quick
 from amends.tools.handlers import Handler
+from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 # --- answers --------------------------------------------------------------------------------------------------------
 
@@ -243,6 +244,7 @@ class Admit:
     call_digest: str = ""  # of `canonical`
     tool_call_id: str | None = None  # a model's: equal calls under other such ids are one
     approval: bool = False  # a person is asked first
+    unrecorded: Unrecorded = NOTHING_UNRECORDED
 
 
 @quick

@@ -57,6 +57,7 @@ def admit_of(
         call_digest=call_digest(canonical),
         tool_call_id=call.tool_call_id,
         approval=approval,
+        unrecorded=call.unrecorded,
     )
 
 

@@ -8,6 +8,7 @@ from amends.producers.effects import Admit, Pending, Recorded, Standing
 from amends.producers.savepoints import IN_FLIGHT, Place, is_condemned
 from amends.schemas.contract import CallTerms, Idempotency
 from amends.schemas.facts import StepStatus
+from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 WITHOUT_EFFECT = frozenset({StepStatus.FAILED, StepStatus.NOT_EXECUTED})
 
@@ -25,6 +26,8 @@ class KnownStep:
     uses: tuple[str, ...] = ()  # digests of ids, for who takes back what
     makes: tuple[str, ...] = ()
     undo_arguments: bytes | None = None
+    is_irreversible: bool = False
+    unrecorded: Unrecorded = NOTHING_UNRECORDED
     requested: bool = False  # a person was asked
     attempts: dict[str, StepStatus] = field(default_factory=dict)
     places: dict[str, Place] = field(default_factory=dict)  # of the STARTED of each attempt

@@ -32,6 +32,7 @@ from amends.tools.resolve import (
     written_by_call,
 )
 from amends.tools.returned import reported_error
+from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 from amends.tools.secrecy import without
 
 MESSAGE_CHARACTERS_MAX = 2_000
@@ -107,6 +108,7 @@ class Call:
     tool_call_id: str | None = None
     approval_within_ms: int | None = None
     preflight: Handler | None = None
+    unrecorded: Unrecorded = NOTHING_UNRECORDED
 
     def resolved(
         self,

@@ -269,6 +269,7 @@ def call_of(bound: BoundCall, scope: Scope) -> Call:
         preflight=tool.preflight,
         tool_call_id=options.tool_call_id,
         approval_within_ms=options.approval_within_ms,
+        unrecorded=bound.unrecorded,
     )
 
 

@@ -44,7 +44,7 @@ def story_of(asked: str, standing: Standing) -> Story:
         )
     lines.extend(f"- {_line(step)}" for step in standing.steps)
     if not standing.steps:
-        lines.append("Nothing had been done since.")
+        lines.append("This workflow had begun nothing since.")
     if still_open := sum(1 for step in standing.steps if step.is_open):
         lines.append(f"Not undone: {still_open}. A person decides on that; count neither on it being there nor gone.")
     return Story("\n".join(lines), standing.steps, standing.savepoint, standing.epoch)

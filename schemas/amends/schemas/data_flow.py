@@ -47,7 +47,7 @@ VALUES_MAX = 2_000
 UNKNOWN_ID = "*"
 """Stands for ids that nobody could name."""
 VALUE = "="
-"""What the digest of an argument begins with that is no id (`values_in`). It orders nothing."""
+"""What the digest of an argument with its name begins with (`values_in`). It orders nothing."""
 
 _DIGITS, _CALL_DIGITS = 12, 16
 _TEXT_MAX = 200
@@ -109,7 +109,7 @@ class Target(NamedTuple):
     an effect behind. So a call is surely about the same thing only if it names all of it."""
 
     ids: frozenset[str]
-    values: frozenset[str]  # its other arguments: booking 5 of a guest is not his booking 6
+    values: frozenset[str]  # its arguments with their names, unless there is one only, and that is made of ids
 
     @property
     def names(self) -> frozenset[str]:
@@ -142,21 +142,22 @@ def _target_of(undo_arguments: bytes, literals: frozenset[str]) -> Target:
         given = {name: value for name, value in decode_payload(undo_arguments).items() if name not in literals}
     except (UnreadablePayload, AttributeError):
         given = {}
-    return Target(frozenset(ids_in(given)) - {UNKNOWN_ID}, frozenset(values_in(given, given)))
+    values = values_in(given, given)
+    is_told = len(values) == 1 and any(map(_is_made_of_ids, given.values()))
+    return Target(frozenset(ids_in(given)) - {UNKNOWN_ID}, frozenset(() if is_told else values))
 
 
 def values_in(arguments: Mapping[str, object], names: Iterable[str]) -> tuple[str, ...]:
-    """Return digests of those of the arguments named that are not made of ids alone, each with its name: 5 nights are
-    not booking 5. Truth values and nulls say nothing."""
-    given = ((name, decoded_form(arguments.get(name))) for name in sorted(names))
-    return tuple(VALUE + canonical_digest([name, value])[:_DIGITS] for name, value in given if not _is_told(value))
+    """Return digests of the arguments named, each with its name: 5 nights are not booking 5, and a rule from a to b is
+    not the one from b to a. Truth values and nulls say nothing."""
+    given = ((name, arguments.get(name)) for name in sorted(names))
+    telling = ([name, value] for name, value in given if value is not None and type(value) is not bool)
+    return tuple(VALUE + canonical_digest(each)[:_DIGITS] for each in telling)
 
 
-def _is_told(value: Any) -> bool:
-    """Whether `ids_in` tells all there is to tell of a value."""
+def _is_made_of_ids(value: Any) -> bool:
     parts: list[Any] = value if type(value) is list else [value]
-    are_ids = (not isinstance(part, list | dict) and any(_ids(part)) for part in parts)
-    return value is None or type(value) is bool or (len(parts) < IDS_MAX and all(are_ids))
+    return len(parts) < IDS_MAX and all(not isinstance(part, list | dict) and any(_ids(part)) for part in parts)
 
 
 def call_digest(canonical: str) -> str:

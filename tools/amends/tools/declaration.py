@@ -19,7 +19,16 @@ from amends.tools import checks
 from amends.tools.errors import CannotResend, ContractError
 from amends.tools.handlers import Exceptions, Handler, is_one_of, qualified_name
 from amends.tools.resolve import MISSING, WHOLE_STEP, Missing, Resolved, Unresolved, resolve
-from amends.tools.runner import NO_OPTIONS, BoundCall, CallOptions, fresh_key, runner_for, secrets_here
+from amends.tools.runner import (
+    NO_OPTIONS,
+    NOTHING_UNRECORDED,
+    BoundCall,
+    CallOptions,
+    Unrecorded,
+    fresh_key,
+    runner_for,
+    secrets_here,
+)
 from amends.tools.secrecy import revealed, texts_of
 from amends.tools.shape import AnyCallable, Shape
 
@@ -223,13 +232,15 @@ class Tool:
             return function(*own, *positional, **filled)
 
         if not self.shape.secrets and not self.shape.masking:
-            return BoundCall(self, {n: snapshot(value) for n, value in given.items()}, options, invoke)
+            recorded = {name: snapshot(value) for name, value in given.items()}
+            return BoundCall(self, recorded, options, invoke, (), _unrecorded(own, given, recorded, options))
         hidden = {name: given[name] for name in self.shape.secrets}
         shown = {name: self._secret(name, hidden[name]) if name in hidden else v for name, v in given.items()}
         recorded = {name: snapshot(value) for name, value in shown.items()}  # the body may change what it was given
         texts = {text for n in self.shape.masking.union(hidden) for text in texts_of(given[n], whole=n in hidden)}
         secrets_here().update(texts)  # also of a call that only reads, which no runner sees
-        return BoundCall(self, recorded, options, invoke, tuple(sorted(texts, key=len, reverse=True)))
+        secrets = tuple(sorted(texts, key=len, reverse=True))
+        return BoundCall(self, recorded, options, invoke, secrets, _unrecorded(own, shown, recorded, options))
 
     def _plainly_bound(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> dict[str, Any] | None:
         """Return what `inspect` would bind, in the order of the parameters, None where it has to: it takes three times
@@ -283,3 +294,12 @@ class Tool:
         if self.contract.call.idempotency is Idempotency.NEITHER:
             raise CannotResend(f"{self.name} can't be sent again: its remote would do it twice.")
         return checks.fitting_call(self, arguments, key)
+
+
+def _unrecorded(
+    own: tuple[object, ...], given: Mapping[str, object], recorded: Mapping[str, object], options: CallOptions
+) -> Unrecorded:
+    if options.tool_call_id is None:  # nobody meets it by what it asks
+        return NOTHING_UNRECORDED
+    kinds = (type(v) for name, v in given.items() if type(recorded[name]) is dict and not isinstance(v, Mapping))
+    return Unrecorded((*own, *kinds), tuple(v for name, v in given.items() if contains_not_kept(recorded[name])))

@@ -44,6 +44,26 @@ class CallOptions:
 NO_OPTIONS = CallOptions()
 
 
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
+class Unrecorded:
+    """What tells two calls of a model apart that are recorded alike. Known within one process only.
+
+    Attributes:
+        kinds: the object that a method is bound to, and the classes of arguments that are recorded as their fields.
+        held: arguments that are recorded by their repr. While they live, no other has their address, which is in that.
+    """
+
+    kinds: tuple[object, ...] = ()
+    held: tuple[object, ...] = ()
+
+    def is_like(self, other: Unrecorded) -> bool:
+        """Whether nothing that is known of both tells them apart."""
+        return all(mine is theirs for mine, theirs in zip(self.kinds, other.kinds, strict=False))
+
+
+NOTHING_UNRECORDED = Unrecorded()
+
+
 @quick
 @dataclass(frozen=True, slots=True)
 class BoundCall:
@@ -60,6 +80,7 @@ class BoundCall:
     options: CallOptions
     invoke: Callable[[str], Any]
     secrets: tuple[str, ...] = field(default=(), repr=False)
+    unrecorded: Unrecorded = NOTHING_UNRECORDED
 
     def redact(self, text: str) -> str:
         """Return `text`, such as an exception's message, without the call's secrets."""
