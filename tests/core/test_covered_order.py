@@ -68,6 +68,7 @@ def test_no_run_goes_on_with_what_waits_for_a_covering_undo() -> None:
 def test_a_covered_step_goes_alone_where_it_was_built_on_what_the_covering_undo_waits_for() -> None:
     on = shopped("cart", "item1 cart", "voucher cart", "item2 cart voucher")
     assert commanded(on) == [["item2", "voucher", "cart"]]
+    assert not on.of(UndoCommand)[0].at_once, "with the cart STARTED, the item would hold the voucher no more"
 
 
 def test_without_an_undo_of_its_own_it_goes_with_the_covering_undo_behind_that() -> None:
@@ -134,6 +135,17 @@ def test_what_only_some_sends_name_waits_for_the_covering_undo_and_is_in_doubt_w
     on.wait(1_500)
     on.undo("cart", UndoStatus.UNKNOWN)
     assert (commanded(on), on.incidents()) == ([["cart"]], {"undo_failed": "OPEN"})
+
+
+def test_the_covering_undo_waits_until_an_unanswered_undo_of_what_it_covers_has_settled() -> None:
+    on = shopped("cart", "product", "item cart product", item=contract_of("item", undo=Idempotency.NEITHER))
+    on.undo("item", UndoStatus.STARTED)
+    on.wait(6_000)
+    on.sent.clear()
+    on.undo("item", UndoStatus.UNKNOWN)
+    assert commanded(on) == [["product"]]
+    on.wait(1_100)
+    assert commanded(on) == [["product"], ["cart"]]
 
 
 def test_a_covered_step_whose_window_has_closed_stays_covered() -> None:

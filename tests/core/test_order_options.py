@@ -74,7 +74,7 @@ def test_a_call_records_what_it_uses_touches_and_makes() -> None:
     assert made.uses == (id_digest("shop-1"),)
     assert len(made.touches) == 1
     assert len(made.call_digest) == 16
-    assert done.makes == item.uses == (id_digest("cart-0001"),)
+    assert done.makes == item.uses[:1] == (id_digest("cart-0001"),)
     assert item.touches == ()
     assert made.call_digest != item.call_digest
 

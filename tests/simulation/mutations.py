@@ -467,6 +467,14 @@ def what_is_covered_is_undone_alone(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(f"amends.processors.{module}.is_covered_by_another", lambda workflow, step: False)
 
 
+def nothing_is_kept_back(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("amends.processors.workflow.Workflow.kept_back", lambda workflow: ())
+
+
+def nothing_covered_goes_alone(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("amends.processors.covered_order.with_way", lambda workflow, step, at_ms: step)
+
+
 def what_its_agent_undid_is_undone_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(elsewhere, "close_undone_by_agent", lambda *given: [])
 

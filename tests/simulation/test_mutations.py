@@ -25,7 +25,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import pytest
-from tests.core import test_decide_ownership, test_fences, test_fold, test_fold_corners, test_scopes
+from tests.core import test_covered_order, test_decide_ownership, test_fences, test_fold, test_fold_corners, test_scopes
 from tests.core.agent_tools import WORLD
 from tests.simulation import mutations as m
 from tests.simulation.judge import A_BUG
@@ -66,7 +66,7 @@ ANEW = ("folding anew",)
 ALONE = ("families", "standing alone")
 CONTAINED = ("containing",)
 RULED = ("policies",)
-COVERED = ("covering",)
+COVERED = ("covering", "entangled")
 TAKEN_BACK = ("taking back",)
 
 MUTATIONS = (
@@ -184,7 +184,8 @@ MUTATIONS = (
     Mutation("calls that failed are not counted", 6, "", m.failed_calls_are_not_counted, "drawn", 17, RULED),
     Mutation("a halt holds nothing", 3, "", m.a_halt_holds_nothing, "hammered", 36, RULED),
     Mutation("one order is not kept", 3, "", m.one_order_is_not_kept, "drawn", 19, RULED),
-    Mutation("what is covered is undone alone", 2, "", m.what_is_covered_is_undone_alone, "hammered", 111, COVERED),
+    Mutation("what is covered keeps nothing back", 3, "", m.nothing_is_kept_back, "hammered", 8, COVERED),
+    Mutation("what is covered never goes alone", 3, "", m.nothing_covered_goes_alone, "hammered", 391, COVERED),
     Mutation(
         "what its agent undid is undone again", 2, "", m.what_its_agent_undid_is_undone_again, "drawn", 4, TAKEN_BACK
     ),
@@ -213,6 +214,7 @@ BY_FACTS: dict[m.Break, Callable[[], None]] = {
         test_fold.test_an_end_by_somebody_who_does_not_own_the_attempt_counts_for_nothing
     ),
     m.undo_facts_without_identity: test_fold.test_an_end_by_somebody_who_does_not_own_the_attempt_counts_for_nothing,
+    m.what_is_covered_is_undone_alone: test_covered_order.test_it_waits_for_the_undo_that_covers_in_turn,
     m.rulings_name_no_version: test_fold.test_a_ruling_on_a_state_that_has_passed_does_nothing,
     m.evidence_speaks_for_every_attempt: test_fold.test_evidence_speaks_only_for_the_attempts_it_names,
     m.open_attempts_do_not_block_the_undo: test_fold.test_nothing_is_undone_while_an_attempt_of_its_call_is_open,

@@ -199,6 +199,7 @@ FORCED = {
         "covering,odd tools,policies,savepoints,slow tools,taking back",
     ): "the judge knew of a later send",
     (2321, "drawn", "covering,editing,entangled,slow tools"): "a call behind an unanswered covering undo was lost",
+    (62, "hammered", "covering,entangled"): "a covering undo was STARTED at once with what had to go before it",
 }
 """Seeds that broke a promise once with these layers on a family, whatever is drawn for them."""
 

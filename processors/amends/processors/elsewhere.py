@@ -309,9 +309,14 @@ def is_in_doubt(step: Step) -> bool:
 
 
 def let_settle_first(workflow: Workflow, step: Step) -> None:
-    """Have the undo that covers a step begin once nothing of that can land any more: it would land behind the undo."""
-    settled_ms = settles_at_ms(step, workflow.contract_of(step))
-    for coverer in list(_covering(workflow, step)) if settled_ms else ():
+    """Have an undo that may cover a step begin once nothing of that can land any more, behind it: no send, and no undo
+    of its own that was given up on."""
+    contract, own = workflow.contract_of(step), step.undo
+    settled_ms = settles_at_ms(step, contract) if _can_be_closed(workflow, step) else 0
+    if own is not None and own.started and _may_have_taken(own) and contract is not None and contract.undo is not None:
+        given_up_ms = max((trouble.opened_at_ms for trouble in step.troubles), default=0)
+        settled_ms = max(settled_ms, given_up_ms + contract.undo.settle_ms, own.accepted_until_ms)
+    for coverer in may_cover(workflow, step) if settled_ms else ():
         undo = coverer.undo
         if undo is not None and undo.state is UndoState.DUE and undo.not_before_ms < settled_ms:
             workflow.put(replace(coverer, undo=replace(undo, not_before_ms=settled_ms)))

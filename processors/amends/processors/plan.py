@@ -184,7 +184,8 @@ def probe_name(step_id: str, number: int, attempts: tuple[str, ...]) -> tuple[ob
 def _run(workflow: Workflow, run: Run, as_of: int, now_ms: int) -> UndoCommand:
     header = workflow.header
     entries = tuple(entry(workflow, step, contract, now_ms) for step, contract in run)
-    safe = all(e.idempotency is not Idempotency.NEITHER for e in entries)
+    # An undo that was STARTED may have taken, and with it what it covers: it does not begin before that has ended.
+    safe = all(e.idempotency is not Idempotency.NEITHER and not e.covered_by for e in entries)
     return UndoCommand(
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,
