@@ -137,6 +137,7 @@ MENDED = {
     40271509: "a deed was taken to be there that a stranger, and then a late repeat, wrote over (the world's fault)",
     50016948: "a refused STARTED was all that a ledger held, began an instance, and was carried (the judge's fault)",
     100006305: "what a child was asked before it began stood in another order than what it was asked since",
+    100072985: "a child's STARTED overtook the request for its undoing, where an earlier life was still held",
 }
 """Seeds beyond those below that broke a promise once."""
 

@@ -144,9 +144,9 @@ def _asked_of(slots: Slots, held: tuple[Slot, ...], request: WorkflowEvent) -> S
 
 def _newest(slots: Slots, held: tuple[Slot, ...], at_ms: int, grace_ms: int) -> Slot | Place:
     newest = newest_of(slots, held[0].workflow_key) if held else None
-    if newest is None:
+    if newest is None or is_forgotten(slots.hot(newest), at_ms, grace_ms):  # whether or not it has been dropped yet
         return Place.WAITING if is_parked(held) else Place.NOBODY
-    return Place.NOBODY if is_forgotten(slots.hot(newest), at_ms, grace_ms) else newest
+    return newest
 
 
 def _with_unread(slots: Slots, held: tuple[Slot, ...], unread_offset: int) -> Slot | None:
