@@ -54,7 +54,10 @@ _TEXT_MAX = 200
 _NUMBER_MIN, _NUMBER_END = 100_000, 10**40
 _FIELD_DIGITS_MIN = 3
 _ID = re.compile(r"(?=\D*\d)\S{6,200}")
-_NAME = re.compile(r"\w+(?:[-_/@:.#~+]+\w+)+/?|(?:[#@]|(?:~|\.{0,2})/|[A-Za-z]:\\|\w+://)\W*\w\S*")
+_NAME = re.compile(
+    r"(?=.+[-_/@:.#~+].*\w)\w[-\w/@:.#~+]*\w/?"  # no group that repeats: `_` is a letter, too, and it would take ages
+    r"|(?:[#@]|(?:~|\.{0,2})/|[A-Za-z]:\\|\w+://)\W*\w\S*"
+)
 _DIGIT = re.compile(r"\d")
 _SPACE = re.compile(r"\s")
 _NO_ID = re.compile(
