@@ -14,6 +14,8 @@ from tests.core.folded import Folded, folded_runtime
 
 from amends.processors import echoing
 from amends.producers import workflow
+from amends.schemas.data_flow import ids_in, target_of, values_in
+from amends.schemas.payload import encode_payload
 from amends.tools import KEY, compensable, irreversible, options
 from amends.tools.errors import AlreadyDone, ContractError, OutcomeUnknown
 
@@ -246,3 +248,24 @@ def test_a_long_story_leaves_out_what_is_undone_not_what_is_open(monkeypatch: py
         for to in ("sg-a", "sg-b", "sg-c"):
             allow("sg-web", to)
         assert [step.tool_name for step in wf.undo_to("begun").open] == ["targets.send"]
+
+
+@pytest.mark.parametrize(
+    ("undo", "call", "is_about"),
+    [
+        ({"booking": "bk_0001"}, {"id": "bk_0001"}, "surely"),
+        ({"booking": 5}, {"booking": "5"}, "surely"),
+        ({}, {"id": "bk_0001"}, "surely"),
+        ({"booking": 5}, {"id": 5}, "perhaps"),
+        ({"booking": "bk_0001", "guest": GUEST}, {"booking": "bk_0001"}, "perhaps"),
+        ({"booking": "bk_0001", "amount": 500}, {"booking": "bk_0001", "amount": 100}, "perhaps"),
+        ({"booking": 5}, {"booking": 99}, "not"),
+        ({}, {"id": "bk_9999"}, "not"),
+        ({"booking": "bk_0001", "guest": GUEST}, {"id": "bk_9999", "guest": GUEST}, "not"),
+        ({"source": "sg-web", "to": "sg-db"}, {"source": "sg-web", "to": "sg-mail"}, "not"),
+    ],
+)
+def test_whether_a_call_is_about_what_an_undo_is(undo: dict[str, Any], call: dict[str, Any], is_about: str) -> None:
+    target = target_of(encode_payload(undo), {}, frozenset(ids_in("bk_0001")))
+    uses = (*ids_in(call), *values_in(call, undo))
+    assert (target.is_named_by(uses), target.may_be_meant_by(uses)) == (is_about == "surely", is_about != "not")

@@ -18,7 +18,7 @@ close. What they were built on beside is kept in order by `covered_order`.
 
 *Perhaps.* A call that was under way at the same time as the undo that covers it may be gone with that, or not. So may
 one that only some sends name, its own or those of the agent's undo, and one that was sent again while its own undo ran.
-So may one of whose undo's target the agent's call names the ids and not the rest, unless that call is surely about
+So may one of whose undo's target the agent's call names only a part, unless that call is surely about
 another step. Its undo is in doubt, and no key helps, for the two undos have two: it runs where a repeat does nothing,
 asks first where the remote can be asked, and is a person's otherwise.
 """
@@ -47,7 +47,7 @@ from amends.processors.state import (
     standing,
 )
 from amends.schemas.contract import Contract, Effect, Idempotency, UndoTerms
-from amends.schemas.data_flow import UNKNOWN_ID, Target, target_of
+from amends.schemas.data_flow import UNKNOWN_ID, Target, newly_made, target_of
 
 if TYPE_CHECKING:
     from amends.processors.workflow import Workflow
@@ -92,7 +92,7 @@ class _Named:
                 _enter(self._steps, tool, [rarest], step)
 
     def named_by(self, call: Step, *, surely: bool = False) -> set[int]:
-        named = {*_ANY, *_taken(call, surely=surely)} if self.names else set[str]()
+        named = set(_taken(call, surely=surely)) if self.names else set[str]()
         return {n for n in _found(self._steps, call.tool_name, named) if n in self.names and self.names[n] <= named}
 
 
@@ -108,7 +108,8 @@ class Coverage:
         self._unseen: dict[str, set[int]] = {}  # by the tool they cover: those of which nobody knows what they made
         self._undone_with = _Named()  # condemned steps that an agent can undo
         self._kept = _Named()  # like these, of steps that cover others and that nobody condemned
-        self._vague = _Named()  # those of both whose target is vague, by its ids alone
+        self._targets: dict[int, Target] = {}  # of both
+        self._hinted: _Names = {}  # both, by each of the hints of their target
         self._sure: set[int] = set()  # calls that were found to name some target in full
         self._users: _Names = {}  # calls of the tools that are covered, and with which agents undo
         self._used_tools: set[str] = set()
@@ -134,7 +135,8 @@ class Coverage:
             return False
         self._noted[step.number] = (step.undo_arguments, step.flow, condemned)
         self._sure.clear()
-        self._note_target(step, terms, target_of(step.undo_arguments, terms.arguments), condemned=condemned)
+        made = newly_made(step.flow.makes or (), step.flow.uses)
+        self._note_target(step, terms, target_of(step.undo_arguments, terms.arguments, made), condemned=condemned)
         about = (self.calls_about(step, terms.agent_tool, vaguely=vaguely) for vaguely in (False, True))
         return bool(self.covered_by(step, terms.covers)) or any(about)
 
@@ -142,24 +144,27 @@ class Coverage:
         if terms.covers:
             self._aimed.note(terms.covers, step, target.names)
         if terms.agent_tool:
-            target = target.or_else(name for name in _given(step) if not name.startswith(_KEY))
             (self._undone_with if condemned else self._kept).note([terms.agent_tool], step, target.names)
-            self._vague.note([terms.agent_tool], step, target.ids | _ANY if target.is_vague else frozenset())
+            self._targets[step.number] = target
+            _enter(self._hinted, terms.agent_tool, target.hints or _ANY, step)
 
     def note_use(self, step: Step) -> None:
         """Take a step that may be covered, or with which its agent may have undone another."""
         if step.tool_name in self._used_tools:
             _enter(self._users, step.tool_name, (*_ANY, *_taken(step, surely=False)), step)
 
-    def target_of(self, step: Step) -> frozenset[str]:
-        """Return what an agent's undo names that is surely about this step; nothing where none can be."""
-        return self._undone_with.names.get(step.number) or self._kept.names.get(step.number, frozenset())
+    def target_of(self, step: Step) -> Target:
+        """Return what the undo is aimed at of a step that an agent can undo."""
+        return self._targets[step.number]
 
     def calls_about(self, step: Step, tool: str, *, vaguely: bool = False) -> set[int]:
-        """Return the calls of an agent's undo that name all of a step's target, or the ids of one that is vague."""
+        """Return the calls of an agent's undo that name all of a step's target; `vaguely`: that hint at it."""
+        target = self._targets.get(step.number)
+        if target is None:
+            return set()
         if vaguely:
-            return self._users_of(tool, self._vague.names.get(step.number, ())) - self._sure
-        return self._users_of(tool, self.target_of(step))
+            return set[int]().union(*(self._users.get((tool, name), ()) for name in target.hints or _ANY)) - self._sure
+        return self._users_of(tool, target.names)
 
     def covered_by(self, step: Step, tools: Iterable[str]) -> set[int]:
         """Return the calls of these tools that the undo of a step may cover."""
@@ -193,14 +198,19 @@ class Coverage:
         """Return the steps that cover others, that nobody condemned, and that this one may have undone."""
         return self._kept.named_by(call)
 
-    def is_surely_about_any(self, call: Step) -> bool:
+    def may_mean(self, call: Step, number: int) -> bool:
+        """Whether an agent's undo names no step in full, and may be about this one."""
         if self.undone_by(call) or self.kept_undone_by(call):
             self._sure.add(call.number)
-        return call.number in self._sure
+            return False
+        return call.flow is not None and self._targets[number].may_be_meant_by(call.flow.uses)
 
     def meant_by(self, call: Step) -> set[int]:
         """Return the steps that an agent's undo is about, condemned or not; if it names none in full, any it may be."""
-        return (self.undone_by(call) | self.kept_undone_by(call)) or self._vague.named_by(call)
+        if sure := self.undone_by(call) | self.kept_undone_by(call):
+            return sure
+        hinted = _found(self._hinted, call.tool_name, (*_ANY, *_taken(call, surely=False)))
+        return {number for number in hinted if self.may_mean(call, number)}
 
     def bases_of(self, call: Step) -> set[int]:
         """Return the steps that a call may undo, or be covered by, though no id may show that it was built on them."""
@@ -217,10 +227,10 @@ def _found(names: _Names, tool: str, wanted: Iterable[str]) -> set[int]:
 
 
 def _given(step: Step) -> Iterator[str]:
-    """Yield what a step touches, and what it made: not what its output only repeats of its input."""
+    """Yield what a step touches, and what it made."""
     if step.flow is not None:
         yield from (_KEY + name for name in step.flow.touches if name != UNKNOWN_ID)
-        yield from (name for name in step.flow.makes or () if name != UNKNOWN_ID and name not in step.flow.uses)
+        yield from newly_made(step.flow.makes or (), step.flow.uses)
 
 
 def _taken(step: Step, *, surely: bool) -> Iterator[str]:
@@ -405,7 +415,7 @@ def cancellers(workflow: Workflow, step: Step, *, vaguely: bool = False) -> list
     numbers = workflow.coverage.calls_about(step, contract.undo.agent_tool, vaguely=vaguely)
     calls, made_at = (workflow.steps[number] for number in sorted(numbers)), first_sent(step)
     if vaguely:
-        calls = (call for call in calls if not workflow.coverage.is_surely_about_any(call))
+        calls = (call for call in calls if workflow.coverage.may_mean(call, step.number))
     later = (call for call in calls if any(attempt.started_offset > made_at for attempt in _made(call)))
     return [call for call in later if standing(call) is not Standing.ABSENT]
 
@@ -460,7 +470,7 @@ def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_m
         return []
     closed: dict[frozenset[str], Step] = {}
     for step in sorted((workflow.steps[n] for n in numbers), key=lambda s: s.first_offset, reverse=True):
-        ids = workflow.coverage.target_of(step)
+        ids = workflow.coverage.target_of(step).names
         if step.first_offset < first_sent(canceller) and ids not in closed and _can_be_closed(workflow, step):
             closed[ids] = step
             evidence = f"undone by the agent itself with {canceller.tool_name} (step {canceller.step_id})"

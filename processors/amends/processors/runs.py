@@ -84,7 +84,7 @@ def _of_tool(
         contract = workflow.contract_of(step)
         if step.child is not None and step.undo is not None and step.undo.state is UndoState.DUE:
             made.children.append(step)
-        if contract is None or _waits_for_a_call(workflow, step):
+        if contract is None or _waits_for_an_end(workflow, step):
             continue
         if step.undo is not None and step.undo.state is UndoState.OPEN:
             free -= 1
@@ -101,7 +101,7 @@ def _of_tool(
     return found[: max(0, free)]
 
 
-def _waits_for_a_call(workflow: Workflow, step: Step) -> bool:
+def _waits_for_an_end(workflow: Workflow, step: Step) -> bool:
     """Whether the end of a call, or of another's undo, decides what there is to undo."""
     if workflow.coverage.is_used and (
         waits_for_agents_undo(workflow, step) or may_be_going_with_another(workflow, step)
@@ -153,7 +153,7 @@ def _member(workflow: Workflow, number: int, lane: str, now_ms: int) -> tuple[St
         contract is None
         or lane_of(contract) != lane
         or number in workflow.kept_back()
-        or _waits_for_a_call(workflow, step)
+        or _waits_for_an_end(workflow, step)
     ):
         return None
     due_ms = _due_at_ms(step, contract, now_ms)

@@ -44,7 +44,7 @@ from amends.producers.savepoints import IN_FLIGHT, Place, Savepoints
 from amends.schemas.codec import UnreadableRecord, decode_as
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency, UndoTerms
-from amends.schemas.data_flow import Target, deciding, target_of
+from amends.schemas.data_flow import Target, deciding, newly_made, target_of
 from amends.schemas.facts import (
     Decision,
     Fact,
@@ -59,6 +59,8 @@ from amends.schemas.facts import (
 from amends.schemas.keys import digest, step_id
 from amends.schemas.payload import is_cut
 
+_MAY_BE_UNDONE = "the same call was made before, and nobody knows whether a later call of its agent has undone it"
+_MAY_BE_ANOTHER = "an equal call on another object has an unknown outcome, and nobody knows whether the two are one"
 _ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.NOT_EXECUTED})
 
 
@@ -111,7 +113,7 @@ class CallBook:
         if step is None or ((not keyed or past) and not _is_first(step, call.contract)):
             own = attempt if call.repeatable or not keyed else None
             named = step_id(self._workflow_id, call.standing.workflow_offset, identity, epoch, own)
-            kept = call.call_id is not None or call.tool_call_id is not None or tool_name in self._undone_with
+            kept = call.call_id is not None or call.tool_call_id is not None
             step = KnownStep(named, identity, epoch, wall_ms, True, kept, tool_name, call.call_digest)
             self._steps[named] = step
         self._newest[identity] = step.step_id
@@ -137,12 +139,13 @@ class CallBook:
         if identity != step.call_id:
             self._met_as[identity] = step.step_id
             if self._may_be_taken_back(step, call):
-                return Pending(step.step_id, open=False)
-            refuses = call.contract.duplicates == REFUSE or not call.unrecorded.is_like(step.unrecorded)
+                return Pending(step.step_id, open=False, why=_MAY_BE_UNDONE)
+            is_like = call.unrecorded.is_like(step.unrecorded)
+            refuses = call.contract.duplicates == REFUSE or not is_like
             if refuses and step.present:
                 return Repeated(step.step_id, step.payload)
             if refuses and not step.unsent():
-                return Pending(step.step_id, open=step.open())
+                return Pending(step.step_id, open=step.open(), why="" if is_like else _MAY_BE_ANOTHER)
         return answer_to(call, step, wall_ms)
 
     def admit_again(self, again: AdmitAgain) -> Admission:
@@ -196,7 +199,7 @@ class CallBook:
                 known = step.places.get(fact.attempt)
                 first = offset if known is None else min(known.offset, offset)  # a record may come again, far behind
                 step.places[fact.attempt] = Place(fact.epoch, first)
-            if step.kept:
+            if step.kept or step.tool_name in self._undone_with:
                 step.uses = fact.uses
                 step.is_irreversible = fact.side_effect_classification is Effect.IRREVERSIBLE
 
@@ -225,7 +228,9 @@ class CallBook:
         """Take an outcome of one of our own attempts into account."""
         self._join(fact, here=True, kept=False)
         step = self._steps.get(fact.step_id)
-        if step is not None and not step.kept and not step.open() and not step.unsent():
+        if step is None or step.tool_name in self._undone_with:  # what it names tells which calls may be made anew
+            return
+        if not step.kept and not step.open() and not step.unsent():
             # Its count has passed: this instance never meets it again, and a long run must not hold what it returned.
             del self._steps[fact.step_id]
             self._newest.pop(step.call_id, None)
@@ -287,13 +292,13 @@ class CallBook:
         such an undoing, and the agent has done anew what it undid."""
         undo, undoes = call.contract.undo, self._undone_with.get(step.tool_name, {})
         anew = (_target(s, undoes[s.tool_name]) for s in self._behind(step, undoes) if not s.condemned(call.standing))
-        if any(_is_about(step, target) for target in anew):
+        if any(target.is_named_by(step.uses) for target in anew):
             return True
         if undo is None or not undo.agent_tool:
             return False
         calls = (c for c in self._behind(step, {undo.agent_tool}) if c.present)
         standing = (c for c in calls if c.is_irreversible or not c.condemned(call.standing))
-        return any(_is_about(c, _target(step, undo)) for c in standing)
+        return any(_target(step, undo).is_named_by(c.uses) for c in standing)
 
     def _may_be_taken_back(self, step: KnownStep, call: Admit) -> bool:
         """Whether the agent has set about undoing something, and nobody can tell that this has left `step` as it
@@ -303,8 +308,12 @@ class CallBook:
             return False
         target = _target(step, undo)
         others = [_target(other, undo) for other in self._steps.values() if other.tool_name == step.tool_name]
-        vague = (c for c in calls if _may_be_about(c, target) and not any(_is_about(c, other) for other in others))
-        return any(_is_about(c, target) for c in calls) or any(vague)
+        vague = (
+            c
+            for c in calls
+            if target.may_be_meant_by(c.uses) and not any(other.is_named_by(c.uses) for other in others)
+        )
+        return any(target.is_named_by(c.uses) for c in calls) or any(vague)
 
     def _behind(self, step: KnownStep, tools: Collection[str]) -> list[KnownStep]:
         """Return the calls of these tools that were made, or may have been, behind a step that was."""
@@ -374,16 +383,7 @@ def _contract(data: bytes) -> Contract | None:
 
 
 def _target(step: KnownStep, undo: UndoTerms) -> Target:
-    made = (name for name in step.makes if name not in step.uses)
-    return target_of(step.undo_arguments or b"{}", undo.arguments).or_else(made)
-
-
-def _is_about(call: KnownStep, target: Target) -> bool:
-    return bool(target.names) and target.names.issubset(call.uses)
-
-
-def _may_be_about(call: KnownStep, target: Target) -> bool:
-    return target.is_vague and target.ids.issubset(call.uses)
+    return target_of(step.undo_arguments or b"{}", undo.arguments, newly_made(step.makes, step.uses))
 
 
 def _unless_cut(payload: bytes | None) -> bytes | None:

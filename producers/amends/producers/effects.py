@@ -129,6 +129,7 @@ class Pending:
 
     step_id: str
     open: bool
+    why: str = ""  # where something else is unknown
 
 
 @quick

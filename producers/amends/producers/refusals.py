@@ -160,6 +160,9 @@ def pending(subject: str, found: Pending) -> AmendsError:
             f"{subject}: the same call is open. It was not made a second time: wait for the one under way.",
             step=found.step_id,
         )
+    if found.why:
+        todo = "It was not made. Look at the remote; to make it all the same, give it a call_id of its own."
+        return OutcomeUnknown(f"{subject}: {found.why}. {todo}", step=found.step_id)
     return OutcomeUnknown(
         f"{subject}: whether the same call, made before, took effect is unknown, and its remote would do it twice. It "
         "was not made again. What is unknown is cleared up when the workflow ends.",

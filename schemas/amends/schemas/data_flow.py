@@ -30,7 +30,7 @@ that may have named anything.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any, NamedTuple
@@ -111,22 +111,23 @@ class Target(NamedTuple):
     """What an undo is aimed at, as digests. Here the rules lean the other way: who takes one thing for another leaves
     an effect behind. So a call is surely about the same thing only if it names all of it."""
 
-    ids: frozenset[str]
-    values: frozenset[str]  # its arguments with their names, unless there is one only, and that is made of ids
+    names: frozenset[str]  # all that such a call names; nothing: none is sure
+    hints: frozenset[str]  # the ids among these that its step made; if it made none, all
 
-    @property
-    def names(self) -> frozenset[str]:
-        """All that a call must name; nothing: no call can."""
-        return self.ids | self.values
+    def is_named_by(self, uses: Iterable[str]) -> bool:
+        """Whether a call that names these is surely about it."""
+        return bool(self.names) and self.names.issubset(uses)
 
-    @property
-    def is_vague(self) -> bool:
-        """Whether a call may be about the same thing without naming all of it, and one that names its ids need not."""
-        return bool(self.values) or not self.ids
+    def may_be_meant_by(self, uses: Collection[str]) -> bool:
+        """Whether nobody can rule out that a call that names these is about it."""
+        parameters = _parameters(self.names)
+        if parameters and parameters <= _parameters(uses):  # it speaks in the same terms
+            return self.is_named_by(uses) or (len(self.names) > 1 and self.hints.issubset(uses))
+        return not self.hints or not self.hints.isdisjoint(uses)
 
-    def or_else(self, made: Iterable[str]) -> Target:
-        """Return this, or for an undo without arguments, which looks at the whole step, all that its call made."""
-        return self if self.names else Target(frozenset(), frozenset(made))
+
+def _parameters(names: Iterable[str]) -> set[str]:
+    return {name[:-_DIGITS] for name in names if name.startswith(VALUE)}
 
 
 def deciding(expressions: Mapping[str, str]) -> frozenset[str]:
@@ -134,28 +135,48 @@ def deciding(expressions: Mapping[str, str]) -> frozenset[str]:
     return frozenset(name for name, text in expressions.items() if not text.lstrip().startswith(("`", "'")))
 
 
-def target_of(undo_arguments: bytes, expressions: Mapping[str, str]) -> Target:
-    """Return what an undo is aimed at, whose arguments were resolved from `expressions`."""
-    return _target_of(undo_arguments, frozenset(expressions) - deciding(expressions))
+def target_of(undo_arguments: bytes, expressions: Mapping[str, str], made: frozenset[str]) -> Target:
+    """Return what an undo is aimed at: the ids among its arguments, and each argument with its name, unless there is
+    only one and that is made of ids. One without arguments looks at the whole step: at all that it made.
+
+    Args:
+        expressions: from which its arguments were resolved.
+        made: by its step (`newly_made`).
+    """
+    ids, values = _aimed_at(undo_arguments, frozenset(expressions) - deciding(expressions))
+    return Target(ids | values, ids & made or ids) if ids or values else Target(made, made)
+
+
+def newly_made(makes: Iterable[str], uses: Iterable[str]) -> frozenset[str]:
+    """Return the ids that a call made: not what its output only repeats of its input."""
+    return frozenset(makes).difference(uses, (UNKNOWN_ID,))
 
 
 @lru_cache(maxsize=2_048)
-def _target_of(undo_arguments: bytes, literals: frozenset[str]) -> Target:
+def _aimed_at(undo_arguments: bytes, literals: frozenset[str]) -> tuple[frozenset[str], frozenset[str]]:
     try:
         given = {name: value for name, value in decode_payload(undo_arguments).items() if name not in literals}
     except (UnreadablePayload, AttributeError):
         given = {}
     values = values_in(given, given)
     is_told = len(values) == 1 and any(map(_is_made_of_ids, given.values()))
-    return Target(frozenset(ids_in(given)) - {UNKNOWN_ID}, frozenset(() if is_told else values))
+    return frozenset(ids_in(given)) - {UNKNOWN_ID}, frozenset(() if is_told else values)
 
 
 def values_in(arguments: Mapping[str, object], names: Iterable[str]) -> tuple[str, ...]:
     """Return digests of the arguments named, each with its name: 5 nights are not booking 5, and a rule from a to b is
     not the one from b to a. Truth values and nulls say nothing."""
     given = ((name, arguments.get(name)) for name in sorted(names))
-    telling = ([name, value] for name, value in given if value is not None and type(value) is not bool)
-    return tuple(VALUE + canonical_digest(each)[:_DIGITS] for each in telling)
+    return tuple(
+        VALUE + id_digest(name) + canonical_digest(_as_given(value))[:_DIGITS]
+        for name, value in given
+        if value is not None and type(value) is not bool
+    )
+
+
+def _as_given(value: object) -> object:
+    """A model may give as text what was returned as a number."""
+    return str(value) if isinstance(value, UUID) or (type(value) is int and abs(value) < _NUMBER_END) else value
 
 
 def _is_made_of_ids(value: Any) -> bool:

@@ -58,7 +58,9 @@ class Unrecorded:
 
     def is_like(self, other: Unrecorded) -> bool:
         """Whether nothing that is known of both tells them apart."""
-        return all(mine is theirs for mine, theirs in zip(self.kinds, other.kinds, strict=False))
+        return all(
+            mine is theirs or (mine == theirs) is True for mine, theirs in zip(self.kinds, other.kinds, strict=False)
+        )
 
 
 NOTHING_UNRECORDED = Unrecorded()
