@@ -4,8 +4,8 @@
 tool that is known to have happened, and whose input names all that the undo is aimed at (`Target`), has undone the
 step: both are closed. While nobody knows whether it happened, the step waits for it, incident or not. So it does where
 a person lets the agent's step stand (`accept_loss`): what it undid stays undone; and if nobody knows whether it did,
-the loss of the two is accepted, and of what is covered with them. One such step closes the latest of those that the
-same ids stand for, and no other: three bookings that were one id each time are three.
+the loss of the two is accepted, and of what is covered with them. One such step closes the latest of those that have
+the same target, and no other: three bookings that were one id each time are three.
 
 *By the undo of another step.* An undo may name tools whose steps it covers (`covers`): those that were made later and
 name all that it is aimed at, with each of their sends. They wait for it, are not undone by
