@@ -138,6 +138,7 @@ MENDED = {
     50016948: "a refused STARTED was all that a ledger held, began an instance, and was carried (the judge's fault)",
     100006305: "what a child was asked before it began stood in another order than what it was asked since",
     100072985: "a child's STARTED overtook the request for its undoing, where an earlier life was still held",
+    100353421: "an intent that was never written counted as behind another process's savepoint: the call was made anew",
 }
 """Seeds beyond those below that broke a promise once."""
 

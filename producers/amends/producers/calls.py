@@ -199,6 +199,8 @@ class CallBook:
                 known = step.places.get(fact.attempt)
                 first = offset if known is None else min(known.offset, offset)  # a record may come again, far behind
                 step.places[fact.attempt] = Place(fact.epoch, first)
+                if known is not None and known.offset == IN_FLIGHT:  # our own: it was sent behind those that had ended
+                    step.ended_before(offset)
             if step.kept or step.tool_name in self._undone_with:
                 step.uses = fact.uses
                 step.is_irreversible = fact.side_effect_classification is Effect.IRREVERSIBLE
