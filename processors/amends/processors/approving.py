@@ -91,7 +91,11 @@ def told(workflow: Workflow) -> tuple[ToldApproval, ...]:
     live = workflow.live
     asked = (workflow.steps[number] for number in sorted(workflow.asked, key=lambda number: (number in live, number)))
     epoch = workflow.header.epoch
-    found = (approvals.told_of(s.step_id, s.approval, epoch) for s in asked if s.approval is not None)
+    found = (
+        approvals.told_of(s.step_id, s.approval, epoch, is_open=s.number in live)
+        for s in asked
+        if s.approval is not None
+    )
     return tuple(told for told in found if told is not None)[-TOLD_MAX - len(live) :]
 
 

@@ -154,12 +154,14 @@ def given_back(approval: Approval, attempt: str) -> Approval:
     return approval._replace(state=ApprovalState.GRANTED, used_by="", refused="")
 
 
-def told_of(step_id: str, approval: Approval, epoch: int) -> ToldApproval | None:
+def told_of(step_id: str, approval: Approval, epoch: int, *, is_open: bool = False) -> ToldApproval | None:
     """Return what an agent in `epoch` is told: what it asks for or may use, whatever was rejected, and a grant that two
-    wanted to use."""
+    wanted to use. While a call `is_open`, also one of an earlier epoch that no send has used: silence would let it
+    go."""
     rejected = approval.state is ApprovalState.REJECTED
     is_used = approval.state is ApprovalState.USED
-    if not rejected and ((is_used and not approval.refused) or approval.epoch != epoch):
+    is_over = approval.epoch != epoch and (is_used or not is_open)
+    if not rejected and ((is_used and not approval.refused) or is_over):
         return None
     return ToldApproval(
         step_id,
