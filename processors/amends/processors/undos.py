@@ -411,6 +411,8 @@ def granted_anew(step: Step, undo: Undo, by: str, contract: Contract | None, at_
     """
     forgotten_ms = forgotten_at_ms(undo, contract)
     first_use = fresh or (forgotten_ms is not None and at_ms >= forgotten_ms)  # a person takes it on himself
+    terms = None if contract is None else contract.undo
+    may_be_at_it = undo.doubt and terms is not None and terms.idempotency is Idempotency.NEITHER
     granted = replace(
         undo,
         state=UndoState.DUE,
@@ -421,7 +423,7 @@ def granted_anew(step: Step, undo: Undo, by: str, contract: Contract | None, at_
         spent=0,
         retry_until_ms=0,
         version=undo.version + 1,
-        not_before_ms=at_ms,
+        not_before_ms=max(at_ms, undo.accepted_until_ms) if may_be_at_it else at_ms,  # "still there" may be "not yet"
         owner="",
         late=undo.late or is_closed(step, contract, at_ms),
         accepted_attempt=NOWHERE,
