@@ -62,6 +62,7 @@ class Pipeline:
             frozenset({"default"}),
             command_repeat_ms=REPEAT_MS,
             grace_ms=mix.grace_ms,
+            held_longer_ms=mix.held_longer_ms,
             carry_after_ms=mix.retention_ms // 4 or None,
             carry_again_ms=CARRY_AGAIN_MS,
             partitions=mix.partitions,

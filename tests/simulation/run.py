@@ -188,6 +188,8 @@ def drawn(
         mix.budgets = _budgets(Random(f"{seed} budgets"))
     if "slow lanes" in layers:
         mix.budgets["lane_undos_per_minute"] = 40
+    if seed >= ALL_LAYERS_FROM:  # earlier ones stay what they were
+        mix.held_longer_ms = 2 * mix.jitter_ms
     return Scenario(tuple(scripts), mix, RandomFaults(mix, chance), chance.choice((0.0, 0.5, 1.0))), chance
 
 

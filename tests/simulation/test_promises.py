@@ -141,6 +141,7 @@ MENDED = {
     100353421: "an intent that was never written counted as behind another process's savepoint: the call was made anew",
     100367864: "a call whose approval had not held was sent again past a pivot, in an epoch that told nothing of it",
     100420675: "a person had an undo tried again whose last attempt its remote had taken, and was still at: twice",
+    100533924: "append time went back into the grace of what was just dropped: a STARTED began what it had resumed",
 }
 """Seeds beyond those below that broke a promise once."""
 

@@ -207,7 +207,7 @@ class Partition:
         for incident in self._admission.incidents(now_ms):
             self._outbox.tell(incident, now_ms)
         self._looked_at_ms = now_ms
-        while (slot := self._graces.take(self._appended_at_ms - 1)) is not None:
+        while (slot := self._graces.take(self._appended_at_ms - 1 - self._terms.held_longer_ms)) is not None:
             self._forget(slot)
         return self._outbox.take()
 

@@ -18,6 +18,7 @@ from amends.processors.engine import EngineError, FoldFactory, SettingsRefusedEr
 from amends.processors.partition import Partition
 from amends.processors.settings import ProcessorSettings
 from amends.processors.start import check_start, learn_schemas
+from amends.processors.tenure import CLOCK_JUMP_MS
 from amends.processors.terms import Terms
 from amends.processors.transactions import TransactionalEngine
 from amends.processors.watching import health_server, watchdog
@@ -133,6 +134,7 @@ def fold_of(kafka: KafkaSettings, settings: ProcessorSettings) -> FoldFactory:
         lanes=frozenset(kafka.lanes),
         command_repeat_ms=settings.command_repeat_ms,
         grace_ms=settings.grace_ms,
+        held_longer_ms=CLOCK_JUMP_MS,
         carry_after_ms=settings.carry_after_ms or kafka.ledger_retention_ms // 2,
         source=f"/amends/processors/{settings.instance_id or f'{socket.gethostname()}-{os.getpid()}'}",
         group=settings.application_id,

@@ -18,6 +18,7 @@ class Terms:
     command_repeat_ms: int = 5_000  # until STARTED is seen
     lane_again_ms: int = 60_000  # a lane that does not exist is looked at again
     grace_ms: int = 3_600_000  # in append times: how long a closed workflow takes facts that name no instance
+    held_longer_ms: int = 0  # than that: by as much as append times may go back, under a new leader
     carry_after_ms: int | None = None  # an open workflow's state is written on the ledger; None: never
     carry_again_ms: int = 60_000  # a Carry that was not seen is written again
     source: str = "/amends/processor"
