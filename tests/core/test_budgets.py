@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import tracemalloc
 from collections import Counter
 from collections.abc import Callable
@@ -610,6 +611,7 @@ def test_an_undo_that_waits_costs_as_little_whether_one_waits_or_thousands() -> 
             partition.outputs(ledger.now_ms)
             partition.timeouts(ledger.now_ms)
             partition.changes()
+        gc.collect()  # empties the interpreter's free lists, too, which count as held
         after, _ = tracemalloc.get_traced_memory()
         tracemalloc.stop()
         assert partition.undos_waiting() == count - FIRST_PLACES

@@ -252,7 +252,6 @@ def savepoints_move_with_their_repeats(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
         turning, "take_savepoint", lambda workflow, name, epoch, offset, behind: real(workflow, name, epoch, offset)
     )
-    turns_do_not_release(patch)  # which holds much of it, too
 
 
 def steps_survive_savepoints(patch: pytest.MonkeyPatch) -> None:

@@ -25,8 +25,17 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import pytest
-from tests.core import test_covered_order, test_decide_ownership, test_fences, test_fold, test_fold_corners, test_scopes
+from tests.core import (
+    test_covered_order,
+    test_decide_ownership,
+    test_fences,
+    test_fold,
+    test_fold_corners,
+    test_fold_savepoints,
+    test_scopes,
+)
 from tests.core.agent_tools import WORLD
+from tests.core.ledger import Ledger
 from tests.simulation import mutations as m
 from tests.simulation.judge import A_BUG
 from tests.simulation.run import play
@@ -100,9 +109,6 @@ MUTATIONS = (
     Mutation("condemned is who is in a turned workflow", 1, "H5", m.condemned_by_phase, "drawn", 0, BACK),
     Mutation("a trigger names no epoch", 4, "H10", m.triggers_name_no_epoch, "haunted", 17, BACK),
     Mutation("a savepoint over an open call counts", 5, "H33", m.savepoints_are_never_void, "drawn", 54, BACK),
-    Mutation(
-        "a savepoint moves with its repeat", 2, "", m.savepoints_move_with_their_repeats, "hammered", 12_554, BACK
-    ),
     Mutation(
         "an older echo says that all is undone",
         7,
@@ -215,6 +221,9 @@ BY_FACTS: dict[m.Break, Callable[[], None]] = {
     ),
     m.undo_facts_without_identity: test_fold.test_an_end_by_somebody_who_does_not_own_the_attempt_counts_for_nothing,
     m.what_is_covered_is_undone_alone: test_covered_order.test_it_waits_for_the_undo_that_covers_in_turn,
+    m.savepoints_move_with_their_repeats: lambda: (
+        test_fold_savepoints.test_a_savepoint_that_is_written_again_behind_calls_stays_where_it_was(Ledger())
+    ),
     m.rulings_name_no_version: test_fold.test_a_ruling_on_a_state_that_has_passed_does_nothing,
     m.evidence_speaks_for_every_attempt: test_fold.test_evidence_speaks_only_for_the_attempts_it_names,
     m.open_attempts_do_not_block_the_undo: test_fold.test_nothing_is_undone_while_an_attempt_of_its_call_is_open,
