@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+from collections import deque
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO
@@ -142,15 +143,30 @@ def keep_folder(folder: Path) -> None:
     _leash.tell(f"forget {folder}")
 
 
+_ports_given: deque[int] = deque(maxlen=(PORT_LAST - PORT_FIRST) // 2)
+_ports_lock = threading.Lock()
+
+
 def free_port() -> int:
-    """Return a port of 127.0.0.1 that nobody listens on now; whoever binds it must be ready to find it taken."""
-    for _ in range(200):
-        port = random.randrange(PORT_FIRST, PORT_LAST)  # noqa: S311 - not a secret
-        with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            return port
+    """Return a port of 127.0.0.1 that nobody listens on now, and that is none of the last 6,000 given here.
+
+    Whoever got one of those may not have bound it yet, or be stopped and come back to it. Another process can still
+    take the port first. Raises OSError if none is found.
+    """
+    with _ports_lock:
+        for _ in range(200):
+            port = random.randrange(PORT_FIRST, PORT_LAST)  # noqa: S311 - not a secret
+            if port not in _ports_given and _can_be_bound(port):
+                _ports_given.append(port)
+                return port
     raise OSError(f"no free port on 127.0.0.1 between {PORT_FIRST} and {PORT_LAST}")
+
+
+def _can_be_bound(port: int) -> bool:
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+        return True
