@@ -70,6 +70,15 @@ def test_the_world_shows_what_was_written_or_what_was_before_or_something_else(i
     assert isinstance(compared(_step("Rome", written="Bonn", written_known=True), _contract(), image), says)
 
 
+@pytest.mark.parametrize("held", [str, lambda text: [{"city": text}], lambda text: {text: 1}, lambda text: {1: text}])
+def test_text_that_looks_the_same_and_is_spelt_otherwise_is_another_value(held: Any) -> None:
+    composed, decomposed = held("K\u00f6ln"), held("Ko\u0308ln")
+    normalising = _step(decomposed, written=composed, written_known=True)
+    assert isinstance(compared(normalising, _contract(), composed), ShowsOurs)
+    overwritten = _step("Rome", written=composed, written_known=True)
+    assert isinstance(compared(overwritten, _contract(), decomposed), ShowsOther)
+
+
 @pytest.mark.parametrize(
     ("image", "says"),
     [("Rome", ShowsBefore), ("Bonn", ShowsOther), ("Kyiv", ShowsOther)],

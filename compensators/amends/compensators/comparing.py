@@ -32,13 +32,18 @@ def compared(step: Step, contract: bytes | None, image: object) -> Comparison:
     for what, value in (("reads now", seen), ("read before the call", step.captured)):
         if contains_not_kept(value):
             return NobodyKnows(Failure("amends.OddEnd", f"what the capture {what} has a part that can't be recorded"))
-    now = canonical(seen)
-    if now == canonical(step.captured):
+    now = _as_stored(seen)
+    if now == _as_stored(step.captured):
         return ShowsBefore("the world shows what was there before the call")
     written = _written(step, contract)
     if isinstance(written, Missing) or contains_not_kept(written):
         return ShowsOther(Failure(CHANGED_SINCE, _NOT_TOLD))
-    return ShowsOurs() if now == canonical(written) else ShowsOther(Failure(CHANGED_SINCE, _CHANGED))
+    return ShowsOurs() if now == _as_stored(written) else ShowsOther(Failure(CHANGED_SINCE, _CHANGED))
+
+
+def _as_stored(value: object) -> bytes:
+    """To a store, two spellings of one letter are two values: a file's name, a key, a password."""
+    return canonical(value, exact_text=True)
 
 
 def _written(step: Step, contract: bytes | None) -> object | Missing:

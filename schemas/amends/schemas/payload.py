@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
 from hashlib import sha256
@@ -160,11 +160,11 @@ def is_cut(payload: bytes) -> bool:
 # --- canonical ------------------------------------------------------------------------------------------------------
 
 
-def canonical(value: object) -> bytes:
+def canonical(value: object, *, exact_text: bool = False) -> bytes:
     """Return bytes that are equal for equal values: keys sorted, numbers by value (100 is 100.0 is Decimal("100")),
-    text in NFC. For digests only; it can't be decoded."""
+    text in NFC unless `exact_text`. For digests and comparisons only; it can't be decoded."""
     plain = value if is_plain(value) else to_json_value(value)
-    return _sorted(_canonical(plain)).encode()
+    return _sorted(_canonical(plain, str if exact_text else _nfc)).encode()
 
 
 def canonical_digest(value: object) -> str:
@@ -176,23 +176,25 @@ def _nfc(text: str) -> str:
     return text if text.isascii() else unicodedata.normalize("NFC", text)
 
 
-def _canonical(value: Any) -> Any:
+def _canonical(value: Any, spelt: Callable[[str], str]) -> Any:
     kind = type(value)
     if kind is str:
-        return _nfc(value)
+        return spelt(value)
     if kind is float:
         return _number(int(value) if value.is_integer() else Decimal(repr(value)))
     if kind is list:
-        return [_canonical(item) for item in value]
+        return [_canonical(item, spelt) for item in value]
     if kind is not dict:
         return value
-    return _canonical_form(value) if FORM in value else {_nfc(key): _canonical(item) for key, item in value.items()}
+    if FORM in value:
+        return _canonical_form(value, spelt)
+    return {spelt(key): _canonical(item, spelt) for key, item in value.items()}
 
 
-def _canonical_form(value: dict[str, Any]) -> Any:
+def _canonical_form(value: dict[str, Any], spelt: Callable[[str], str]) -> Any:
     form = value[FORM]
     if form == "items":
-        pairs = [[_canonical(key), _canonical(item)] for key, item in value["value"]]
+        pairs = [[_canonical(key, spelt), _canonical(item, spelt)] for key, item in value["value"]]
         return {FORM: form, "value": sorted(pairs, key=lambda pair: json.dumps(pair, sort_keys=True))}
     if form == "int":
         return _number(int(value["value"], 16))
@@ -201,7 +203,7 @@ def _canonical_form(value: dict[str, Any]) -> Any:
         return _number(number) if number.is_finite() else {FORM: "float", "value": str(number).lower()}
     if form == "float":
         return {FORM: "float", "value": str(Decimal(value["value"])).lower()}
-    return {key: item if key == FORM else _canonical(item) for key, item in value.items()}
+    return {key: item if key == FORM else _canonical(item, spelt) for key, item in value.items()}
 
 
 def _number(number: int | Decimal) -> Any:
