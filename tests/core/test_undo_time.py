@@ -132,3 +132,23 @@ def test_without_a_time_only_attempts_count() -> None:
         tries(ledger, UndoStatus.UNKNOWN)
         ledger.wait(WITHIN_MS * 2)
     assert state(ledger) is UndoState.DUE
+
+
+@pytest.mark.parametrize("is_taken", [False, True], ids=["unanswered", "taken for later"])
+def test_a_persons_retry_waits_for_an_undo_that_may_still_land_where_a_second_would_be_done_too(is_taken: bool) -> None:
+    contract = contract_of("pay", undo=Idempotency.NEITHER, verify=True, attempts_max=1)
+    assert contract.undo is not None
+    ledger = turned(contract)
+    ledger.undo("pay", UndoStatus.STARTED)
+    heard = Failure(ACCEPTED if is_taken else "TimeoutError", "")
+    ledger.append(UndoEvent("w", "pay", 0, 0, UndoStatus.UNKNOWN, "o", error=heard))
+    lands_until_ms = ledger.now_ms + (contract.undo.accepted_ms if is_taken else contract.undo.settle_ms)
+    if is_taken:
+        tries(ledger)
+    assert state(ledger) is UndoState.DEAD
+    sent = len(ledger.of(UndoCommand))
+    ledger.resolve("pay", Decision.RETRY, writer=Party.PERSON, version=1)
+    assert len(ledger.of(UndoCommand)) == sent
+    ledger.wait(lands_until_ms - ledger.now_ms + 1_000, until=lambda: len(ledger.of(UndoCommand)) > sent)
+    assert len(ledger.of(UndoCommand)) > sent
+    assert ledger.now_ms >= lands_until_ms

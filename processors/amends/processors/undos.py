@@ -278,12 +278,13 @@ def _failed(step: Step, undo: Undo, fact: UndoEvent, contract: Contract | None, 
 
 def _unknown(step: Step, undo: Undo, contract: Contract | None, offset: int, at_ms: int, words: str) -> Step:
     awaited = at_ms < undo.accepted_until_ms
-    undo = replace(undo, doubt=True, last_error=words)
+    terms = contract.undo if contract is not None else None
+    settled_ms = at_ms + (0 if terms is None else terms.settle_ms)  # also where it is given up on: a person may retry
+    undo = replace(undo, doubt=True, last_error=words, not_before_ms=settled_ms)
     if not awaited:
         undo = _spent(undo, contract, at_ms)
     if not awaited and undo.accepted_attempt != NOWHERE:  # sent anew: what is told of an older one says nothing of it
         undo = replace(undo, accepted_attempt=undo.attempt)
-    terms = contract.undo if contract is not None else None
     if awaited and contract is not None and undo.spent <= _attempts_max(contract):  # a remote may take it for ever
         return _after_end(step, _granted(undo, _polled_at_ms(undo, contract, at_ms)), offset, at_ms)
     if (
@@ -297,8 +298,7 @@ def _unknown(step: Step, undo: Undo, contract: Contract | None, offset: int, at_
         return _dead(
             step, undo, f"budget of {undo.spent} attempts spent; the last may have taken: {words}", offset, at_ms
         )
-    wait_ms = max(terms.settle_ms, _backoff_ms(contract, undo.spent))
-    return _tried_again(step, undo, at_ms + wait_ms, offset, at_ms)
+    return _tried_again(step, undo, max(settled_ms, at_ms + _backoff_ms(contract, undo.spent)), offset, at_ms)
 
 
 def _with_acceptance(undo: Undo, fact: UndoEvent, contract: Contract | None, at_ms: int) -> Undo:
@@ -413,6 +413,7 @@ def granted_anew(step: Step, undo: Undo, by: str, contract: Contract | None, at_
     first_use = fresh or (forgotten_ms is not None and at_ms >= forgotten_ms)  # a person takes it on himself
     terms = None if contract is None else contract.undo
     may_be_at_it = undo.doubt and terms is not None and terms.idempotency is Idempotency.NEITHER
+    settled_ms = max(at_ms, undo.accepted_until_ms, undo.not_before_ms)  # until then "still there" may be "not yet"
     granted = replace(
         undo,
         state=UndoState.DUE,
@@ -423,7 +424,7 @@ def granted_anew(step: Step, undo: Undo, by: str, contract: Contract | None, at_
         spent=0,
         retry_until_ms=0,
         version=undo.version + 1,
-        not_before_ms=max(at_ms, undo.accepted_until_ms) if may_be_at_it else at_ms,  # "still there" may be "not yet"
+        not_before_ms=settled_ms if may_be_at_it else at_ms,
         owner="",
         late=undo.late or is_closed(step, contract, at_ms),
         accepted_attempt=NOWHERE,
