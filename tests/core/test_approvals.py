@@ -233,6 +233,24 @@ def test_a_remote_that_takes_two_sends_for_one_call_may_be_sent_to_twice_with_on
     assert (state_of(ledger), troubles(ledger)) == ("used", [])
 
 
+@pytest.mark.parametrize("stands", [True, False])
+def test_a_call_that_a_turn_left_standing_is_sent_again_with_the_grant_that_it_used(stands: bool) -> None:
+    booking = replace(contract_of("hall.book", call=Idempotency.KEY), approval_ms=60_000)
+    ledger = Ledger()
+    ledger.start(lease_ms=600_000)
+    ledger.savepoint("before")
+    request(ledger, contract=booking)
+    ledger.append(ruling(ledger))
+    ledger.started("s", booking, approval=TERMS)
+    ledger.ended("s", StepStatus.SUCCEEDED, undo_arguments=b"{}")
+    ledger.savepoint("behind")
+    ledger.undo_to("behind" if stands else "before")
+    if not stands:
+        ledger.undone("s")
+    ledger.started("s", booking, attempt="q1", epoch=1, approval=TERMS)
+    assert troubles(ledger) == ([] if stands else ["not_approved"])
+
+
 def is_cleared(ledger: Ledger, attempt: str) -> bool:
     """Whether who began this attempt makes the call, if the last echo is the first that it sees."""
     echo = ledger.of(WorkflowEcho)[-1]

@@ -156,7 +156,9 @@ def _started(workflow: Workflow, step: Step, fact: StepEvent, offset: int, at_ms
         why = "its epoch is over, and what was approved in it is void"
     else:
         sent = _sent_for_another(workflow, step, fact.attempt)
-        after = approvals.used(approval, fact.approval, fact.attempt, fact.epoch, at_ms, sent=sent)
+        stands = approval.state is ApprovalState.USED and not workflow.is_condemned(step)
+        epoch = approval.epoch if stands else fact.epoch  # a turn that leaves a call standing leaves it its grant
+        after = approvals.used(approval, fact.approval, fact.attempt, epoch, at_ms, sent=sent)
         if isinstance(after, Approval):
             return step if after is approval else replace(step, approval=_told_to_others(after, step))
         why = after
