@@ -24,7 +24,7 @@ class Process:
     def __init__(self) -> None:
         self.ledger = MemoryLedger()
 
-    def next_attempt(self) -> str:
+    def next_name(self, within: str) -> str:
         return "a-1"
 
     def hurry(self, lease_ms: int) -> None:

@@ -522,7 +522,7 @@ def test_a_heartbeat_names_the_attempt_and_carries_no_payload(ledger: MemoryLedg
         def __init__(self) -> None:
             self.ledger = ledger
 
-        def next_attempt(self) -> str:
+        def next_name(self, within: str) -> str:
             return "a-1"
 
         def hurry(self, lease_ms: int) -> None:

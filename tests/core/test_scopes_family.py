@@ -235,6 +235,15 @@ def test_a_workflow_that_has_succeeded_begins_no_child(folded: Folded) -> None:
         begin()
 
 
+@pytest.mark.parametrize(("detached", "words"), [(True, "stands alone"), (False, "is a child of 'first'")])
+def test_no_workflow_is_resumed_under_another_parent(folded: Folded, detached: bool, words: str) -> None:
+    with workflow("first"), workflow("shipping", detached=detached) as child, workflow("second", detached=True):  # noqa: SIM117
+        with pytest.raises(Rejected, match=words), workflow("shipping", on_existing="resume"):
+            charge("cus_1", 2)
+    assert WORLD == []
+    assert child.outcome == Succeeded(), "who was refused has not taken it over"
+
+
 def test_a_child_on_another_runtime_is_refused_and_told_what_to_do(folded: Folded) -> None:
     other = Runtime(ProducerSettings(), folded.ledger)
     with (

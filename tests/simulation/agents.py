@@ -115,7 +115,7 @@ class AgentProcess(Process):
     def ledger(self) -> AgentProcess:
         return self
 
-    def next_attempt(self) -> str:
+    def next_name(self, within: str) -> str:
         self._attempts += 1
         return f"{self.name}/{self._attempts}"
 

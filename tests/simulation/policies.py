@@ -101,6 +101,11 @@ class _Account:
             return None, False
         if fact.status is WorkflowStatus.STARTED:
             resumes = before.phase is Phase.RUNNING and fact.attributes.get("on_existing") == "resume"
+            if fact.parent_workflow_id is not None and not fact.detached:
+                resumes = resumes and (before.family or ())[:2] == (
+                    fact.parent_workflow_id,
+                    fact.parent_workflow_offset,
+                )
             if seen.offset == self._instance or resumes:
                 self._owner, self._is_vacant = fact.instance, False
         if fact.status is not WorkflowStatus.FAILED or fact.writer is not Party.AGENT:

@@ -67,6 +67,11 @@ def is_of(family: Family | None, fact: WorkflowEvent) -> bool:
     return family is not None and (family.parent_id, family.parent_offset) == named
 
 
+def may_resume(family: Family | None, fact: WorkflowEvent) -> bool:
+    """Whether a STARTED resumes the workflow that it finds. A workflow never changes its parent."""
+    return fact.attributes.get("on_existing") == "resume" and (family_of(fact) is None or is_of(family, fact))
+
+
 def is_asked(family: Family | None, fact: WorkflowEvent) -> bool:
     """Whether a request means this child: its parent announced it where the request says. A child that does not know
     where it was announced is meant by every request of its parent."""

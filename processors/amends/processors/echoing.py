@@ -72,6 +72,9 @@ def echo_of(workflow: Workflow, now_ms: int) -> WorkflowEcho:
         scope=header.scope,
         spared=tuple(workflow.steps[n].step_id for n in sorted(workflow.spared)) if goes_on else (),
         vacant_since_ms=header.turned_at_ms if header.is_vacant else 0,  # any other turn ends that
+        owner="" if header.asked_offset == header.started_offset else header.instance,
+        parent_workflow_id="" if header.family is None else header.family.parent_id,
+        parent_workflow_offset=NOWHERE if header.family is None else header.family.parent_offset,
     )
 
 

@@ -207,7 +207,7 @@ def _renews(workflow: Workflow, fact: Fact) -> bool:
     if fact.writer is not _AGENT or fact.workflow_offset not in (UNKNOWN_OFFSET, header.started_offset):
         return False
     if isinstance(fact, WorkflowEvent) and fact.status is _WORKFLOW_STARTED:
-        return fact.attributes.get("on_existing") == "resume"
+        return asking.may_resume(header.family, fact)
     if fact.epoch == header.epoch:
         return True
     named = fact.instance if isinstance(fact, WorkflowEvent) else ""

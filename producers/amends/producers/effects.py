@@ -68,6 +68,9 @@ class Standing:
     approvals: tuple[ToldApproval, ...] = ()  # of calls that a person was asked for and that were not made
     spared: frozenset[str] = frozenset()  # steps that stand, though they were sent again behind a turn's savepoint
     own: bool = False  # it began with this scope's STARTED, whichever copy of it counts
+    superseded: bool = False  # another scope has resumed it since, and claims its success or failure
+    parent_id: str | None = None  # "" where it stands alone; None: the echo does not say
+    parent_offset: int = UNKNOWN_OFFSET
 
 
 @quick

@@ -44,6 +44,11 @@ class Reference:
     def __str__(self) -> str:
         return f"{_NAME}:{self.workflow_offset}:{self.epoch}:{self.lease_ms}:{self.workflow_id}"
 
+    def may_be_parent_of(self, child: Standing) -> bool:
+        """Whether the echo of a workflow says nothing against its being a child of this one."""
+        told = (child.parent_id, child.parent_offset)
+        return child.parent_id is None or told == (self.workflow_id, self.workflow_offset)
+
     @classmethod
     def read(cls, text: str) -> Self:
         """Return what `str` gave. Raises ValueError if this is nothing of that kind."""

@@ -138,6 +138,16 @@ def child_too_late(workflow_id: str, parent_id: str, lease_ms: int) -> AmendsErr
     )
 
 
+def other_parent(workflow_id: str, parent_id: str, standing: Standing) -> AmendsError:
+    whose = "an earlier workflow of that id" if standing.parent_id == parent_id else repr(standing.parent_id)
+    is_now = f"is a child of {whose}" if standing.parent_id else "stands alone"
+    return Rejected(
+        f"workflow {workflow_id!r} can't be resumed as a child of {parent_id!r}: it {is_now}, and would not be undone "
+        "with this parent. Nothing was called. Take another id, or resume it as it is with detached=True.",
+        which="family",
+    )
+
+
 def other_ledger(workflow_id: str, parent_id: str) -> AmendsError:
     return Rejected(
         f"workflow {workflow_id!r} is begun inside {parent_id!r}, which has another runtime: it can't be told of a "

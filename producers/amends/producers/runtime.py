@@ -52,9 +52,9 @@ class Runtime:
                 made = self._made
         return made
 
-    def next_attempt(self) -> str:
-        """Return a name for a send, or a scope, that no other of any process has."""
-        return f"{self.instance}-{next(self._attempts)}"
+    def next_name(self, within: str) -> str:
+        """Return a name that no other of any process has: of a scope `within` this instance, of a send within that."""
+        return f"{within}-{next(self._attempts)}"
 
     def hurry(self, lease_ms: int) -> None:
         """Have the heart beat fast enough for a lease of `lease_ms`."""

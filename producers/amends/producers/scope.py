@@ -81,7 +81,7 @@ class Process(Protocol):
 
     @property
     def ledger(self) -> Ledger: ...
-    def next_attempt(self) -> str: ...
+    def next_name(self, within: str) -> str: ...
     def hurry(self, lease_ms: int) -> None: ...
 
 
@@ -133,7 +133,7 @@ class Scope:
             return self.standing
         if isinstance(effect, Admit):
             with self._lock:
-                return self._book.admit(effect, self._process.next_attempt(), clock.wall_ms())
+                return self._book.admit(effect, self._process.next_name(self.opening.instance), clock.wall_ms())
         if isinstance(effect, QueueFact):
             self._noted(effect.fact)
             self._outbox.put(effect.fact)
@@ -389,6 +389,9 @@ class Scope:
             approvals=echo.approvals,
             spared=frozenset(echo.spared),
             own=bool(echo.scope) and echo.scope == self.opening.mark,
+            superseded=echo.answers_offset != self.started_offset and echo.owner not in ("", self.opening.instance),
+            parent_id=echo.parent_workflow_id,
+            parent_offset=echo.parent_workflow_offset,
         )
 
     def _believed(self, echo: WorkflowEcho, started_offset: int) -> bool:

@@ -44,6 +44,8 @@ from amends.schemas.commands import Phase
 from amends.schemas.facts import SCOPE, UNKNOWN_OFFSET, WorkflowEvent, WorkflowStatus
 from amends.schemas.family import CHILD_STARTED_OFFSET
 
+SUPERSEDED = "another scope has resumed the workflow, and only that one claims its success or failure"
+
 
 class OnExisting(StrEnum):
     """What a scope does where its workflow is already there."""
@@ -59,7 +61,8 @@ class Succeeded:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The scope was left by an exception; what the workflow did is being undone."""
+    """The scope was left by an exception; what the workflow did is being undone, if its policy says nothing else and it
+    had not succeeded before: then a person is told."""
 
     error: str
 
@@ -138,6 +141,8 @@ def open_flow(opening: Opening, parent: Reference | None = None) -> OpenFlow:
             raise refusals.no_processor(terms.workflow_id, terms.standing_within_ms)
         if standing.phase in refusals.TURNED:
             raise refusals.turned(terms.workflow_id, standing, "it cannot be resumed.")
+        if parent is not None and not parent.may_be_parent_of(standing):
+            raise refusals.other_parent(terms.workflow_id, parent.workflow_id, standing)
         if standing.workflow_offset < write.offset:
             history = yield ReadHistory(standing.workflow_offset, write.offset)
             yield Remember(history)
@@ -172,6 +177,8 @@ def claim_flow(terms: ScopeTerms) -> EndFlow:
         yield QueueFact(claim)
         return Unconfirmed(f"the claim of success could not be written yet ({write.reason})")
     end: Standing | None = yield AwaitEnd(standing.epoch)
+    if end is None and standing.superseded:
+        return Unconfirmed(SUPERSEDED)
     if end is None:
         return Unconfirmed(f"the claim of success is on the ledger; no word within {terms.confirm_within_ms} ms")
     return Succeeded() if end.phase is Phase.SUCCEEDED else Turned(end)
@@ -191,6 +198,8 @@ def fail_flow(terms: ScopeTerms, error: BaseException, secrets: Collection[str] 
     write: Write = yield WriteFact(fact)
     if not isinstance(write, Acknowledged):
         yield QueueFact(fact)
+    if standing.superseded:
+        return LeftOpen(f"{SUPERSEDED}: nothing is undone for this {type(error).__name__}")
     return Failed(f"{type(error).__name__}: {why.message}"[:500])
 
 

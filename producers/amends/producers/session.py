@@ -156,28 +156,29 @@ class Session:
         observe = runtime.settings.mode == "observe"
         deadline_ms = None if options.deadline is None else duration_ms(options.deadline)
         policy = None if options.policy is None else encode_policy(options.policy)
-        terms = self._terms(runtime)
-        opening = Opening(
-            terms,
-            runtime.instance,
-            options.on_existing,
-            observe,
-            deadline_ms,
-            policy=policy,
-            mark=runtime.next_attempt(),
-        )
+        mark = runtime.next_name(runtime.instance)
+        terms = self._terms(runtime, self._instance_around(runtime) or mark)
+        opening = Opening(terms, terms.instance, options.on_existing, observe, deadline_ms, policy=policy, mark=mark)
         self.live = _Live(Scope(opening, runtime), runtime, observe)
         self._secrets_around = secrets_here()
         self.scope.secrets.update(self._secrets_around)
         return open_flow(opening, None if observe else options.parent or parent)
 
-    def _terms(self, runtime: Runtime) -> ScopeTerms:
+    def _instance_around(self, runtime: Runtime) -> str:
+        """Two scopes are two agents, in one process as in two; but one that is entered inside another of the same
+        workflow is the same agent. Return that one's name, or ""."""
+        runner = active_runner.get()
+        if not isinstance(runner, ScopeRunner) or runner.scope.inherited() or not runner.scope.is_of(runtime):
+            return ""
+        return runner.scope.terms.instance if runner.scope.terms.workflow_id == self.id else ""
+
+    def _terms(self, runtime: Runtime, instance: str) -> ScopeTerms:
         options, settings = self._options, runtime.settings
         confirm_within = options.confirm_within
         return ScopeTerms(
             workflow_id=self.id,
             agent_id=settings.agent_id if options.agent is None else options.agent,
-            instance=runtime.instance,
+            instance=instance,
             lease_ms=settings.lease_ms if options.lease is None else duration_ms(options.lease),
             call_max_ms=settings.call_max_ms,
             standing_within_ms=settings.standing_within_ms,

@@ -186,6 +186,9 @@ class WorkflowEcho:
     scope: str = ""  # the mark of the scope whose STARTED began the workflow
     spared: tuple[str, ...] = ()  # steps sent again behind where a turn went back to, and not condemned for that
     vacant_since_ms: int = 0  # past its pivot its agent failed, and it waits for one that finishes it; 0: it does not
+    owner: str = ""  # the instance that claims success or failure; told once a second STARTED has come
+    parent_workflow_id: str | None = None  # "" where it stands alone; None: the processor does not say
+    parent_workflow_offset: int = -1
 
 
 class IncidentState(StrEnum):

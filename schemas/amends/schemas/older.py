@@ -49,7 +49,8 @@ LEFT_OUT = frozenset({
     ("ProbeCommand", "outcome_offset"), ("ResendCommand", "not_after_ms"),
     ("WorkflowEcho", "open_undos"), ("WorkflowEcho", "dead_undos"), ("WorkflowEcho", "savepoint"),
     ("WorkflowEcho", "turns"), ("WorkflowEcho", "steps"), ("WorkflowEcho", "approvals"), ("WorkflowEcho", "scope"),
-    ("WorkflowEcho", "spared"), ("WorkflowEcho", "vacant_since_ms"),
+    ("WorkflowEcho", "spared"), ("WorkflowEcho", "vacant_since_ms"), ("WorkflowEcho", "owner"),
+    ("WorkflowEcho", "parent_workflow_id"), ("WorkflowEcho", "parent_workflow_offset"),
 })  # fmt: skip
 """Fields that the older release does without."""
 
