@@ -51,7 +51,7 @@ class FoldedLedger(MemoryLedger):
             self._fold_again()
             of_the_family: list[WorkflowEvent] = []
             for emission in self.partition.outputs(now_ms):
-                sent = decode(emission.value)
+                sent = None if emission.value is None else decode(emission.value)
                 if isinstance(sent, WorkflowEcho) and self.answering:
                     self.echo(sent)
                 elif isinstance(sent, UndoCommand):

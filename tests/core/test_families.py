@@ -492,7 +492,7 @@ def test_a_resumption_that_comes_while_its_announcement_is_looked_for_is_turned(
     engine, partition = made.engines[1], made.partition_of("d")
     while engine.fold_next(partition):
         pass
-    made.start("d", parent="p", announced=second)
+    made.start("d", parent="p", announced=second, resumes=True)
     made.starts["d"] = begun
     while engine.fold_next(partition):
         pass
@@ -525,7 +525,7 @@ def test_a_child_resumed_in_its_parent_is_one_child() -> None:
     made, first = family()
     second = made.announce("p", "d")
     begun = made.starts["d"]
-    made.start("d", parent="p", announced=second)
+    made.start("d", parent="p", announced=second, resumes=True)
     made.starts["d"] = begun
     made.settle()
     held = made.held("d")
@@ -544,7 +544,7 @@ def test_what_a_parent_asked_is_the_same_in_whatever_order_its_requests_come_aga
     made, first = family()
     second = made.announce("p", "d")
     begun = made.starts["d"]
-    made.start("d", parent="p", announced=second)
+    made.start("d", parent="p", announced=second, resumes=True)
     made.starts["d"] = begun
     made.failed("p")
     made.settle()

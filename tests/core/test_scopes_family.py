@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from tests.core.agent_tools import WORLD, charge, reserve
+from tests.core.agent_tools import WORLD, charge, reserve, wait_for
 from tests.core.flows import TERMS
 from tests.core.folded import Folded, folded_runtime
 
@@ -18,7 +18,7 @@ from amends.producers.testing import memory_runtime
 from amends.schemas.commands import Phase
 from amends.schemas.facts import BEHIND, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.payload import decode_payload
-from amends.tools.errors import LedgerUnavailable, LedgerUncertain, Rejected, WorkflowTurned
+from amends.tools.errors import AlreadyRunning, LedgerUnavailable, LedgerUncertain, Rejected, WorkflowTurned
 
 
 @pytest.fixture
@@ -149,6 +149,68 @@ def test_a_scope_of_the_same_id_is_no_child_of_itself(folded: Folded) -> None:
         charge("cus_1", 1)
     events = [f for f in folded.ledger.facts("order") if isinstance(f, WorkflowEvent)]
     assert all(event.status is not WorkflowStatus.CHILD_STARTED for event in events)
+
+
+# --- a parent that is resumed -----------------------------------------------------------------------------------------
+
+
+def from_the_top(order: workflow, *, by_reference: bool = False) -> None:
+    with workflow("shipping", on_existing="resume", parent=order.reference() if by_reference else None) as child:
+        child.savepoint("begun")
+        charge("cus_1", 1)
+        with workflow("label", on_existing="resume"):
+            charge("cus_1", 2)
+    assert child.outcome == Succeeded()
+    order.savepoint("shipped")
+    charge("cus_1", 3)
+
+
+@pytest.mark.parametrize("by_reference", [False, True])
+@pytest.mark.parametrize("hours", [0, 48])
+def test_a_resumed_parent_meets_its_finished_children_where_they_stood_however_long_ago(
+    folded: Folded, monkeypatch: pytest.MonkeyPatch, hours: int, by_reference: bool
+) -> None:
+    with workflow("order") as order:
+        from_the_top(order)
+        order.leave_open("3d")
+    now_ms = clock.wall_ms
+    monkeypatch.setattr(clock, "wall_ms", lambda: now_ms() + hours * 3_600_000)
+    with workflow("order", on_existing="resume") as order:
+        assert (folded.ledger.partition.workflow("shipping") is None) == bool(hours)
+        from_the_top(order, by_reference=by_reference)
+        assert len(WORLD) == 3
+        assert [step.tool_name for step in order.undo_to("shipped").steps] == ["shop.charge"]
+        assert undone(folded) == ["3"]
+    roll_back(folded, "order")
+    assert undone(folded) == ["3", "2", "1"]
+    assert folded.ledger.phase("order") is Phase.COMPENSATED
+
+
+def test_a_job_that_is_delivered_again_behind_its_success_meets_its_savepoints_and_children(folded: Folded) -> None:
+    for _ in range(2):
+        with workflow("order", on_existing="resume") as order:
+            from_the_top(order)
+        assert (order.outcome, len(WORLD)) == (Succeeded(), 3)
+
+
+def test_a_child_whose_parent_could_not_be_told_claims_no_success_before_it_is(folded: Folded) -> None:
+    folded.ledger.fault = lambda fact: Unwritten("down") if fact.status is WorkflowStatus.CHILD_CLOSED else None
+    with workflow("order"), workflow("shipping", lease="300ms"):
+        pass
+    assert folded.ledger.phase("shipping") is Phase.RUNNING
+    folded.ledger.up()
+    wait_for(lambda: folded.ledger.phase("shipping") is Phase.SUCCEEDED)
+
+
+def test_a_child_is_not_undone_for_a_second_one_that_was_refused_its_id(folded: Folded) -> None:
+    with workflow("order") as order:
+        with workflow("shipping"):
+            charge("cus_1", 1)
+        order.savepoint("shipped")
+        with pytest.raises(AlreadyRunning), workflow("shipping"):
+            charge("cus_1", 2)
+        assert [step.fate for step in order.undo_to("shipped").steps] == ["there was nothing to undo"]
+    assert undone(folded) == []
 
 
 # --- what is refused --------------------------------------------------------------------------------------------------

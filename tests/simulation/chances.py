@@ -74,6 +74,7 @@ class Mix:
     edits: float = 0.0  # an undo that was given up on gets other arguments from the person who rules on it
     others: float = 0.0  # what an agent sets is set by somebody else, too
     unread: float = 0.0  # an agent can't read what stands on the ledger, though it can write
+    children_tell: bool = False  # their parents where they began, and so are met again
     held_longer_ms: int = 0  # than its grace, a closed workflow
     retention_ms: int = 0  # what is older is gone from the ledger; 0: nothing is
 

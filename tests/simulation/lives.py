@@ -11,8 +11,8 @@ from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Alone, Child, Script
 from tests.simulation.world import BY_AGENT, Declined, Tool
 
-from amends.producers.effects import AwaitStanding, NameSavepoints, Raised, Returned, WriteFact
-from amends.producers.family import Announced, Reference, announce_flow, reference_flow
+from amends.producers.effects import Acknowledged, AwaitStanding, NameSavepoints, QueueFact, Raised, Returned, WriteFact
+from amends.producers.family import Announced, Reference, announce_flow
 from amends.producers.flow import call_flow
 from amends.producers.known_steps import KnownStep
 from amends.producers.outcome import Call
@@ -157,7 +157,8 @@ class Agent:
         if script.fails_at_the_end:
             self._ended((yield from fail_flow(scope.terms, RuntimeError("changed its mind"))))
         else:
-            self._ended((yield from claim_flow(scope.terms)))
+            claim = claim_flow(scope.terms)
+            self._ended((yield from claim if self._pipeline.mix.children_tell else _untold(claim)))
 
     def _open(self) -> Life:
         """Open the scope: as a child, as who stands alone, or as one of whom it is told that he does."""
@@ -171,7 +172,7 @@ class Agent:
     def _begin(self, child: Child) -> Life:
         self._begun.append(child)
         try:
-            reference = yield from reference_flow(self._scope.terms)
+            reference = yield from self._scope.referred_to()
         except AmendsError as error:
             self._say(f"begins no child: {type(error).__name__}")  # the next call says why
             return
@@ -368,6 +369,19 @@ class Agent:
 
     def _say(self, what: str) -> None:
         self._pipeline.schedule.say(self._process.name, what)
+
+
+def _untold(flow: Generator[Any, Any, Outcome]) -> Generator[Any, Any, Outcome]:
+    """Have a child claim success without telling its parent, as another language's client may."""
+    effect = next(flow)
+    while True:
+        tells = isinstance(effect, WriteFact | QueueFact) and effect.fact.status is WorkflowStatus.CHILD_CLOSED
+        answer = Acknowledged(0) if tells else (yield effect)
+        try:
+            effect = flow.send(answer)
+        except StopIteration as stop:
+            outcome: Outcome = stop.value
+            return outcome
 
 
 def _told_alone(

@@ -52,6 +52,7 @@ _WORKFLOW = {
 }
 CLOSED_AS = {
     "": "",
+    "FINISHING": "it claims success",
     "COMPENSATED": "undone",
     "CLOSED_WITH_LOSS": "closed with a loss",
     "TURNED": "what is left of it waits for people",

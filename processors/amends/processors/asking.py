@@ -32,7 +32,7 @@ from amends.processors.state import (
 from amends.processors.workflow import Workflow
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Fact, Party, WorkflowEvent, WorkflowStatus
-from amends.schemas.family import AS_OF, CHILD_STARTED_OFFSET, SINCE_MS, number_of
+from amends.schemas.family import AS_OF, CHILD_STARTED_OFFSET, SINCE_MS, UNBORN, number_of
 
 CLOCKS_MS = 60_000
 """By how much the clocks of two brokers are taken to differ at most: the parent's and the child's partitions may be
@@ -51,6 +51,14 @@ def is_request(fact: Fact) -> bool:
         and fact.parent_workflow_id is not None
         and CHILD_STARTED_OFFSET in fact.attributes
     )
+
+
+def may_begin(fact: Fact) -> bool:
+    """Whether this is a STARTED that begins an instance where none is. That of a child which its parent meets again
+    names its instance, and belongs to it as any other fact does."""
+    if not isinstance(fact, WorkflowEvent) or fact.status is not WorkflowStatus.STARTED:
+        return False
+    return fact.parent_workflow_id is None or fact.workflow_offset == NOWHERE
 
 
 def family_of(fact: WorkflowEvent) -> Family | None:
@@ -127,6 +135,8 @@ def resumed(workflow: Workflow, fact: WorkflowEvent) -> None:
     family, at = workflow.header.family, number_of(fact, CHILD_STARTED_OFFSET)
     if family is None or not is_of(family, fact) or at == NOWHERE or is_known(family, fact):
         return
+    if not may_resume(family, fact):  # it was refused: what is there was not done under this announcement
+        return
     announced = (*family.announced, at)
     if len(announced) > ANNOUNCED_MAX:
         announced = (announced[0], *announced[2:])
@@ -159,6 +169,7 @@ def answer(workflow: Workflow) -> None:
 
 def answer_of(header: Header, family: Family, ask: Ask, now_ms: int) -> WorkflowEvent:
     """Return the fact that tells the parent."""
+    told = {CHILD_STARTED_OFFSET: str(ask.announced), AS_OF: str(max(ask.as_of, ask.offset))}
     return WorkflowEvent(
         workflow_id=family.parent_id,
         epoch=0,
@@ -168,7 +179,7 @@ def answer_of(header: Header, family: Family, ask: Ask, now_ms: int) -> Workflow
         child_workflow_id=header.workflow_id,
         closed_as=ask.answer,
         timestamp_ms=now_ms,
-        attributes={CHILD_STARTED_OFFSET: str(ask.announced), AS_OF: str(max(ask.as_of, ask.offset))},
+        attributes={**told, UNBORN: "true"} if family.unborn and not is_gone(header) else told,
     )
 
 

@@ -16,7 +16,7 @@ import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from amends.processors import records
+from amends.processors import asking, records
 from amends.processors.contracts import ContractBook
 from amends.processors.emission import LedgerRecord
 from amends.processors.slots import Slot, Slots
@@ -24,7 +24,7 @@ from amends.processors.state import Header, Step
 from amends.processors.timers import Silences
 from amends.processors.workflow import Workflow
 from amends.schemas.codec import UnreadableRecord, decode
-from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Fact, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Fact
 from amends.schemas.keys import digest
 
 PART_BYTES_MAX = 600_000
@@ -147,7 +147,7 @@ class Recalled:
 
     def _note_start(self, key: bytes, fact: Fact, offset: int) -> None:
         named = fact.workflow_offset
-        if isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.STARTED:
+        if asking.may_begin(fact):
             self._unnamed.setdefault(key, []).append(offset)
         elif named == UNKNOWN_OFFSET:  # it may speak of any of them
             self._unnamed.pop(key, None)

@@ -16,6 +16,7 @@ Rules
   for an earlier use of the id is not taken for this one.
 - An answer says as of which place of the child's partition it is true. One that is older than what is known is that of
   a processor that was replaced, and says nothing.
+- Where nothing began under an announcement (its agent died, or was refused the id), there was NOTHING to undo.
 - A child that failed by itself says nothing to its parent, which decides for itself; nor does a parent's success wait
   for its children.
 """
@@ -43,7 +44,7 @@ from amends.processors.workflow import Workflow
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
-from amends.schemas.family import AS_OF, CHILD_STARTED_OFFSET, SINCE_MS, number_of
+from amends.schemas.family import AS_OF, CHILD_STARTED_OFFSET, SINCE_MS, UNBORN, number_of
 
 CHILD_WAITS = "child_waits"
 
@@ -100,6 +101,8 @@ def answered(workflow: Workflow, fact: WorkflowEvent, offset: int, at_ms: int) -
         return None
     if as_of < step.child.as_of:
         return None
+    if end is UndoState.UNDONE and UNBORN in fact.attributes:
+        end = UndoState.NOTHING
     undo, before = step.undo or Undo(), step.child.closed_as
     said = replace(step, child=step.child._replace(closed_as=fact.closed_as or "", as_of=as_of))
     if end is undo.state:
@@ -137,7 +140,7 @@ def _started_offset(step: Step) -> int:
 
 
 def _ended(step: Step, undo: Undo, end: UndoState, offset: int, at_ms: int) -> Step:
-    words = "undone" if end is UndoState.UNDONE else "closed with a loss"
+    words = {UndoState.UNDONE: "undone", UndoState.NOTHING: "never begun"}.get(end, "closed with a loss")
     closed = replace(undo, state=end, covered_before=offset + 1, version=undo.version + 1, evidence=f"it was {words}")
     return without_trouble(replace(step, undo=closed), CHILD_WAITS, at_ms, f"it was {words}")
 

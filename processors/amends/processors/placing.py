@@ -4,7 +4,7 @@ Rules
 - State is kept per id *and* where the instance began. A fact belongs to the instance it names; one that names none
   belongs to the newest, or, appended after the grace, to none.
 - A STARTED that finds no state, or one closed for longer than the grace, begins a new instance; else it is a resume, or
-  a refusal to be.
+  a refusal to be. That of a child which its parent meets again names its instance.
 - A parent's request belongs to the child that the parent announced where the request says; an id may be in use by
   somebody else. One that is not held is looked for on the ledger.
 - All of it follows from the ledger: the grace is counted in append times, from the fact that closed the instance to the
@@ -78,7 +78,7 @@ def place_of(slots: Slots, key: bytes, fact: Fact, offset: int, at_ms: int, grac
     if isinstance(fact, WorkflowEvent) and asking.is_request(fact):
         return _asked_of(slots, held, fact)
     named = fact.workflow_offset
-    starts = isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.STARTED
+    starts = asking.may_begin(fact)
     if named != UNKNOWN_OFFSET and not starts:
         for slot in held:
             if slot.started == named and slot.parked is None:

@@ -27,7 +27,7 @@ from amends.processors.terms import Terms
 from amends.processors.timers import Silences
 from amends.schemas.codec import UnreadableRecord
 from amends.schemas.commands import Phase
-from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent
 
 GATHERINGS_MAX = 1_000
 """Workflows folded again in one pass."""
@@ -179,7 +179,7 @@ class Gathering:
             fact = read_fact(record)
         except UnreadableRecord:
             return
-        if isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.STARTED:
+        if asking.may_begin(fact):
             self._starts.add(record.offset)
         elif fact.workflow_offset != UNKNOWN_OFFSET:
             self._named.add(fact.workflow_offset)

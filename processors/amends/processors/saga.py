@@ -37,6 +37,7 @@ from amends.processors.state import (
     ABSENT,
     ATTEMPT_OPEN,
     BLANK_STEP,
+    CLOSED_PHASES,
     DEFAULT_WORKFLOW_LEASE_MS,
     NOWHERE,
     RUNNING,
@@ -81,6 +82,7 @@ _HEARTBEAT: Final = StepStatus.HEARTBEAT
 _FAILED: Final = StepStatus.FAILED
 _SUCCEEDED: Final = Phase.SUCCEEDED
 _WORKFLOW_STARTED: Final = WorkflowStatus.STARTED
+_CHILD_CLOSED: Final = WorkflowStatus.CHILD_CLOSED
 _AGENT: Final = Party.AGENT
 
 EFFECT_AFTER_SUCCESS = "effect_after_success"
@@ -108,7 +110,8 @@ def fold(workflow: Workflow, fact: Fact, contract: str, offset: int, at_ms: int,
         workflow.put_header(replace(header, folded_to=offset))
     if isinstance(fact, WorkflowEvent):
         if fact.status is _WORKFLOW_STARTED:
-            _fold_start(workflow, fact, offset, at_ms)
+            if asking.may_begin(fact) or _belongs(workflow, fact, offset, at_ms):
+                _fold_start(workflow, fact, offset, at_ms)
             return
     elif isinstance(fact, Resolution):
         ruling = seconding.confirmed(workflow, fact, offset, at_ms)
@@ -208,6 +211,8 @@ def _renews(workflow: Workflow, fact: Fact) -> bool:
         return False
     if isinstance(fact, WorkflowEvent) and fact.status is _WORKFLOW_STARTED:
         return asking.may_resume(header.family, fact)
+    if fact.status is _CHILD_CLOSED:  # a child's agent speaks for the child
+        return False
     if fact.epoch == header.epoch:
         return True
     named = fact.instance if isinstance(fact, WorkflowEvent) else ""
@@ -221,6 +226,8 @@ def _fold_start(workflow: Workflow, fact: WorkflowEvent, offset: int, at_ms: int
     header = workflow.header
     if header.phase is not Phase.NONE:  # a resume, or a refusal to be: the echo answers it
         workflow.put_header(replace(header, asked_offset=offset))
+        if header.phase in CLOSED_PHASES and not header.superseded and not asking.may_begin(fact):
+            workflow.put_header(replace(workflow.header, closed_at_ms=at_ms))  # it is held for who meets it again
         if header.armed_offset == offset:
             failing.take_over(workflow, in_words(fact.instance), at_ms)
         asking.resumed(workflow, fact)
@@ -365,6 +372,8 @@ def born_turned(workflow: Workflow, asked: Header, offset: int, at_ms: int) -> N
     family = workflow.header.family
     if family is None or asked.family is None or family[:2] != asked.family[:2]:
         return  # the STARTED was refused: the id is somebody else's
+    if family.announced and asked.family.announced[0] not in family.announced:
+        return  # or that of an earlier child
     known = {ask.announced for ask in family.asks}  # a repeat of its STARTED adds nothing
     asks = tuple(sorted((*family.asks, *(ask for ask in asked.family.asks if ask.announced not in known))))
     workflow.put_header(replace(workflow.header, family=family._replace(asks=asks)))

@@ -363,6 +363,7 @@ class ReadHistory:
 
     from_offset: int
     to_offset: int
+    workflow_id: str = ""  # another's
 
 
 @quick

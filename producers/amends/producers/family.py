@@ -6,13 +6,16 @@
 The child's STARTED is sent within half of the parent's lease after CHILD_STARTED, or not at all: a parent's fold that
 finds no STARTED tells the parent that there is nothing to undo. No echo of the parent is needed for that: a parent that
 has turned meanwhile asks for the child's undoing whatever became of it, and the child is told before its first effect.
+
+A child that claims success tells its parent first where it began. A parent that is resumed has read that, and *meets*
+the child again as it meets a call: nothing is announced, and the STARTED names the instance, however long ago it ended.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from dataclasses import dataclass
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 from amends.producers import refusals
 from amends.producers.effects import (
@@ -21,13 +24,16 @@ from amends.producers.effects import (
     Effect,
     Instant,
     ReadClock,
+    ReadHistory,
     Standing,
     Write,
     WriteFact,
 )
 from amends.producers.flow import ScopeTerms
+from amends.producers.ledger import of_instance
 from amends.schemas.commands import Phase
-from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import UNKNOWN_OFFSET, Fact, WorkflowEvent, WorkflowStatus
+from amends.schemas.family import CHILD_OFFSET, number_of
 
 _NAME = "amends-parent"
 
@@ -40,9 +46,11 @@ class Reference:
     workflow_offset: int
     epoch: int
     lease_ms: int
+    finished: tuple[int, ...] = ()  # from where to where children of earlier scopes have said that they finished
 
     def __str__(self) -> str:
-        return f"{_NAME}:{self.workflow_offset}:{self.epoch}:{self.lease_ms}:{self.workflow_id}"
+        name = "+".join([_NAME, *map(str, self.finished)])
+        return f"{name}:{self.workflow_offset}:{self.epoch}:{self.lease_ms}:{self.workflow_id}"
 
     def may_be_parent_of(self, child: Standing) -> bool:
         """Whether the echo of a workflow says nothing against its being a child of this one."""
@@ -52,12 +60,14 @@ class Reference:
     @classmethod
     def read(cls, text: str) -> Self:
         """Return what `str` gave. Raises ValueError if this is nothing of that kind."""
-        name, *numbers = text.split(":", 4)
+        head, *numbers = text.split(":", 4)
+        name, *finished = head.split("+")
         workflow_id = numbers.pop() if len(numbers) == 4 else ""
-        if name != _NAME or not workflow_id or not all(n.isascii() and n.isdigit() for n in numbers):
+        are_numbers = all(n.isascii() and n.isdigit() for n in (*numbers, *finished))
+        if name != _NAME or not workflow_id or not are_numbers or len(finished) not in (0, 2):
             raise ValueError(f"parent={text!r} is no reference to a workflow: take that of `wf.reference()`, unchanged")
         offset, epoch, lease_ms = (int(number) for number in numbers)
-        return cls(workflow_id, offset, epoch, lease_ms)
+        return cls(workflow_id, offset, epoch, lease_ms, tuple(map(int, finished)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,12 +80,19 @@ class Announced:
     begin_by_ms: int  # by the clock that only grows: until then the child's STARTED may be sent
 
 
+class Finished(NamedTuple):
+    """A child has told its parent that it claims success."""
+
+    workflow_offset: int  # where it began
+    told_offset: int  # where it said so, on its parent's partition
+
+
 ReferenceFlow = Generator[Effect, Any, Reference]
 AnnounceFlow = Generator[Effect, Any, Announced]
 
 
-def reference_flow(terms: ScopeTerms) -> ReferenceFlow:
-    """Refer to the workflow of a scope.
+def reference_flow(terms: ScopeTerms, finished: tuple[int, ...] = ()) -> ReferenceFlow:
+    """Refer to the workflow of a scope. Children that have `finished` are met again behind its success, too.
 
     Raises: LedgerUnavailable; WorkflowTurned if nobody goes on in it; Rejected if it has claimed success.
     """
@@ -84,9 +101,9 @@ def reference_flow(terms: ScopeTerms) -> ReferenceFlow:
         raise refusals.no_processor(terms.workflow_id, terms.standing_within_ms)
     if standing.phase in refusals.TURNED or not standing.known:
         raise refusals.turned(terms.workflow_id, standing, "it begins no child.")
-    if standing.phase is not Phase.RUNNING:
+    if standing.phase is not Phase.RUNNING and not finished:
         raise refusals.finished(terms.workflow_id, standing)
-    return Reference(terms.workflow_id, standing.workflow_offset, standing.epoch, terms.lease_ms)
+    return Reference(terms.workflow_id, standing.workflow_offset, standing.epoch, terms.lease_ms, finished)
 
 
 def announce_flow(terms: ScopeTerms, parent: Reference) -> AnnounceFlow:
@@ -108,3 +125,40 @@ def announce_flow(terms: ScopeTerms, parent: Reference) -> AnnounceFlow:
         what = f"the child workflow {terms.workflow_id!r} of {parent.workflow_id!r}"
         raise refusals.not_written(what, write)
     return Announced(parent, write.offset, write.appended_at_ms, now.elapsed_ms + parent.lease_ms // 2)
+
+
+def finished_of(terms: ScopeTerms, standing: Standing, wall_ms: int) -> WorkflowEvent:
+    """Return the fact by which a child that is about to claim success tells its parent where it began."""
+    assert standing.parent_id, "only a child has somebody to tell"
+    return WorkflowEvent(
+        workflow_id=standing.parent_id,
+        epoch=0,
+        status=WorkflowStatus.CHILD_CLOSED,
+        agent_id=terms.agent_id,
+        workflow_offset=standing.parent_offset,
+        child_workflow_id=terms.workflow_id,
+        closed_as=Phase.FINISHING.value,
+        timestamp_ms=wall_ms,
+        traceparent=terms.traceparent,
+        attributes={CHILD_OFFSET: str(standing.workflow_offset)},
+    )
+
+
+def finished_in(history: Iterable[tuple[int, Fact]]) -> dict[str, Finished]:
+    """Return the children that have told their parent so, by id: of several lives the last."""
+    told = ((at, fact) for at, fact in history if isinstance(fact, WorkflowEvent) and CHILD_OFFSET in fact.attributes)
+    return dict(
+        sorted((fact.child_workflow_id or "", Finished(number_of(fact, CHILD_OFFSET), at)) for at, fact in told)
+    )
+
+
+def meet_flow(terms: ScopeTerms, parent: Reference) -> Generator[Effect, Any, int]:
+    """Return where the workflow of `terms` began as a child that has finished; UNKNOWN_OFFSET if it is none.
+
+    Raises: LedgerUnavailable.
+    """
+    if not parent.finished:
+        return UNKNOWN_OFFSET
+    history = yield ReadHistory(parent.finished[0], parent.finished[-1], parent.workflow_id)
+    found = finished_in(of_instance(history, parent.workflow_offset)).get(terms.workflow_id)
+    return UNKNOWN_OFFSET if found is None else found.workflow_offset

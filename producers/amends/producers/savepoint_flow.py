@@ -57,11 +57,13 @@ def savepoint_flow(terms: ScopeTerms, name: str) -> SavepointFlow:
 
     Raises: LedgerUnavailable, LedgerUncertain: there is no new one; WorkflowTurned, Rejected.
     """
-    standing = yield from _runs(terms)
+    standing = yield from _runs(terms, or_has_finished=True)
     if not standing.known:
         raise refusals.epoch_ended(terms.workflow_id, standing, f"savepoint {name!r} was not taken.")
     if (yield MeetSavepoint(name, standing)):
         return
+    if standing.phase is not Phase.RUNNING:
+        raise refusals.finished(terms.workflow_id, standing)
     now: Instant = yield ReadClock()
     fact = workflow_event(
         terms, standing, WorkflowStatus.SAVEPOINT, now.wall_ms, instance=terms.instance, savepoint=name
@@ -145,13 +147,13 @@ def observed_undo_flow(terms: ScopeTerms, standing: Standing, name: str, reason:
 NOT_UNDONE = Story("Nothing was undone: amends only looks on here.")
 
 
-def _runs(terms: ScopeTerms) -> Generator[Effect, Any, Standing]:
+def _runs(terms: ScopeTerms, *, or_has_finished: bool = False) -> Generator[Effect, Any, Standing]:
     standing: Standing | None = yield AwaitStanding()
     if standing is None:
         raise refusals.no_processor(terms.workflow_id, terms.standing_within_ms)
     if standing.phase in refusals.TURNED:
         raise refusals.turned(terms.workflow_id, standing, "nothing goes on in it.")
-    if standing.phase is not Phase.RUNNING:
+    if standing.phase is not Phase.RUNNING and not or_has_finished:
         raise refusals.finished(terms.workflow_id, standing)
     if not (yield AwaitOwed()):
         raise refusals.still_owed(terms.workflow_id, terms.owed_within_ms)

@@ -46,6 +46,7 @@ from amends.producers.effects import (
     Write,
     WriteFact,
 )
+from amends.producers.family import Finished, ReferenceFlow, finished_in, reference_flow
 from amends.producers.ledger import History, Ledger, of_instance
 from amends.producers.others import Others
 from amends.producers.outbox import Outbox, Owed
@@ -118,6 +119,7 @@ class Scope:
         self._folded_to = -1
         self._acknowledged_to = -1
         self._others = Others(opening.instance, opening.terms.lease_ms, -1)
+        self._finished: dict[str, Finished] = {}
         self._early: list[WorkflowEcho] = []
         self._known_epoch: int | None = None  # the agent has been told of it
         self._unfollow: Callable[[], None] | None = None
@@ -149,6 +151,7 @@ class Scope:
         if isinstance(effect, Remember):
             standing = self.standing
             history = effect.history if standing is None else of_instance(effect.history, standing.workflow_offset)
+            self._finished |= finished_in(history)
             return self._book.remember(history)
         if isinstance(effect, AdmitAgain):
             return self._book.admit_again(effect)
@@ -196,7 +199,7 @@ class Scope:
             self._unfollow = self._ledger.follow(self.terms.workflow_id, self.heard)
             return None
         if isinstance(effect, ReadHistory):
-            return self._ledger.history(self.terms.workflow_id, effect.from_offset, effect.to_offset)
+            return self._read_history(effect)
         if isinstance(effect, ReadOthers):
             return self._read_others(effect)
         if isinstance(effect, AskPreflight):
@@ -220,8 +223,10 @@ class Scope:
         if isinstance(effect, AskPreflight):
             return await _answer_of_async(effect.check)
         assert isinstance(effect, ReadHistory), effect
-        read = self._ledger.history
-        return await asyncio.to_thread(read, self.terms.workflow_id, effect.from_offset, effect.to_offset)
+        return await asyncio.to_thread(self._read_history, effect)
+
+    def _read_history(self, effect: ReadHistory) -> History:
+        return self._ledger.history(effect.workflow_id or self.terms.workflow_id, effect.from_offset, effect.to_offset)
 
     def _read_others(self, effect: ReadOthers) -> History:
         others, to_offset = self._others, effect.to_offset
@@ -414,6 +419,14 @@ class Scope:
         """Whether the workflow was there before this scope."""
         standing = self.standing
         return standing is not None and not standing.own and standing.workflow_offset != self.started_offset
+
+    # --- children ---------------------------------------------------------------------------------------------------
+
+    def referred_to(self, child_id: str | None = None) -> ReferenceFlow:
+        """Return the flow that refers to this workflow as the parent of a child, or of any."""
+        with self._lock:
+            told = [each.told_offset for id, each in self._finished.items() if child_id in (None, id)]
+        return reference_flow(self.terms, (min(told), max(told)) if told else ())
 
     # --- being alive ------------------------------------------------------------------------------------------------
 

@@ -4,7 +4,7 @@ open    Follow -> (announced to a parent: `family`) -> WriteFact(STARTED); to re
         -> Remember
         A scope that refuses an id in use learns of it from the echo, before its first effect, and from then on writes
         nothing: what is there belongs to somebody else.
-claim   AwaitStanding -> AwaitOwed -> WriteFact(SUCCEEDED) -> AwaitEnd
+claim   AwaitStanding -> AwaitOwed -> (a child tells its parent) -> WriteFact(SUCCEEDED) -> AwaitEnd
         The agent is told what the fold decided, or "not confirmed": never what it thinks of itself.
 fail    AwaitStanding -> WriteFact(FAILED), and in the background if that fails: the error passes on either way.
 leave   WriteFact(HEARTBEAT) with the lease that the workflow is left with.
@@ -36,7 +36,7 @@ from amends.producers.effects import (
     Write,
     WriteFact,
 )
-from amends.producers.family import Announced, Reference, announce_flow
+from amends.producers.family import Announced, Reference, announce_flow, finished_of, meet_flow
 from amends.producers.flow import ScopeTerms
 from amends.producers.intent import workflow_event
 from amends.producers.outcome import failure
@@ -128,11 +128,12 @@ def open_flow(opening: Opening, parent: Reference | None = None) -> OpenFlow:
     """
     terms = opening.terms
     yield Follow()
-    announced = None if parent is None else (yield from announce_flow(terms, parent))
+    met = UNKNOWN_OFFSET if parent is None else (yield from meet_flow(terms, parent))
+    announced = None if parent is None or met != UNKNOWN_OFFSET else (yield from announce_flow(terms, parent))
     now: Instant = yield ReadClock()
     if announced is not None and now.elapsed_ms >= announced.begin_by_ms:
         raise refusals.child_too_late(terms.workflow_id, announced.parent.workflow_id, announced.parent.lease_ms)
-    write: Write = yield WriteFact(_started(opening, announced, now.wall_ms))
+    write: Write = yield WriteFact(_started(opening, parent, announced, met, now.wall_ms))
     if not isinstance(write, Acknowledged):
         raise refusals.not_written(f"start of workflow {terms.workflow_id!r}", write)
     if opening.on_existing is OnExisting.RESUME and not opening.observe:
@@ -169,13 +170,19 @@ def claim_flow(terms: ScopeTerms) -> EndFlow:
         return Succeeded()  # resumed after its end: every call was answered from the record
     now: Instant = yield ReadClock()
     claim = workflow_event(terms, standing, WorkflowStatus.SUCCEEDED, now.wall_ms, instance=terms.instance)
-    if not (yield AwaitOwed()):
-        yield QueueFact(claim)  # behind what is owed, in this order
-        return Unconfirmed("facts of the workflow could not be written yet; its success is claimed after them")
-    write: Write = yield WriteFact(claim)
-    if not isinstance(write, Acknowledged):
-        yield QueueFact(claim)
-        return Unconfirmed(f"the claim of success could not be written yet ({write.reason})")
+    facts = [finished_of(terms, standing, now.wall_ms), claim] if standing.parent_id else [claim]
+    why = (
+        ""
+        if (yield AwaitOwed())
+        else "facts of the workflow could not be written yet; its success is claimed after them"
+    )
+    for fact in facts:
+        if not why and not isinstance(write := (yield WriteFact(fact)), Acknowledged):
+            why = f"the claim of success could not be written yet ({write.reason})"
+        if why:
+            yield QueueFact(fact)  # behind what is owed, in this order
+    if why:
+        return Unconfirmed(why)
     end: Standing | None = yield AwaitEnd(standing.epoch)
     if end is None and standing.superseded:
         return Unconfirmed(SUPERSEDED)
@@ -242,7 +249,9 @@ def heartbeat(terms: ScopeTerms, standing: Standing, instance: str, wall_ms: int
     )
 
 
-def _started(opening: Opening, announced: Announced | None, wall_ms: int) -> WorkflowEvent:
+def _started(
+    opening: Opening, parent: Reference | None, announced: Announced | None, met: int, wall_ms: int
+) -> WorkflowEvent:
     terms = opening.terms
     attributes = {"on_existing": opening.on_existing.value, **dict(opening.attributes)}
     if announced is not None:
@@ -260,8 +269,9 @@ def _started(opening: Opening, announced: Announced | None, wall_ms: int) -> Wor
         lease_ms=terms.lease_ms,
         deadline_ms=opening.deadline_ms,
         policy=opening.policy,
-        parent_workflow_id=None if announced is None else announced.parent.workflow_id,
-        parent_workflow_offset=UNKNOWN_OFFSET if announced is None else announced.parent.workflow_offset,
+        parent_workflow_id=None if parent is None else parent.workflow_id,
+        parent_workflow_offset=UNKNOWN_OFFSET if parent is None else parent.workflow_offset,
+        workflow_offset=met,
         child_started_at_ms=None if announced is None else announced.at_ms,
         timestamp_ms=wall_ms,
         traceparent=terms.traceparent,

@@ -50,6 +50,8 @@ _OPEN = frozenset({StepStatus.STARTED, StepStatus.UNKNOWN, StepStatus.HEARTBEAT}
 @dataclass(slots=True)
 class _Workflow:
     offset: int
+    parent_id: str
+    parent_offset: int
     epoch: int = 0
     phase: Phase = Phase.RUNNING
     attempts: dict[str, StepStatus] = field(default_factory=dict)
@@ -188,7 +190,8 @@ class MemoryLedger:
         state = self._workflows.get(fact.workflow_id)
         if isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.STARTED:
             if state is None:
-                state = self._workflows[fact.workflow_id] = _Workflow(offset)
+                state = _Workflow(offset, fact.parent_workflow_id or "", fact.parent_workflow_offset)
+                self._workflows[fact.workflow_id] = state
             state.asked_offset = offset
             return True
         if state is None or fact.workflow_offset != state.offset:
@@ -268,6 +271,8 @@ class MemoryLedger:
                 answers_offset=state.asked_offset,
                 savepoint=state.savepoint,
                 turns=state.turns,
+                parent_workflow_id=state.parent_id,
+                parent_workflow_offset=state.parent_offset,
                 approvals=tuple(
                     told
                     for step_id, approval in state.approvals.items()

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, Literal, ParamSpec, Self, TypeVar, cast
 
 from amends.producers.drivers import drive, drive_async
-from amends.producers.family import Reference, reference_flow
+from amends.producers.family import Reference
 from amends.producers.preflight import Preflight
 from amends.producers.runtime import Runtime
 from amends.producers.savepoint_flow import NOT_UNDONE
@@ -181,14 +181,14 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
             WorkflowTurned, Rejected: it begins no child any more.
         """
         scope = self._session.parent_for_others()
-        return "" if scope is None else str(drive(reference_flow(scope.terms), scope.perform))
+        return "" if scope is None else str(drive(scope.referred_to(), scope.perform))
 
     async def reference_async(self) -> str:
         """As `reference`, in a task."""
         scope = self._session.parent_for_others()
         if scope is None:
             return ""
-        return str(await drive_async(reference_flow(scope.terms), scope.perform_async, scope.at_once_or_later))
+        return str(await drive_async(scope.referred_to(), scope.perform_async, scope.at_once_or_later))
 
     def savepoint(self, name: str) -> None:
         """Take a savepoint: a place that `undo_to` can go back to. It is confirmed by the ledger when this returns.
@@ -271,7 +271,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
     def __enter__(self) -> Self:
         session = self._session
         outer = session.parent_here()
-        parent = None if outer is None else drive(reference_flow(outer.terms), outer.perform)
+        parent = None if outer is None else drive(outer.referred_to(self.id), outer.perform)
         flow = session.begin(parent)
         if flow is not None and session.live is not None and session.live.observe:
             session.open_observed(flow).join(OBSERVING_WAITS_MS / 1000)
@@ -296,7 +296,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
         outer = session.parent_here()
         parent = None
         if outer is not None:
-            parent = await drive_async(reference_flow(outer.terms), outer.perform_async, outer.at_once_or_later)
+            parent = await drive_async(outer.referred_to(self.id), outer.perform_async, outer.at_once_or_later)
         flow = session.begin(parent)
         if flow is not None and session.live is not None and session.live.observe:
             await asyncio.to_thread(session.open_observed(flow).join, OBSERVING_WAITS_MS / 1000)

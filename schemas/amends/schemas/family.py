@@ -14,6 +14,10 @@ SINCE_MS = "since_ms"
 """On a parent's ROLLBACK_REQUESTED: append time of the first CHILD_STARTED of this child id."""
 AS_OF = "as_of"
 """On CHILD_CLOSED: the place of the child's partition as of which it is true."""
+UNBORN = "unborn"
+"""On CHILD_CLOSED: nothing has begun under that announcement."""
+CHILD_OFFSET = "child_workflow_offset"
+"""On the CHILD_CLOSED by which a child's agent says that it is about to claim success: where the child began."""
 
 
 def number_of(fact: WorkflowEvent, name: str) -> int:
