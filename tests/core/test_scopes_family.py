@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 
 import pytest
@@ -238,6 +239,39 @@ def test_a_child_whose_parent_turned_before_it_began_is_refused_before_its_first
         charge("cus_1", 2)
     assert WORLD == ["charge cus_1 1"]
     assert folded.ledger.phase("shipping") is Phase.COMPENSATED
+
+
+async def test_children_call_nothing_once_their_parent_has_turned_and_are_undone_in_their_turn(folded: Folded) -> None:
+    begun, goes_on = asyncio.Event(), asyncio.Event()
+
+    async def ships() -> None:
+        async with workflow("shipping"), workflow("label"):
+            charge("cus_1", 1)
+            begun.set()
+            await goes_on.wait()
+            charge("cus_1", 3)
+
+    folded.ledger.undoing = False
+    async with workflow("order"):
+        shipped = asyncio.create_task(ships())
+        await begun.wait()
+        charge("cus_1", 2)
+    roll_back(folded, "order")
+    goes_on.set()
+    with pytest.raises(WorkflowTurned, match="with its parent"):
+        await shipped
+    assert folded.ledger.phase("label") is Phase.RUNNING
+    folded.ledger.compensate()
+    assert (undone(folded), len(WORLD)) == (["2", "1"], 2)
+    wait_for(lambda: not any(folded.ledger._listeners.values()))
+
+
+def test_a_child_goes_on_beside_an_undoing_that_does_not_reach_back_to_it(folded: Folded) -> None:
+    with workflow("order") as order, workflow("shipping") as child:
+        order.savepoint("behind")
+        order.undo_to("behind")
+        charge("cus_1", 1)
+    assert child.outcome == Succeeded()
 
 
 def test_a_child_that_could_not_be_announced_is_not_begun(folded: Folded) -> None:

@@ -14,7 +14,7 @@ the child again as it meets a call: nothing is announced, and the STARTED names 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, Self
 
 from amends.producers import refusals
@@ -31,7 +31,8 @@ from amends.producers.effects import (
 )
 from amends.producers.flow import ScopeTerms
 from amends.producers.ledger import of_instance
-from amends.schemas.commands import Phase
+from amends.producers.savepoints import Place, is_condemned
+from amends.schemas.commands import EndedEpoch, Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, WorkflowEvent, WorkflowStatus
 from amends.schemas.family import CHILD_OFFSET, number_of
 
@@ -162,3 +163,12 @@ def meet_flow(terms: ScopeTerms, parent: Reference) -> Generator[Effect, Any, in
     history = yield ReadHistory(parent.finished[0], parent.finished[-1], parent.workflow_id)
     found = finished_in(of_instance(history, parent.workflow_offset)).get(terms.workflow_id)
     return UNKNOWN_OFFSET if found is None else found.workflow_offset
+
+
+def stopped_by(parent: Standing, announced: Place, child: Standing) -> Standing:
+    """Return how a child stands that knows how its parent does. The parent's request comes when all that was done
+    behind the child is undone; a child that knows that it will come calls nothing until then."""
+    if child.phase is not Phase.RUNNING or not is_condemned((announced,), parent.turns):
+        return child
+    whole = EndedEpoch(child.epoch, UNKNOWN_OFFSET)
+    return replace(child, phase=Phase.TURNED, turns=(whole,), story="It is to be undone with its parent, in its turn.")

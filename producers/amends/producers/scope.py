@@ -46,7 +46,7 @@ from amends.producers.effects import (
     Write,
     WriteFact,
 )
-from amends.producers.family import Finished, ReferenceFlow, finished_in, reference_flow
+from amends.producers.family import Finished, ReferenceFlow, finished_in, reference_flow, stopped_by
 from amends.producers.ledger import History, Ledger, of_instance
 from amends.producers.others import Others
 from amends.producers.outbox import Outbox, Owed
@@ -120,6 +120,9 @@ class Scope:
         self._acknowledged_to = -1
         self._others = Others(opening.instance, opening.terms.lease_ms, -1)
         self._finished: dict[str, Finished] = {}
+        self._announced: Place | None = None  # on its parent's partition
+        self._children: set[Scope] = set()  # begun inside of it, and not left
+        self._parent: Scope | None = None
         self._early: list[WorkflowEcho] = []
         self._known_epoch: int | None = None  # the agent has been told of it
         self._unfollow: Callable[[], None] | None = None
@@ -343,6 +346,8 @@ class Scope:
             return write
         if fact.workflow_id == self.terms.workflow_id:  # and not on its parent's partition, which counts otherwise
             self._acknowledged_to = max(self._acknowledged_to, write.offset)
+        elif fact.status is WorkflowStatus.CHILD_STARTED:
+            self._announced = Place(fact.epoch, write.offset)
         if fact.status is WorkflowStatus.STARTED:
             self._begun(write.offset)
         elif isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED:
@@ -373,9 +378,9 @@ class Scope:
             if not self._believed(echo, self.started_offset):
                 return
             self._folded_to = echo.folded_to
-            self.standing = self._standing(echo)
+            self.standing = self._below_parent(self._standing(echo))
             self._others.heard(echo.answers_offset, resumed=self.resumed())
-        self.board.announce()
+        self._tell()
 
     def _standing(self, echo: WorkflowEcho) -> Standing:
         if self._known_epoch is None:
@@ -427,6 +432,26 @@ class Scope:
         with self._lock:
             told = [each.told_offset for id, each in self._finished.items() if child_id in (None, id)]
         return reference_flow(self.terms, (min(told), max(told)) if told else ())
+
+    def adopt(self, child: Scope) -> None:
+        """A child is begun inside of this scope: it hears of our turns as soon as we do."""
+        with self._lock:
+            child._parent = self
+            self._children.add(child)
+
+    def _below_parent(self, standing: Standing) -> Standing:
+        above = None if self._parent is None else self._parent.standing
+        return standing if above is None or self._announced is None else stopped_by(above, self._announced, standing)
+
+    def _tell(self) -> None:
+        """The standing has changed."""
+        self.board.announce()
+        with self._lock:
+            children = tuple(self._children)
+        for child in children:
+            with child._lock:
+                child.standing = child.standing and child._below_parent(child.standing)
+            child._tell()
 
     # --- being alive ------------------------------------------------------------------------------------------------
 
@@ -480,7 +505,7 @@ class Scope:
 
     def idle(self) -> bool:
         """Whether nothing of this scope is left to be done in the background."""
-        return not self.alive and not self._outbox and not self._open
+        return not self.alive and not self._outbox and not self._open and not self._children
 
     def closed(self) -> None:
         """The scope is left: no more heartbeats of the workflow, nothing more is listened for."""
@@ -491,6 +516,9 @@ class Scope:
         unfollow, self._unfollow = self._unfollow, None
         if unfollow is not None:
             unfollow()
+        if self._parent is not None:
+            with self._parent._lock:
+                self._parent._children.discard(self)
 
     def is_of(self, process: Process) -> bool:
         """Whether its facts are written by way of `process`."""

@@ -141,11 +141,11 @@ class Session:
         scope = self._acting()
         return None if self.live is None or self.live.observe else scope
 
-    def begin(self, parent: Reference | None = None) -> OpenFlow | None:
+    def begin(self, parent: Reference | None = None, outer: Scope | None = None) -> OpenFlow | None:
         """Return the flow that opens the scope, or None if none is to be driven and waited for.
 
         Args:
-            parent: the workflow around it.
+            parent, outer: the workflow around it, and its scope.
         """
         if self._begun:
             raise RuntimeError(f"workflow {self.id!r}: a scope is entered once; make a new one")
@@ -160,6 +160,8 @@ class Session:
         terms = self._terms(runtime, self._instance_around(runtime) or mark)
         opening = Opening(terms, terms.instance, options.on_existing, observe, deadline_ms, policy=policy, mark=mark)
         self.live = _Live(Scope(opening, runtime), runtime, observe)
+        if outer is not None:
+            outer.adopt(self.scope)
         self._secrets_around = secrets_here()
         self.scope.secrets.update(self._secrets_around)
         return open_flow(opening, None if observe else options.parent or parent)

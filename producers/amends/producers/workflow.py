@@ -272,7 +272,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
         session = self._session
         outer = session.parent_here()
         parent = None if outer is None else drive(outer.referred_to(self.id), outer.perform)
-        flow = session.begin(parent)
+        flow = session.begin(parent, outer)
         if flow is not None and session.live is not None and session.live.observe:
             session.open_observed(flow).join(OBSERVING_WAITS_MS / 1000)
         elif flow is not None:
@@ -297,7 +297,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
         parent = None
         if outer is not None:
             parent = await drive_async(outer.referred_to(self.id), outer.perform_async, outer.at_once_or_later)
-        flow = session.begin(parent)
+        flow = session.begin(parent, outer)
         if flow is not None and session.live is not None and session.live.observe:
             await asyncio.to_thread(session.open_observed(flow).join, OBSERVING_WAITS_MS / 1000)
         elif flow is not None:
