@@ -96,7 +96,7 @@ def test_the_story_of_a_prompt_says_what_was_undone_and_what_was_not(folded: Fol
             "What was done since savepoint 'begun' has been undone, and the work goes on from there.\n"
             "- shop.charge: undone"
         )
-        assert "This workflow had begun nothing since." in str(wf.undo_to("begun"))
+        assert "Nothing was left to undo." in str(wf.undo_to("begun"))
 
 
 def test_an_agent_waits_until_the_plan_is_closed(folded: Folded) -> None:
@@ -110,7 +110,7 @@ def test_an_agent_waits_until_the_plan_is_closed(folded: Folded) -> None:
             charge("cus_1", 2)
         threading.Timer(0.1, folded.ledger.compensate).start()
         story = wf.undo_to("begun")
-        assert [s.fate for s in story.steps] in ([], ["undone"])
+        assert [s.fate for s in story.steps] == ["undone"]
         charge("cus_1", 3)
     assert isinstance(wf.outcome, Succeeded)
     assert WORLD == ["charge cus_1 1", "charge cus_1 3"]
@@ -212,6 +212,43 @@ def test_an_agent_undone_to_a_savepoint_by_a_person_is_refused_until_it_knows(fo
         charge("cus_1", 3)
     assert isinstance(wf.outcome, Succeeded)
     assert WORLD == ["charge cus_1 1", "charge cus_1 3"]
+
+
+@pytest.mark.parametrize(
+    ("persons", "agents", "undone"), [("late", "late", 1), ("early", "late", 2), ("late", "early", 2)]
+)
+@pytest.mark.parametrize("is_heard", [True, False], ids=["heard of", "racing"])
+def test_of_two_undoings_the_wider_is_done_and_the_story_tells_all(
+    folded: Folded, persons: str, agents: str, undone: int, is_heard: bool
+) -> None:
+    with workflow("w") as wf:
+        for cents, name in enumerate(("early", "late"), 1):
+            wf.savepoint(name)
+            charge("cus_1", cents)
+        folded.ledger.answering = is_heard
+        folded.ledger.add(asked(persons))
+        folded.ledger.answering = True
+        story = wf.undo_to(agents)
+        assert [step.fate for step in story.steps] == ["undone"] * undone
+        assert [step.step_id for step in story.steps] == folded.ledger.undone
+        assert story.savepoint == min(persons, agents)
+    assert wf.outcome == Succeeded()
+
+
+def test_a_resumed_agent_is_not_undone_to_another_savepoint_of_the_name_than_it_means(folded: Folded) -> None:
+    with workflow("w") as wf:
+        for cents in (1, 2):
+            wf.savepoint("item")
+            charge("cus_1", cents)
+        wf.leave_open("1h")
+    with workflow("w", on_existing="resume") as wf:
+        wf.savepoint("item")
+        charge("cus_1", 1)
+        with pytest.raises(Rejected, match="a name of its own"):
+            wf.undo_to("item")
+        assert folded.ledger.undone == []
+        wf.savepoint("item")
+        assert len(wf.undo_to("item").steps) == 1
 
 
 def test_a_claim_over_what_a_person_undid_does_not_stand(folded: Folded) -> None:

@@ -202,7 +202,7 @@ class Agent:
     def _go_on(self, number: int) -> Generator[Any, Any, int]:
         """Part of what was done is being undone: wait for it, and be told."""
         standing = self._scope.standing
-        names: tuple[str, ...] = (yield NameSavepoints(standing)) if standing is not None else ()
+        names: tuple[str, ...] = tuple((yield NameSavepoints(standing))) if standing is not None else ()
         if not names or self._troubles >= BACKS_MAX:
             raise EpochEnded("no savepoint is left to go on from")
         self._troubles += 1

@@ -40,7 +40,7 @@ from amends.producers.effects import (
     Standing,
 )
 from amends.producers.known_steps import WITHOUT_EFFECT, KnownStep, answer_to, is_forgotten
-from amends.producers.savepoints import IN_FLIGHT, Place, Savepoints
+from amends.producers.savepoints import IN_FLIGHT, Named, Place, Savepoints
 from amends.schemas.codec import UnreadableRecord, decode_as
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency, UndoTerms
@@ -205,9 +205,10 @@ class CallBook:
                 step.uses = fact.uses
                 step.is_irreversible = fact.side_effect_classification is Effect.IRREVERSIBLE
 
-    def name_savepoints(self, standing: Standing) -> tuple[str, ...]:
+    def name_savepoints(self, standing: Standing) -> dict[str, Named]:
         """Return the names of the savepoints that may be undone to, oldest first."""
-        return self._savepoints.names(standing.turns)
+        calls = [step.sent_at() for step in self._steps.values() if step.may_stand() and not step.condemned(standing)]
+        return self._savepoints.names(standing.turns, calls)
 
     def meet_savepoint(self, name: str, standing: Standing) -> bool:
         """Count a savepoint; return whether an earlier instance took it at this place."""

@@ -215,7 +215,7 @@ class KeepSavepoint:
 @quick
 @dataclass(frozen=True, slots=True)
 class NameSavepoints:
-    """Answer: the names of the savepoints that may be undone to, oldest first."""
+    """Answer: the savepoints that may be undone to, oldest first: dict[str, Named]."""
 
     standing: Standing
 

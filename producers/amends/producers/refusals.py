@@ -97,6 +97,14 @@ def no_savepoint(workflow_id: str, name: str, known: tuple[str, ...]) -> AmendsE
     )
 
 
+def unclear_savepoint(workflow_id: str, name: str) -> AmendsError:
+    return Rejected(
+        f"workflow {workflow_id!r} was resumed, and has met an earlier savepoint {name!r} than the last of that name, "
+        f"which alone is kept: nothing was undone. Give each place a name of its own, such as f'{name} {{number}}'.",
+        which="savepoint",
+    )
+
+
 def still_unwinding(workflow_id: str, name: str, waited_ms: int) -> AmendsError:
     return NotConfirmed(
         f"workflow {workflow_id!r}: its undoing to savepoint {name!r} was asked for, and was not closed within "

@@ -10,6 +10,7 @@ undo    AwaitStanding -> AwaitOwed -> WriteFact(ROLLBACK_REQUESTED) -> AwaitPlan
 from __future__ import annotations
 
 from collections.abc import Generator
+from dataclasses import replace
 from typing import Any
 
 from amends.producers import refusals
@@ -35,6 +36,7 @@ from amends.producers.effects import (
 )
 from amends.producers.flow import ScopeTerms
 from amends.producers.intent import workflow_event
+from amends.producers.savepoints import Named, Place, is_condemned
 from amends.producers.story import Story, story_of
 from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowStatus
@@ -81,9 +83,32 @@ def undo_to_flow(terms: ScopeTerms, name: str, reason: str, within_ms: int) -> U
         NotConfirmed: it was asked for, and the plan is not closed yet.
     """
     standing = yield from _runs(terms)
-    known: tuple[str, ...] = yield NameSavepoints(standing)
+    before = standing if standing.known else replace(standing, epoch=standing.epoch - 1, turns=standing.turns[:-1])
+    known: dict[str, Named] = yield NameSavepoints(before)
     if name not in known:
-        raise refusals.no_savepoint(terms.workflow_id, name, known)
+        raise refusals.no_savepoint(terms.workflow_id, name, tuple(known))
+    if not known[name].is_clear:
+        raise refusals.unclear_savepoint(terms.workflow_id, name)
+    # A turn that the agent has not been told of is waited for and told first: what names its epoch ends no other.
+    end = yield from _turned_to(terms, before, name, reason, within_ms)
+    steps = {step.step_id: step for step in end.steps}
+    while not _reaches(end, before.epoch, name, known[name].offset):  # somebody else's came first, and stops short
+        end = yield from _turned_to(terms, end, name, reason, within_ms)
+        steps |= {step.step_id: step for step in end.steps}
+    yield GoOn(end)
+    return story_of(name, replace(end, steps=tuple(steps.values())))
+
+
+def _reaches(end: Standing, epoch: int, name: str, offset: int) -> bool:
+    """Whether a turn, of `epoch` or a later one, went back to a savepoint or beyond it. Records of an older release
+    tell no turns."""
+    return end.savepoint == name or not end.turns or is_condemned((Place(epoch, offset + 1),), end.turns)
+
+
+def _turned_to(
+    terms: ScopeTerms, standing: Standing, name: str, reason: str, within_ms: int
+) -> Generator[Effect, Any, Standing]:
+    """Ask for the end of an epoch, and return how the workflow stands when the plan of whoever ended it is closed."""
     now: Instant = yield ReadClock()
     fact = workflow_event(
         terms,
@@ -105,11 +130,12 @@ def undo_to_flow(terms: ScopeTerms, name: str, reason: str, within_ms: int) -> U
         raise refusals.still_unwinding(terms.workflow_id, name, within_ms)
     if end.phase in refusals.TURNED:
         raise refusals.turned(terms.workflow_id, end, f"it could not be undone to savepoint {name!r} alone.")
+    if end.phase is Phase.SUCCEEDED:  # by another agent's claim
+        raise refusals.finished(terms.workflow_id, end)
     if isinstance(write, Acknowledged):
         # In the epoch before, a remote would have taken the calls of two processes for one; in the next it can't.
         yield Remember((yield ReadOthers(write.offset, now.elapsed_ms)))
-    yield GoOn(end)
-    return story_of(name, end)
+    return end
 
 
 def undo_all_flow(terms: ScopeTerms, reason: str) -> AskFlow:

@@ -7,7 +7,7 @@ behind the savepoint. Here it decides only which call is met again.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -29,12 +29,20 @@ def is_condemned(places: Iterable[Place], turns: tuple[EndedEpoch, ...]) -> bool
     return bool(turns) and any(p.epoch <= t.epoch and p.offset > t.offset for p in places for t in turns)
 
 
+class Named(NamedTuple):
+    """What the name of a savepoint stands for."""
+
+    offset: int  # of the last one of this name, which is the one that the fold keeps
+    is_clear: bool  # this scope means that one, or one with no call between the two
+
+
 @dataclass(slots=True)
 class _Savepoint:
     name: str
     place: Place
     counts: Counter[str] | None  # None: taken by an earlier instance, and not met yet
     written_ms: int = 0  # when its fact was made, by the clock of who made it
+    is_met: bool = False
 
 
 class Savepoints:
@@ -44,9 +52,21 @@ class Savepoints:
         self._taken: list[_Savepoint] = []
         self._met: Counter[str] = Counter()
 
-    def names(self, turns: tuple[EndedEpoch, ...]) -> tuple[str, ...]:
-        """Return the names that may be undone to, oldest first, each once."""
-        return tuple(dict.fromkeys(s.name for s in self._standing(turns)))
+    def names(self, turns: tuple[EndedEpoch, ...], calls: Collection[int]) -> dict[str, Named]:
+        """Return the names that may be undone to, oldest first.
+
+        Args:
+            calls: where those were sent that stand, or may.
+        """
+        found: dict[str, Named] = {}
+        passed: dict[str, _Savepoint] = {}  # by this scope, last
+        for each in self._standing(turns):
+            if each.counts is not None:
+                passed[each.name] = each
+            meant = passed.get(each.name, each)
+            is_other = meant.is_met and any(meant.place.offset < at < each.place.offset for at in calls)
+            found[each.name] = Named(each.place.offset, not is_other)
+        return found
 
     def remembered(self, name: str, place: Place, written_ms: int) -> None:
         """Take over a savepoint of an earlier instance. Of one that was written more than once the first counts, as
@@ -62,7 +82,7 @@ class Savepoints:
         same = [s for s in self._standing(turns) if s.name == name]
         if number >= len(same):
             return False
-        same[number].counts = Counter(counts)
+        same[number].counts, same[number].is_met = Counter(counts), True
         return True
 
     def kept(self, name: str, place: Place, counts: Counter[str]) -> None:

@@ -40,11 +40,12 @@ def story_of(asked: str, standing: Standing) -> Story:
     lines = [f"What was done since {place} has been undone, and the work goes on from there."]
     if standing.savepoint != asked:
         lines.append(
-            f"Asked for was savepoint {asked!r}, which does not count: it was taken while a call was open or unknown."
+            f"Asked for was savepoint {asked!r}, which does not count: it was taken while a call was open or unknown, "
+            "or somebody else has had more undone."
         )
     lines.extend(f"- {_line(step)}" for step in standing.steps)
     if not standing.steps:
-        lines.append("This workflow had begun nothing since.")
+        lines.append("Nothing was left to undo.")
     if still_open := sum(1 for step in standing.steps if step.is_open):
         lines.append(f"Not undone: {still_open}. A person decides on that; count neither on it being there nor gone.")
     return Story("\n".join(lines), standing.steps, standing.savepoint, standing.epoch)

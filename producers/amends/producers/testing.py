@@ -198,7 +198,7 @@ class MemoryLedger:
             return False
         fenced = isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED and FENCE in fact.attributes
         if fact.epoch != state.epoch:
-            return fenced
+            return fenced or fact.status is WorkflowStatus.ROLLBACK_REQUESTED
         if isinstance(fact, StepEvent):
             if fact.approval is not None or fact.step_id in state.approvals:
                 self._approval(state, fact, offset)

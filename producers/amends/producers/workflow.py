@@ -194,6 +194,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
         """Take a savepoint: a place that `undo_to` can go back to. It is confirmed by the ledger when this returns.
 
         One that is taken while a call of the workflow is open or unknown does not count: the one before it is meant.
+        A resumed scope meets the savepoints of before by their names: a new place wants a new name there.
         In an `async` scope use `savepoint_async`.
 
         Raises:
@@ -224,7 +225,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
             within: how long to wait.
 
         Raises:
-            Rejected: there is no such savepoint; nothing was asked for.
+            Rejected: there is no such savepoint, or a resumed scope may mean several; nothing was asked for.
             NotConfirmed: asked for, and not closed in time. It goes on; call this again to wait on.
             WorkflowTurned: the whole workflow is being undone.
             LedgerUnavailable: nothing was asked for.
