@@ -20,7 +20,7 @@ from amends.producers.runtime import Runtime
 from amends.producers.settings import ProducerSettings
 from amends.producers.testing import MemoryLedger
 from amends.schemas.codec import decode, encode
-from amends.schemas.commands import Phase, UndoCommand, WorkflowEcho
+from amends.schemas.commands import Command, Phase, UndoCommand, WorkflowEcho
 from amends.schemas.facts import Fact, StepEvent, UndoEvent, UndoStatus, WorkflowEvent
 
 
@@ -32,7 +32,7 @@ class FoldedLedger(MemoryLedger):
         self.partition = Partition(0, Terms(lanes=frozenset({"default", "shop"})))
         self.undoing = True
         self.undone: list[str] = []  # step ids, in the order they were undone
-        self._waiting: list[UndoCommand] = []
+        self._waiting: list[Command] = []
         self._entries: list[Entry] = []
 
     def phase(self, workflow_id: str) -> Phase:
@@ -49,20 +49,24 @@ class FoldedLedger(MemoryLedger):
             self._entries.append(Entry(offset, now_ms, fact.workflow_id.encode(), encode(fact)))
             self.partition.fold(self._entries[-1])
             self._fold_again()
-            of_the_family: list[WorkflowEvent] = []
-            for emission in self.partition.outputs(now_ms):
-                sent = None if emission.value is None else decode(emission.value)
-                if isinstance(sent, WorkflowEcho) and self.answering:
-                    self.echo(sent)
-                elif isinstance(sent, UndoCommand):
-                    self._waiting.append(sent)
-                elif isinstance(sent, WorkflowEvent):
-                    of_the_family.append(sent)
-            for event in of_the_family:
-                self.add(event)
+            self._send(now_ms)
             if self.undoing:
                 self.compensate()
         return offset
+
+    def _send(self, now_ms: int) -> None:
+        """Bring what the fold has to say to whom it is for."""
+        of_the_family: list[WorkflowEvent] = []
+        for emission in self.partition.outputs(now_ms):
+            sent = None if emission.value is None else decode(emission.value)
+            if isinstance(sent, WorkflowEcho) and self.answering:
+                self.echo(sent)
+            elif isinstance(sent, Command):
+                self._waiting.append(sent)
+            elif isinstance(sent, WorkflowEvent):
+                of_the_family.append(sent)
+        for event in of_the_family:
+            self.add(event)
 
     def _fold_again(self) -> None:
         """Read what the fold wants read, as an engine does."""
@@ -75,7 +79,7 @@ class FoldedLedger(MemoryLedger):
         """Do every undo that was commanded and is not done."""
         while self._waiting:
             command = self._waiting.pop(0)
-            for entry in command.entries:
+            for entry in command.entries if isinstance(command, UndoCommand) else ():
                 if entry.step_id in self.undone:
                     continue
                 self.undone.append(entry.step_id)

@@ -39,6 +39,7 @@ from tests.simulation.scripts import (
     with_slow_tools,
     with_some_alone,
     with_taking_back,
+    with_unaware_remotes,
 )
 from tests.simulation.workers import Lane, WorkerProcess
 from tests.simulation.world import SETTLE_MS
@@ -88,13 +89,13 @@ LAYERS = {"savepoints": 0.4, "odd tools": 0.4, "forgetting": 0.4, "odd clocks": 
 LAYERS |= {"slow tools": 0.2, "approvals": 0.15, "plans": 0.2, "standing alone": 0.3, "containing": 0.1}
 LAYERS |= {"folding anew": 0.1, "editing": 0.1, "retention": 0.1, "unread": 0.1}
 LAYERS |= {"policies": 0.25, "covering": 0.15, "taking back": 0.15, "hurried undos": 0.1, "entangled": 0.7}
-LAYERS |= {"slow lanes": 0.05, "meeting again": 0.8}
+LAYERS |= {"slow lanes": 0.05, "meeting again": 0.8, "unaware": 0.5}
 """What may come on top of a family of disturbances, and how often: each is drawn from a stream of its own."""
 ALL_LAYERS_FROM = 100_000_000
 SINCE = {"editing": 2_000_000, "retention": 3_000_000, "unread": 7_000_000}
 SINCE |= dict.fromkeys(("policies", "covering", "taking back", "hurried undos"), 20_000_000)
 SINCE |= dict.fromkeys(("entangled", "slow lanes"), ALL_LAYERS_FROM)
-SINCE |= {"meeting again": 100_700_000}
+SINCE |= dict.fromkeys(("meeting again", "unaware"), 100_700_000)
 """From which seed on a layer may be drawn: a new one begins behind those that are kept, which stay what they were."""
 LOOKS_MS = 1_000
 """How often the ledger looks what is to go."""
@@ -138,6 +139,7 @@ def drawn(
     if "slow tools" in layers:
         slow = Random(f"{seed} slow tools")
         scripts = [with_slow_tools(script, slow) for script in scripts]
+        scripts = [with_unaware_remotes(script) if "unaware" in layers else script for script in scripts]
         mix.later_dropped = slow.choice((0.0, 0.2))
         mix.callback_lost = slow.choice((0.0, 0.3, 1.0))
     if "approvals" in layers:

@@ -110,6 +110,12 @@ def with_slow_tools(script: Script, chance: Random) -> Script:
     return replace(script, tools=tuple(tools))
 
 
+def with_unaware_remotes(script: Script) -> Script:
+    """Let remotes that do undos later not say that they are at it."""
+    tools = (Tool(t.name, replace(t.kind, unaware=True), t.account) if t.kind.undo_later else t for t in script.tools)
+    return replace(script, tools=tuple(tools))
+
+
 def with_guarded_tools(script: Script, chance: Random) -> Script:
     """Let the agent make calls that a person approves."""
     guarded = (

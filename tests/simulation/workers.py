@@ -329,7 +329,7 @@ class WorkerProcess(Process):
         if tool.kind.undo == "neither" and target is not None and (owners := pipeline.world.undoing[target.number]):
             # Its remote is at it. Where the 202 was heard that is known; else the remote must say so.
             heard = self._heard_for(entry)
-            return IsStillThere() if all(owner in heard for owner in owners) else NobodyKnows(None)
+            return IsStillThere() if tool.kind.unaware or all(owner in heard for owner in owners) else NobodyKnows(None)
         arguments = decode_payload(entry.arguments)
         gone = pipeline.world.is_gone(tool, arguments, self._shown_before_ms(tool))
         if not gone and tool.kind.undo_later and pipeline.world.is_gone(tool, arguments, pipeline.schedule.now_ms):

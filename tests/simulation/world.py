@@ -60,6 +60,7 @@ class Kind:
     compares: bool = False  # it sets a register that others set, too
     later: bool = False  # it takes a call (202) and does it later, or not at all, and says so by a callback
     undo_later: bool = False  # so it does with an undo
+    unaware: bool = False  # asked meanwhile it says "still there"; its tool declares that it does undos later
     approval: bool = False  # a person approves each call
     retry_within_ms: int | None = None  # its undo is given up on so long after its first failure
 
@@ -205,6 +206,7 @@ def _undo_of(tool: str, kind: Kind) -> UndoTerms:
         accepted_ms=ACCEPTED_MS,
         commutes=kind.undo is NATURAL and not kind.verify and not kind.compares,
         retry_within_ms=kind.retry_within_ms,
+        answers_later=kind.unaware,
     )
 
 

@@ -175,6 +175,9 @@ def _failed(tools: HandlerRegistry, asked: Invocation, error: BaseException) -> 
 
 
 def _answer_to(tools: HandlerRegistry, asked: Invocation, error: BaseException) -> Answer:
+    said = asked.step_running.said_accepted
+    if said is not None and asked.role in (Role.UNDO, Role.FORWARD):  # whatever went wrong since, the remote has it
+        return Uncertain(taken_for_later(said))
     if asked.role is Role.UNDO:
         return undo_error(tools.handler(Role.UNDO, asked.name), error)
     if asked.role is Role.FORWARD:

@@ -22,7 +22,7 @@ from amends.compensators.effects import (
     Uncertain,
     VerifyAnswer,
 )
-from amends.schemas.facts import ACCEPTED, Decision, Failure
+from amends.schemas.facts import ACCEPTED, NOT_UNDONE, Decision, Failure
 from amends.schemas.payload import encode_bounded, encode_result
 from amends.tools.answers import (
     Absent,
@@ -104,7 +104,7 @@ def undo_answer(value: object) -> CallAnswer:
         case NothingToUndo(evidence=evidence):
             return Succeeded(nothing=True, evidence=_evidence(evidence))
         case NotUndone():
-            error = Failure("amends.NotUndone", words_of(value.reason, MESSAGE_CHARACTERS_MAX))
+            error = Failure(NOT_UNDONE, words_of(value.reason, MESSAGE_CHARACTERS_MAX))
             return Refused(error, bool(value.retryable), bool(value.key_refused))
         case Accepted(evidence=evidence):
             return Uncertain(taken_for_later(evidence))

@@ -39,13 +39,14 @@ from amends.processors.state import (
     replace,
     standing,
 )
-from amends.schemas.contract import Contract, Idempotency
+from amends.schemas.contract import Contract, Idempotency, does_calls_later
 from amends.schemas.data_flow import IDS_MAX, RULES, bounded
 from amends.schemas.facts import ACCEPTED, Decision, Party, Resolution, StepEvent, StepStatus
 
 _STARTED: Final = StepStatus.STARTED
 _SUCCEEDED: Final = StepStatus.SUCCEEDED
 _NOT_EXECUTED: Final = AttemptState.NOT_EXECUTED
+_WITHOUT_EFFECT: Final = (AttemptState.FAILED, AttemptState.NOT_EXECUTED)
 _COMPENSATOR: Final = Party.COMPENSATOR
 
 DIGEST_KEPT = 16
@@ -122,14 +123,12 @@ def fold_evidence(step: Step, fact: Resolution, offset: int, at_ms: int) -> Step
         step = replace(step, probes=fact.probe_number + 1, probed_at_ms=at_ms)
     named = set(fact.attempts)
     if fact.decision is Decision.PRESENT:
-        step = replace(
-            step,
-            present=True,
-            attempts=tuple(_seen(a, step.undo) if a.name in named else a for a in step.attempts),
-            outcome_offset=offset if fact.output_payload is not None else step.outcome_offset,
-            undo_arguments=step.undo_arguments if _is_commanded(step) else fact.undo_arguments or step.undo_arguments,
-        )
-        step = replace(step, flow=_with_makes(step.flow, fact))
+        if not _is_known_better(step, fact):
+            arguments = step.undo_arguments if _is_commanded(step) else fact.undo_arguments or step.undo_arguments
+            outcome_offset = offset if fact.output_payload is not None else step.outcome_offset
+            step = replace(step, outcome_offset=outcome_offset, undo_arguments=arguments)
+        attempts = tuple(_seen(a, step.undo) if a.name in named else a for a in step.attempts)
+        step = replace(step, present=True, attempts=attempts, flow=_with_makes(step.flow, fact))
     elif fact.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
         # A callback may come before the call has ended; whose word it is that it did not happen counts when it does.
         spoken_of = (AttemptState.UNKNOWN,) + ((AttemptState.OPEN,) if fact.decision is Decision.ABSENT else ())
@@ -137,12 +136,26 @@ def fold_evidence(step: Step, fact: Resolution, offset: int, at_ms: int) -> Step
             replace(a, absent=True) if a.name in named and a.state in spoken_of else a for a in step.attempts
         )
         contradicted = any(a.name in named and a.state is AttemptState.SUCCEEDED for a in step.attempts)
+        if (
+            step.present and fact.probe_number is None and attempts != step.attempts
+        ):  # a probe may have come behind the undo
+            contradicted = contradicted or all(a.absent or a.state in _WITHOUT_EFFECT for a in attempts)
         step = replace(step, attempts=attempts)
         if contradicted:
             step = with_trouble(
                 step, "contradiction", f"{fact.by} says absent of a call that reported success", offset, at_ms
             )
     return step
+
+
+def _is_known_better(step: Step, present: Resolution) -> bool:
+    """Whether the call itself has told what its undo needs, and a remote's word adds nothing: the call has succeeded,
+    or the word is no more than "present"."""
+    if present.writer is Party.PERSON or step.outcome_offset == NOWHERE or step.undo_arguments is None:
+        return False
+    is_bare = present.output_payload == b"null" and not present.external_resource_ids
+    succeeded = {attempt.name for attempt in step.attempts if attempt.state is ATTEMPT_SUCCEEDED}
+    return is_bare or (bool(present.attempts) and succeeded.issuperset(present.attempts))
 
 
 def _seen(attempt: Attempt, undo: Undo | None) -> Attempt:
@@ -242,7 +255,7 @@ def _is_accepted(fact: StepEvent) -> bool:
 def _may_be_taken(contract: Contract | None) -> bool:
     """Whether the remote may have said that it took a call that nobody heard the answer of, and do it later, as its
     contract says that it does. Not so where it takes a key: sent again, that brings the answer, and is one call."""
-    return contract is not None and contract.accepted_when != "" and contract.call.idempotency is not Idempotency.KEY
+    return contract is not None and does_calls_later(contract) and contract.call.idempotency is not Idempotency.KEY
 
 
 def _flow(fact: StepEvent) -> DataFlow | None:

@@ -46,7 +46,7 @@ from amends.processors.state import (
     settles_at_ms,
     standing,
 )
-from amends.schemas.contract import Contract, Effect, Idempotency, UndoTerms
+from amends.schemas.contract import Contract, Effect, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.data_flow import UNKNOWN_ID, Target, newly_made, target_of
 
 if TYPE_CHECKING:
@@ -442,7 +442,7 @@ def _was_made_before(step: Step, contract: Contract | None, span: _Span) -> bool
     terms = contract.call
     if terms.idempotency is Idempotency.KEY and any(a.state is AttemptState.SUCCEEDED for a in _made(step)):
         return True
-    lands_ms = max(terms.settle_ms, terms.accepted_ms if contract.accepted_when else 0)
+    lands_ms = max(terms.settle_ms, terms.accepted_ms if does_calls_later(contract) else 0)
     unknown = (a for a in _made(step) if a.state is AttemptState.UNKNOWN and not a.absent)
     return all(attempt.ended_at_ms + lands_ms <= span.by_agent_at_ms for attempt in unknown)
 

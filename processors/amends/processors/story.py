@@ -32,7 +32,7 @@ _TODO: dict[str, str] = {
     "window_closed": "undo it by hand and mark it undone, or accept the loss; retry if the remote still takes it",
     "window_closing": "see what its undo waits for, or undo it by hand before it is too late and mark it undone",
     "arguments_missing": "find the output at the remote, undo by hand and mark it undone, or accept the loss",
-    "contradiction": "look at the remote: two ends of one call were reported, and it counts as having happened",
+    "contradiction": "look at the remote: two ends of one call or undo were reported, and it counts as done",
     "effect_after_success": "find out whether the call happened, and decide whether it stands: it was begun after "
     "success was confirmed",
     "failed_after_success": "ask for undoing if it should be undone: success was claimed before, so nothing was",

@@ -17,6 +17,8 @@ Rules
   has lost the read back and knows nothing.
 - A remote that took an undo and does it later (202) has `accepted_ms`: until then nothing is spent, "still there" is
   "not yet", and an undo that can neither be asked about nor sent again waits. FAILED of that attempt ends the wait.
+  Where it is declared to do so and takes no key, an attempt without an answer counts as taken.
+- The remote's "not undone" of the attempt that has undone it is an incident.
 - RELEASED and DEFERRED did nothing and spend nothing. UNKNOWN may have taken: the next attempt asks first (`doubt`).
 - The time of a budget begins with the first attempt that is spent. What could only be tried again behind its end is
   given up on at once, and what waits until then for whatever reason by a Timeout. An attempt under way may end.
@@ -50,7 +52,7 @@ from amends.processors.state import (
 )
 from amends.processors.windows import is_closed
 from amends.schemas.contract import COMPARE, Contract, Idempotency, UndoTerms
-from amends.schemas.facts import ACCEPTED, CHANGED_SINCE, Decision, Resolution, UndoEvent, UndoStatus
+from amends.schemas.facts import ACCEPTED, CHANGED_SINCE, NOT_UNDONE, Decision, Resolution, UndoEvent, UndoStatus
 
 UNDO_FAILED = "undo_failed"
 GIVEN_UP = (UNDO_FAILED, "changed_since")
@@ -70,6 +72,8 @@ def fold_undo_event(step: Step, fact: UndoEvent, contract: Contract | None, offs
         return _started(step, undo, fact, offset, at_ms)
     if fact.status is _UNDONE or fact.status is _NOTHING_TO_UNDO:
         return _closed(step, undo, fact, contract, offset, at_ms)
+    if undo.state is UndoState.UNDONE:
+        return _denied(step, undo, fact, offset, at_ms)
     if fact.generation != undo.generation or fact.attempt != undo.attempt:
         if fact.status is UndoStatus.UNKNOWN:
             return _taken_later(step, undo, fact, contract, at_ms)
@@ -86,6 +90,8 @@ def fold_undo_event(step: Step, fact: UndoEvent, contract: Contract | None, offs
             return _failed(step, undo, fact, contract, offset, at_ms)
         case UndoStatus.UNKNOWN:
             undo = _with_acceptance(undo, fact, contract, at_ms)
+            if not fact.evidence:  # the handler's own end: who has asked the world tells what it said
+                undo = _unanswered(undo, contract, at_ms)
             return _unknown(step, undo, contract, offset, at_ms, _words(fact))
 
 
@@ -108,6 +114,7 @@ def undo_timed_out(
         return _dead(step, undo, _out_of_time(undo), offset, at_ms)
     if undo.state is not UndoState.OPEN:
         return step
+    undo = _unanswered(undo, contract, at_ms)
     return _unknown(step, undo, contract, offset, at_ms, "its lease ran out: the compensator may have died in the call")
 
 
@@ -237,9 +244,12 @@ def _closed(step: Step, undo: Undo, fact: UndoEvent, contract: Contract | None, 
         since = 1 + min(ends, default=undo.covered_before - 1)
     if undo.doubt and not fact.verified and _answers_as_before(contract):
         since = first_begun(undo, since)
+    is_poll = undo.accepted_attempt < fact.attempt and undo.opened_at_ms < undo.accepted_until_ms
+    done_by = undo.accepted_attempt if is_poll else fact.attempt
     closed = replace(
         undo,
         state=UndoState.UNDONE if undone else UndoState.NOTHING,
+        done_by_attempt=done_by if fact.generation == undo.generation else NOWHERE,
         covered_before=since,
         over_offset=offset,
         evidence=in_words(fact.evidence),
@@ -247,6 +257,16 @@ def _closed(step: Step, undo: Undo, fact: UndoEvent, contract: Contract | None, 
         version=undo.version + (1 if undo.state is UNDO_DEAD else 0),
     )
     return _without_troubles(replace(step, undo=closed), at_ms, "the undo took")
+
+
+def _denied(step: Step, undo: Undo, fact: UndoEvent, offset: int, at_ms: int) -> Step:
+    """The remote says that the very request came to nothing which had undone it: a refund has bounced. Which word is
+    the later nobody knows, so nothing is sent again; a person is told, once."""
+    is_of_it = (fact.generation, fact.attempt) == (undo.generation, undo.done_by_attempt)
+    if not is_of_it or fact.error is None or fact.error.type != NOT_UNDONE:
+        return step
+    told = replace(step, undo=replace(undo, done_by_attempt=NOWHERE))
+    return with_trouble(told, "contradiction", f"it was undone; now the remote says {_words(fact)}", offset, at_ms)
 
 
 def _answers_as_before(contract: Contract | None) -> bool:
@@ -312,8 +332,20 @@ def _with_acceptance(undo: Undo, fact: UndoEvent, contract: Contract | None, at_
     is_another = contract.undo.idempotency is Idempotency.NEITHER and fact.attempt > undo.accepted_attempt
     if at_ms < undo.accepted_until_ms and not is_another:
         return undo
-    spent, until_ms = undo.spent + (1 if undo.accepted_until_ms else 0), at_ms + contract.undo.accepted_ms
-    return replace(undo, accepted_attempt=fact.attempt, accepted_until_ms=until_ms, spent=spent, retry_until_ms=0)
+    return _taken(undo, fact.attempt, contract.undo, at_ms)
+
+
+def _unanswered(undo: Undo, contract: Contract | None, at_ms: int) -> Undo:
+    """An answer that was lost may have been a 202. Where a second request would be a second undo, it counts as one."""
+    terms = None if contract is None else contract.undo
+    if terms is None or not terms.answers_later or terms.idempotency is not Idempotency.NEITHER:
+        return undo
+    return undo if at_ms < undo.accepted_until_ms else _taken(undo, undo.attempt, terms, at_ms)
+
+
+def _taken(undo: Undo, attempt: int, terms: UndoTerms, at_ms: int) -> Undo:
+    spent, until_ms = undo.spent + (1 if undo.accepted_until_ms else 0), at_ms + terms.accepted_ms
+    return replace(undo, accepted_attempt=attempt, accepted_until_ms=until_ms, spent=spent, retry_until_ms=0)
 
 
 def _polled_at_ms(undo: Undo, contract: Contract, at_ms: int) -> int:

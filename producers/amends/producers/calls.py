@@ -369,7 +369,7 @@ class CallBook:
         step = self._steps.get(fact.step_id or "")
         if step is None:
             return
-        if fact.decision is Decision.PRESENT:
+        if fact.decision is Decision.PRESENT and StepStatus.SUCCEEDED not in step.attempts.values():
             step.present, step.makes = True, fact.makes or step.makes
             step.payload = _unless_cut(fact.output_payload)
             step.undo_arguments = fact.undo_arguments or step.undo_arguments

@@ -94,9 +94,10 @@ class Returned:
 @quick
 @dataclass(frozen=True, slots=True)
 class Raised:
-    """The body raised, was cancelled, or ran out of time."""
+    """The body raised, was cancelled, or ran out of time. `accepted`: what it had said before, as of `Returned`."""
 
     error: BaseException
+    accepted: str | None = None
 
 
 Result = Returned | Raised

@@ -128,8 +128,12 @@ class Call:
 def ended(started: StepEvent, call: Call, result: Result, limits: Limits, wall_ms: int) -> StepEvent:
     """Return the outcome of the attempt that `started` began. Raises nothing."""
     if isinstance(result, Raised):
+        why = failure(result.error, call.secrets)
+        if result.accepted is not None:  # whatever went wrong since, the remote has it in hand
+            taken = Failure(ACCEPTED, f"the remote took it; then {why.type}: {why.message}")
+            return _after(started, StepStatus.UNKNOWN, wall_ms, error=taken)
         status = StepStatus.FAILED if refused(call.contract, result.error) else StepStatus.UNKNOWN
-        return _after(started, status, wall_ms, error=failure(result.error, call.secrets))
+        return _after(started, status, wall_ms, error=why)
     try:
         return _succeeded(started, call, result, limits, wall_ms)
     except Exception as error:  # the effect is done: a value that defeats the encoder must not hide it

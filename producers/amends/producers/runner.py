@@ -232,7 +232,8 @@ class Send:
                 given_up.set()
         if box:
             return box[0]
-        return Raised(TimeoutError(f"{self.call.contract.tool_name} did not answer within {timeout_ms} ms"))
+        silent = TimeoutError(f"{self.call.contract.tool_name} did not answer within {timeout_ms} ms")
+        return Raised(silent, step.said_accepted)
 
     async def _invoke_async(self, effect: Invoke, invoke: Callable[[str], Any]) -> Result:
         step = self._running(effect)
@@ -244,7 +245,7 @@ class Send:
                     async with asyncio.timeout(self._timeout_ms / 1000):
                         self.result = Returned(await invoke(effect.key), step.said_accepted)
             except BaseException as error:  # whatever ended the call is its outcome, and is raised again by the caller
-                self.result = Raised(error)
+                self.result = Raised(error, step.said_accepted)
         return self.result
 
 
@@ -293,4 +294,4 @@ def _result_of(body: Callable[[], Any], step: RunningStep | None = None) -> Resu
         value = body()
         return Returned(value, None if step is None else step.said_accepted)
     except BaseException as error:  # as above
-        return Raised(error)
+        return Raised(error, None if step is None else step.said_accepted)

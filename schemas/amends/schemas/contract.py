@@ -63,6 +63,7 @@ class CallTerms:
     lease_ms: int = 60_000  # how long one send may stay open before it counts as unknown
     settle_ms: int = 5_000  # how long after an attempt ended its effect may still appear
     accepted_ms: int = 3_600_000  # how long a remote that took the request (202) may take to do it
+    answers_later: bool = False  # the remote is declared to do that: an answer that is lost may have been a 202
 
     @property
     def key_reusable_ms(self) -> int | None:
@@ -97,6 +98,7 @@ class UndoTerms:
     undos_per_minute: int | None = None  # begun, of this tool, over all workflows; None: as the processor is told
     breaker_failures: int | None = None  # workflows in a row whose undos failed, until the tool is left alone; 0: never
     retry_within_ms: int | None = None  # tried again so long after the first spent attempt of a budget; None: any time
+    answers_later: bool = False  # the remote is declared to answer 202: an answer that is lost may have been one
 
     @property
     def key_reusable_ms(self) -> int | None:
@@ -154,6 +156,11 @@ class Contract:
     )
     pivot: bool | None = None  # whether a workflow is past its pivot with this call; None: if it is irreversible
     second_person: tuple[str, ...] = ()  # decisions on its calls that two people take, beside those of the policy
+
+
+def does_calls_later(contract: Contract) -> bool:
+    """Whether the remote may take a call (202) and do it later, by what the tool declares."""
+    return contract.call.answers_later or contract.accepted_when != ""
 
 
 def lane_of(contract: Contract) -> str:

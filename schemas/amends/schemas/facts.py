@@ -119,6 +119,8 @@ COVERED_BY = "covered_by"
 ACCEPTED = "amends.Accepted"
 """`Failure.type` of an attempt that ended UNKNOWN because the remote took the request and does it later (202)."""
 
+NOT_UNDONE = "amends.NotUndone"
+"""Type of the error of an undo of which its handler, or its remote, says that it had no effect."""
 CHANGED_SINCE = "amends.ChangedSince"
 """`Failure.type` of an undo that was not begun: the world shows what its call did not write."""
 

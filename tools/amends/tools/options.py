@@ -5,7 +5,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, TypedDict, cast
+from typing import Any, Literal, TypedDict, cast, get_args
 
 from amends.schemas.contract import (
     ALLOW,
@@ -23,6 +23,7 @@ from amends.schemas.contract import (
     UndoTerms,
 )
 from amends.schemas.policy import SECONDED, Around
+from amends.tools.answers import Accepted
 from amends.tools.durations import Duration, duration_ms
 from amends.tools.errors import ContractError
 from amends.tools.handlers import Exceptions
@@ -131,6 +132,7 @@ def contract_of(effect: Effect, name: str, shape: Shape, given: ToolOptions) -> 
         lease_ms=_duration(where, given, "lease", defaults.lease_ms),
         settle_ms=_duration(where, given, "settles_in", defaults.settle_ms),
         accepted_ms=_duration(where, given, "done_within", defaults.accepted_ms),
+        answers_later="done_within" in given,
     )
     _exceptions(where, "refused_by", given.get("refused_by", ()))
     _plain(where, given, {"version": str, "repeatable": bool, "accepted_when": str, "pivot": bool})
@@ -191,6 +193,7 @@ def undo_terms_of(tool_name: str, shape: Shape, given: UndoOptions) -> UndoTerms
         undos_per_minute=_count(where, given, "undos_per_minute", 1),
         breaker_failures=_count(where, given, "breaker_failures", 0),
         retry_within_ms=_duration(where, given, "retry_within", None),
+        answers_later="done_within" in given or Accepted in (shape.returns, *get_args(shape.returns)),
     )
 
 

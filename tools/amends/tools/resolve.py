@@ -212,7 +212,17 @@ def is_accepted(contract: Contract, input: object, output: object) -> bool:
         said = compile_expression(contract.accepted_when).search(root)
     except (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError):
         return True
+    if any(_is_hidden(root, path) for path in reads_of(contract.accepted_when)):
+        return True
     return said is not None and said is not False and said not in ("", [], {})
+
+
+def _is_hidden(found: object, path: tuple[str, ...]) -> bool:
+    """Whether a path leads into what was not kept, such as a client's own object: to JMESPath that is null."""
+    for name in path:
+        if isinstance(found, dict):
+            found = cast("dict[str, object]", found).get(name)
+    return contains_not_kept(found)
 
 
 def resolve_arguments(
