@@ -11,7 +11,8 @@ An undo that compares looks at the world before anything else of it:
 
     the world shows                      the attempt
     what the call wrote                  runs the handler
-    what was there before the call       UNDONE after a doubt, else NOTHING_TO_UNDO
+    what was there before the call       UNDONE after a doubt, else NOTHING_TO_UNDO; DEFERRED until the call has
+                                         settled; a person's where a later call may have written it, and is not undone
     anything else                        FAILED for good: a person is asked, and nobody's newer value is lost
     (could not be read)                  FAILED, to be tried again
 
@@ -51,8 +52,14 @@ from amends.compensators.effects import (
 )
 from amends.compensators.ownership import CLOSING
 from amends.schemas.commands import UndoCommand, UndoEntry
-from amends.schemas.facts import COVERED_BY, Failure, UndoEvent, UndoStatus
+from amends.schemas.facts import CHANGED_SINCE, COVERED_BY, Failure, UndoEvent, UndoStatus
 from amends.schemas.slots import quick
+
+_OVERWRITTEN = Failure(
+    CHANGED_SINCE,
+    "the world shows what was there before the call, but a later call of this workflow may have written that, whose "
+    "undo waits for a person. Decide on that one, then retry this",
+)
 
 
 @quick
@@ -135,6 +142,10 @@ def outcome_of(member: Member, started_at_ms: int) -> Steps[UndoEvent]:
 
 def _not_over_others(member: Member, shows: ShowsBefore | ShowsOther | NobodyKnows) -> UndoEvent:
     match shows:
+        case ShowsBefore() if member.entry.overwritten:
+            return member.event(UndoStatus.FAILED, error=_OVERWRITTEN, retryable=False)
+        case ShowsBefore() if member.entry.unsettled:
+            return member.event(UndoStatus.DEFERRED, evidence="what the call wrote may not be shown yet")
         case ShowsBefore():
             status = UndoStatus.UNDONE if member.entry.verify_first else UndoStatus.NOTHING_TO_UNDO
             return replace(member.event(status, evidence=shows.evidence), verified=True)

@@ -204,7 +204,7 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
     """Return one undo of a command, for the attempt that is granted."""
     undo = step.undo or Undo()
     terms = contract.undo or UndoTerms(handler=step.tool_name, lane="default")
-    idempotency = terms.idempotency
+    idempotency, compares = terms.idempotency, contract.restores == COMPARE
     is_used = idempotency is Idempotency.KEY and undo.first_opened_at_ms > 0
     if is_used and not is_key_remembered(terms, undo.first_opened_at_ms, now_ms):
         idempotency = Idempotency.NEITHER
@@ -225,11 +225,26 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
         verify_first=undo.doubt and shows_whether_undone(contract),
         started_offset=intent_offset(step),
         outcome_offset=step.outcome_offset,
-        compares=contract.restores == COMPARE,
+        compares=compares,
+        unsettled=compares and any(now_ms < a.ended_at_ms + contract.call.settle_ms for a in step.attempts),
+        overwritten=compares and _is_overwritten(workflow, step),
         polls=now_ms < undo.accepted_until_ms and shows_whether_undone(contract),
         not_after_ms=forgotten_at_ms(undo, contract),
         covered_by=tuple(c.step_id for c in may_cover(workflow, step)) if workflow.coverage.has_coverers else (),
     )
+
+
+def _is_overwritten(workflow: Workflow, step: Step) -> bool:
+    """Whether a later call whose undo was given up on may have written the same: it shares a resource with this one,
+    or, where none are known, is of its tool."""
+    touches = set(() if step.flow is None else step.flow.touches)
+    for later in workflow.troubled_steps():
+        if later.first_offset <= step.first_offset or later.undo is None or later.undo.state is not UNDO_DEAD:
+            continue
+        theirs = () if later.flow is None else later.flow.touches
+        if touches.intersection(theirs) if touches and theirs else later.tool_name == step.tool_name:
+            return True
+    return False
 
 
 def _probe(workflow: Workflow, step: Step, contract: Contract, as_of: int, now_ms: int) -> ProbeCommand:

@@ -113,6 +113,8 @@ class CallBook:
         if step is None or ((not keyed or past) and not _is_first(step, call.contract)):
             own = attempt if call.repeatable or not keyed else None
             named = step_id(self._workflow_id, call.standing.workflow_offset, identity, epoch, own)
+            while call.contract.captures and named in self._steps:  # each before-image has a step of its own
+                named = step_id(self._workflow_id, call.standing.workflow_offset, identity, epoch, named)
             kept = call.call_id is not None or call.tool_call_id is not None
             step = KnownStep(named, identity, epoch, wall_ms, True, kept, tool_name, call.call_digest)
             self._steps[named] = step
@@ -166,6 +168,8 @@ class CallBook:
             once = own and keyed and not is_forgotten(terms, step, again.wall_ms)  # to its remote it is one call
             read_late = step.images.get(admitted.attempt) != step.captured  # it may have read what the other did
             once = once and not read_late
+            if own and read_late and not statuses:  # the step's image is of a world gone by: the next is a new step
+                return Pending(step.step_id, open=True)
             if not statuses or (once and not step.present):
                 continue
             self._met_as[admitted.call_id] = step.step_id

@@ -39,6 +39,8 @@ class UndoEntry:
     polls: bool = False  # the remote took the undo and may still be at it: ask `verify`, run nothing
     not_after_ms: int | None = None  # by the lane's wall clock: after it the remote has forgotten the key; None: never
     covered_by: tuple[str, ...] = ()  # steps whose undo may do this one's work, too: the two never run side by side
+    unsettled: bool = False  # what the call wrote may not be shown yet: the before-image proves nothing so far
+    overwritten: bool = False  # a later call wrote there, and waits for a person: the before-image may be its doing
 
 
 @quick

@@ -45,7 +45,7 @@ LEFT_OUT = frozenset({
     ("StepEvent", "touches"), ("StepEvent", "makes"),
     ("Resolution", "data_flow"), ("Resolution", "makes"),
     ("UndoEntry", "compares"), ("UndoEntry", "polls"), ("UndoEntry", "not_after_ms"),
-    ("UndoEntry", "covered_by"), ("UndoCommand", "whole"),
+    ("UndoEntry", "covered_by"), ("UndoEntry", "unsettled"), ("UndoEntry", "overwritten"), ("UndoCommand", "whole"),
     ("ProbeCommand", "outcome_offset"), ("ResendCommand", "not_after_ms"),
     ("WorkflowEcho", "open_undos"), ("WorkflowEcho", "dead_undos"), ("WorkflowEcho", "savepoint"),
     ("WorkflowEcho", "turns"), ("WorkflowEcho", "steps"), ("WorkflowEcho", "approvals"), ("WorkflowEcho", "scope"),

@@ -205,10 +205,14 @@ def _caller(tool: Tool, options: CallOptions) -> AnyCallable:
 def _handler(tool: Tool, role: Role, function: AnyCallable, options: UndoOptions | None = None) -> Handler:
     plain = function.__func__ if isinstance(function, staticmethod) else function
     found = options or UndoOptions()
+    shape = shape_of(plain, handler=True)
+    by_name = {name for name, each in shape.recorded.items() if each.kind is not each.VAR_KEYWORD}
+    spread = (n for n, each in tool.shape.recorded.items() if each.kind is each.VAR_KEYWORD and n not in by_name)
     return Handler(
         tool_name=tool.name,
         role=role,
-        shape=shape_of(plain, handler=True),
+        shape=shape,
+        spreads=next(spread, None) if role in (Role.CAPTURE, Role.PREFLIGHT) else None,
         refused_by=found.get("refused_by", ()),
         refused_for_good_by=found.get("refused_for_good_by", ()),
     )

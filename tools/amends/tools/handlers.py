@@ -44,6 +44,7 @@ class Handler:
     shape: Shape
     refused_by: Exceptions = ()  # undo only: the undo had no effect, a later attempt may
     refused_for_good_by: Exceptions = ()  # undo only: the undo had no effect and never will
+    spreads: str | None = None  # capture and preflight: the tool's `**parameter`, which is recorded as one argument
 
     @property
     def location(self) -> str:
@@ -84,6 +85,9 @@ class Handler:
 
     def _taken(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         known = self.shape.recorded
+        if self.spreads is not None and self.spreads in arguments:
+            others = {name: value for name, value in arguments.items() if name != self.spreads}
+            arguments = {**arguments[self.spreads], **others}
         taken = {n: v for n, v in arguments.items() if n in known or self.shape.takes_any_keyword}
         if self.role is Role.UNDO and len(taken) < len(arguments):
             extra = ", ".join(sorted(set(arguments) - set(taken)))
