@@ -105,7 +105,7 @@ def _call(tools: HandlerRegistry, asked: Invocation) -> Any:
         tool = tools.forward(asked.name)
         if tool is None:
             raise NoHandler(f"No loaded module declares the tool {asked.name!r}.")
-        return tool.call_again(asked.arguments, asked.key)
+        return tool.call_again(asked.arguments, asked.key, "" if asked.step is None else asked.step.unset)
     return tools.handler(asked.role, asked.name).call(asked.arguments, key=asked.key, step=asked.step)
 
 

@@ -8,10 +8,10 @@ from amends.producers.effects import Admit, Admitted, Standing
 from amends.producers.fencing import is_strict
 from amends.producers.outcome import Call, Limits, undo_arguments_known_before
 from amends.producers.preflight import Preflight
-from amends.schemas.contract import STRICT, Contract
+from amends.schemas.contract import STRICT, Contract, Idempotency
 from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.data_flow import RULES, bounded, call_digest, ids_in, values_in
-from amends.schemas.facts import FENCE, Failure, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import FENCE, UNSET, Failure, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.tools.touches import touches_of
 
 APPROVAL_MS = 24 * 60 * 60 * 1000
@@ -90,12 +90,19 @@ def started_of(
         lease_ms=contract.call.lease_ms if call.lease_ms is None else call.lease_ms,
         timestamp_ms=wall_ms,
         traceparent=terms.traceparent,
-        attributes={FENCE: STRICT} if is_strict(contract, approved=admit.approval) else {},
+        attributes=_attributes(call, approved=admit.approval),
         call_digest=admit.call_digest,
         data_flow=RULES,
         uses=bounded((*uses, *values_in(call.arguments, admission.deciding))) if admission.deciding else uses,
         touches=touches_of(contract, call.arguments),
     )
+
+
+def _attributes(call: Call, *, approved: bool) -> dict[str, str]:
+    attributes = {FENCE: STRICT} if is_strict(call.contract, approved=approved) else {}
+    if call.unset and call.contract.call.idempotency is not Idempotency.NEITHER:
+        attributes[UNSET] = call.unset
+    return attributes
 
 
 def request_of(started: StepEvent) -> StepEvent:

@@ -109,6 +109,7 @@ class Call:
     approval_within_ms: int | None = None
     preflight: Handler | None = None
     unrecorded: Unrecorded = NOTHING_UNRECORDED
+    unset: str = ""
 
     def resolved(
         self,

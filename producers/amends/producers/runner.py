@@ -271,6 +271,7 @@ def call_of(bound: BoundCall, scope: Scope) -> Call:
         tool_call_id=options.tool_call_id,
         approval_within_ms=options.approval_within_ms,
         unrecorded=bound.unrecorded,
+        unset=bound.unset,
     )
 
 

@@ -106,6 +106,8 @@ class ApprovalTerms:
     stands_ms: int = 86_400_000  # how long the request stands
 
 
+UNSET = "unset"
+"""Attribute of a step's STARTED: the fields of models among its arguments that were not set, for a re-send."""
 SCOPE = "scope"
 """Attribute of a workflow's STARTED: a mark that its scope alone has. A client that recovers may write it twice."""
 

@@ -15,6 +15,7 @@ from amends.tools.foresight import never_fits, wrong_function_of
 from amends.tools.handlers import Handler, Role
 from amends.tools.options import is_lane
 from amends.tools.resolve import ROOTS, Resolved, Unresolved, needs_outcome_for, reads_of
+from amends.tools.unset import unset_again
 
 if TYPE_CHECKING:
     from amends.tools.declaration import Tool
@@ -250,7 +251,7 @@ def fitting(tool: Tool, found: Resolved) -> Resolved | Unresolved:
     return found
 
 
-def fitting_call(tool: Tool, recorded: Mapping[str, Any], key: str) -> Any:
+def fitting_call(tool: Tool, recorded: Mapping[str, Any], key: str, unset: str) -> Any:
     """Call the tool's function with its recorded input."""
     shape, positional, keywords = tool.shape, list[Any](), dict[str, Any]()
     unknown = sorted(set(recorded) - set(shape.recorded))
@@ -262,6 +263,8 @@ def fitting_call(tool: Tool, recorded: Mapping[str, Any], key: str) -> Any:
         if p.kind in (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     }
     fitted = {**recorded, **shape.fit({n: v for n, v in recorded.items() if n not in variable})}
+    if unset and not unset_again(fitted, unset):
+        raise CannotResend(f"{tool.location}: a model among its arguments can't be rebuilt; annotate its very class.")
     for name, parameter in shape.recorded.items():
         if parameter.kind is inspect.Parameter.VAR_POSITIONAL:
             positional.extend(fitted.get(name, ()))

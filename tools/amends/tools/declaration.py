@@ -15,6 +15,7 @@ from typing import Any
 from amends.schemas.codec import encode
 from amends.schemas.contract import DECLARED, PLAIN, Contract, Effect, Idempotency, ProbeTerms, UndoTerms, VerifyTerms
 from amends.schemas.payload import SecretDigest, canonical, contains_not_kept, snapshot
+from amends.schemas.payload_values import is_plain
 from amends.tools import checks
 from amends.tools.errors import CannotResend, ContractError
 from amends.tools.handlers import Exceptions, Handler, is_one_of, qualified_name
@@ -31,6 +32,7 @@ from amends.tools.runner import (
 )
 from amends.tools.secrecy import revealed, texts_of
 from amends.tools.shape import AnyCallable, Shape
+from amends.tools.unset import unset_of
 
 _SECRET_ROUNDS = 10_000  # about 3 ms: a recorded digest must not be a way to try a dictionary of passwords
 NO_RESEND = "no_resend"
@@ -233,14 +235,16 @@ class Tool:
 
         if not self.shape.secrets and not self.shape.masking:
             recorded = {name: snapshot(value) for name, value in given.items()}
-            return BoundCall(self, recorded, options, invoke, (), _unrecorded(own, given, recorded, options))
+            unset = "" if is_plain(given) else unset_of(given)
+            return BoundCall(self, recorded, options, invoke, (), _unrecorded(own, given, recorded, options), unset)
         hidden = {name: given[name] for name in self.shape.secrets}
         shown = {name: self._secret(name, hidden[name]) if name in hidden else v for name, v in given.items()}
         recorded = {name: snapshot(value) for name, value in shown.items()}  # the body may change what it was given
         texts = {text for n in self.shape.masking.union(hidden) for text in texts_of(given[n], whole=n in hidden)}
         secrets_here().update(texts)  # also of a call that only reads, which no runner sees
         secrets = tuple(sorted(texts, key=len, reverse=True))
-        return BoundCall(self, recorded, options, invoke, secrets, _unrecorded(own, shown, recorded, options))
+        unrecorded = _unrecorded(own, shown, recorded, options)
+        return BoundCall(self, recorded, options, invoke, secrets, unrecorded, unset_of(shown))
 
     def _plainly_bound(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> dict[str, Any] | None:
         """Return what `inspect` would bind, in the order of the parameters, None where it has to: it takes three times
@@ -281,7 +285,7 @@ class Tool:
         )
         return checks.fitting(self, found) if isinstance(found, Resolved) else found
 
-    def call_again(self, arguments: Mapping[str, Any], key: str) -> Any:
+    def call_again(self, arguments: Mapping[str, Any], key: str, unset: str = "") -> Any:
         """Make the call again from its recorded input, with the same key. Returns an awaitable if `asynchronous`.
 
         Raises:
@@ -293,7 +297,7 @@ class Tool:
             raise CannotResend(f"{self.name} can't be sent again: {why or 'a part of its input was not kept'}.")
         if self.contract.call.idempotency is Idempotency.NEITHER:
             raise CannotResend(f"{self.name} can't be sent again: its remote would do it twice.")
-        return checks.fitting_call(self, arguments, key)
+        return checks.fitting_call(self, arguments, key, unset)
 
 
 def _unrecorded(

@@ -83,6 +83,7 @@ class BoundCall:
     invoke: Callable[[str], Any]
     secrets: tuple[str, ...] = field(default=(), repr=False)
     unrecorded: Unrecorded = NOTHING_UNRECORDED
+    unset: str = ""  # see `unset`
 
     def redact(self, text: str) -> str:
         """Return `text`, such as an exception's message, without the call's secrets."""

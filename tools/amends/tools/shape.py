@@ -111,7 +111,7 @@ class Shape:
         if adapter is None:
             return value
         try:
-            return adapter.validate_python(value)
+            return adapter.validate_python(value, by_name=True)  # as models are recorded; a remote's JSON has aliases
         except ValidationError as error:
             found = error.errors(include_input=False, include_url=False, include_context=False)
             why = "; ".join(entry["type"].replace("_", " ") for entry in found[:3])

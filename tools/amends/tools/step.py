@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, cast
 
-from amends.schemas.facts import Resolution, StepEvent
+from amends.schemas.facts import UNSET, Resolution, StepEvent
 from amends.schemas.payload import decode_payload
 
 
@@ -32,6 +32,7 @@ class Step:
     external_resource_ids: Mapping[str, str] = field(default_factory=dict)
     written: Any = None
     written_known: bool = False
+    unset: str = field(default="", repr=False)  # for a re-send: see `unset`
 
 
 def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, *, key: str) -> Step:
@@ -59,4 +60,5 @@ def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, 
         },
         written=decode_payload(written) if written is not None else None,
         written_known=written is not None,
+        unset=started.attributes.get(UNSET, ""),
     )

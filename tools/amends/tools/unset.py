@@ -1,0 +1,55 @@
+"""Which fields of the pydantic models among a call's arguments were not set.
+
+The record of a model has all its fields. Rebuilt from that, all count as set, and a PATCH that is sent again with
+`exclude_unset=True` would erase what the first send left alone.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from collections.abc import Iterator, Mapping
+from typing import cast
+
+from pydantic import BaseModel
+
+from amends.schemas.payload import DEPTH_MAX
+
+
+def unset_of(arguments: Mapping[str, object]) -> str:
+    """Return the names as JSON, a list for each model in the order they are met; "" if all are set."""
+    names = [sorted(type(model).model_fields.keys() - model.model_fields_set) for model in _models(arguments, ())]
+    return json.dumps(names, separators=(",", ":")) if any(names) else ""
+
+
+def unset_again(arguments: Mapping[str, object], unset: str) -> bool:
+    """Let rebuilt models count as unset what `unset_of` said; return False if they are not the models it spoke of."""
+    models, names = list(_models(arguments, ())), json.loads(unset)
+    for model, of_it in zip(models, names, strict=False):
+        model.model_fields_set.difference_update(of_it)
+    return unset_of(arguments) == unset
+
+
+def _models(value: object, above: tuple[int, ...]) -> Iterator[BaseModel]:
+    if id(value) in above or len(above) > DEPTH_MAX:  # as the record does
+        return
+    if isinstance(value, BaseModel):
+        yield value
+    try:
+        parts = _parts(value)
+    except Exception:  # the object's own code: the record has not kept it then, and nothing is sent again
+        return
+    for part in parts:
+        yield from _models(part, (*above, id(value)))
+
+
+def _parts(value: object) -> list[object]:
+    if isinstance(value, BaseModel):
+        return [getattr(value, name) for name in type(value).model_fields]
+    if isinstance(value, dict):
+        return list(cast("dict[object, object]", value).values())
+    if isinstance(value, list | tuple):
+        return list(cast("list[object]", value))
+    if dataclasses.is_dataclass(value):
+        return [getattr(value, field.name) for field in dataclasses.fields(value)]
+    return []
