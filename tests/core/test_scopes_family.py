@@ -12,7 +12,7 @@ from tests.core.folded import Folded, folded_runtime
 
 from amends.producers import ProducerSettings, Succeeded, clock, workflow
 from amends.producers.effects import Acknowledged, Follow, Instant, ReadClock, Uncertain, Unwritten, WriteFact
-from amends.producers.family import Reference
+from amends.producers.family import STOPPED_LEASE_MS, Reference
 from amends.producers.runtime import Runtime
 from amends.producers.scope_flow import Opening, open_flow
 from amends.producers.testing import memory_runtime
@@ -194,6 +194,45 @@ def test_a_job_that_is_delivered_again_behind_its_success_meets_its_savepoints_a
         assert (order.outcome, len(WORLD)) == (Succeeded(), 3)
 
 
+def test_behind_its_success_a_parent_begins_no_other_child_by_a_reference_either(folded: Folded) -> None:
+    with workflow("order") as order:
+        from_the_top(order)
+    with workflow("order", on_existing="resume") as order:
+        from_the_top(order, by_reference=True)
+        with pytest.raises(Rejected, match="makes no new calls"), workflow("another", parent=order.reference()):
+            charge("cus_1", 4)
+    assert len(WORLD) == 3
+
+
+@pytest.mark.parametrize("by_reference", [False, True])
+def test_a_child_that_was_undone_and_forgotten_is_begun_anew_once(
+    folded: Folded, monkeypatch: pytest.MonkeyPatch, by_reference: bool
+) -> None:
+    now_ms = clock.wall_ms
+    for day in range(3):
+        monkeypatch.setattr(clock, "wall_ms", lambda day=day: now_ms() + day * 86_400_000)
+        with workflow("order", on_existing="resume") as order:
+            for cents, id in enumerate(("packing", "shipping")):
+                order.savepoint(id)
+                with workflow(id, on_existing="resume", parent=order.reference() if by_reference else None):
+                    charge("cus_1", cents)
+            if day == 0:
+                order.undo_to("shipping")
+            order.leave_open("3d")
+    assert WORLD == ["charge cus_1 0", "charge cus_1 1", "charge cus_1 1"]
+
+
+def test_a_child_between_two_savepoints_of_one_name_makes_them_two_places(folded: Folded) -> None:
+    with workflow("order") as order:
+        order.savepoint("shipped")
+        from_the_top(order)
+        order.leave_open("1h")
+    with workflow("order", on_existing="resume") as order:
+        order.savepoint("shipped")
+        with pytest.raises(Rejected, match="a name of its own"):
+            order.undo_to("shipped")
+
+
 def test_a_child_whose_parent_could_not_be_told_claims_no_success_before_it_is(folded: Folded) -> None:
     folded.ledger.fault = lambda fact: Unwritten("down") if fact.status is WorkflowStatus.CHILD_CLOSED else None
     with workflow("order"), workflow("shipping", lease="300ms"):
@@ -260,7 +299,9 @@ async def test_children_call_nothing_once_their_parent_has_turned_and_are_undone
     goes_on.set()
     with pytest.raises(WorkflowTurned, match="with its parent"):
         await shipped
-    assert folded.ledger.phase("label") is Phase.RUNNING
+    waits = folded.ledger.partition.workflow("label")
+    assert waits is not None
+    assert (waits.header.phase, waits.header.lease_ms) == (Phase.RUNNING, STOPPED_LEASE_MS)
     folded.ledger.compensate()
     assert (undone(folded), len(WORLD)) == (["2", "1"], 2)
     wait_for(lambda: not any(folded.ledger._listeners.values()))

@@ -39,8 +39,9 @@ from amends.producers.effects import (
     Repeated,
     Standing,
 )
+from amends.producers.family import KnownChildren
 from amends.producers.known_steps import WITHOUT_EFFECT, KnownStep, answer_to, is_forgotten
-from amends.producers.savepoints import IN_FLIGHT, Named, Place, Savepoints
+from amends.producers.savepoints import IN_FLIGHT, Named, Place, Savepoints, is_condemned
 from amends.schemas.codec import UnreadableRecord, decode_as
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency, UndoTerms
@@ -76,6 +77,7 @@ class CallBook:
         self._deciding: dict[str, frozenset[str]] = {}  # by tool that undoes earlier calls, or is covered by them
         self._undone_with: dict[str, dict[str, UndoTerms]] = {}  # by tool with which agents undo: whose undos it does
         self._savepoints = Savepoints()
+        self.children = KnownChildren()
 
     def __len__(self) -> int:
         return len(self._steps)
@@ -90,6 +92,8 @@ class CallBook:
                     self.placed(fact, offset)  # an intent that is not seen stands before its end, if at all
             elif isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.SAVEPOINT and fact.savepoint:
                 self._savepoints.remembered(fact.savepoint, Place(fact.epoch, offset), fact.timestamp_ms)
+            elif isinstance(fact, WorkflowEvent):
+                self.children.remember([(offset, fact)])
             elif isinstance(fact, Resolution):
                 self._resolve(fact)
             elif isinstance(fact, Timeout) and fact.kind is TimeoutKind.STEP and fact.step_id in self._steps:
@@ -212,6 +216,7 @@ class CallBook:
     def name_savepoints(self, standing: Standing) -> dict[str, Named]:
         """Return the names of the savepoints that may be undone to, oldest first."""
         calls = [step.sent_at() for step in self._steps.values() if step.may_stand() and not step.condemned(standing)]
+        calls += [place.offset for place in self.children.announced if not is_condemned((place,), standing.turns)]
         return self._savepoints.names(standing.turns, calls)
 
     def meet_savepoint(self, name: str, standing: Standing) -> bool:

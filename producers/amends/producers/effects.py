@@ -69,6 +69,7 @@ class Standing:
     spared: frozenset[str] = frozenset()  # steps that stand, though they were sent again behind a turn's savepoint
     own: bool = False  # it began with this scope's STARTED, whichever copy of it counts
     superseded: bool = False  # another scope has resumed it since, and claims its success or failure
+    stopped: bool = False  # it is TURNED by what its parent has heard; to its own fold it runs
     parent_id: str | None = None  # "" where it stands alone; None: the echo does not say
     parent_offset: int = UNKNOWN_OFFSET
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
 
 from amends.producers import refusals
 from amends.producers.effects import (
@@ -34,9 +34,13 @@ from amends.producers.ledger import of_instance
 from amends.producers.savepoints import Place, is_condemned
 from amends.schemas.commands import EndedEpoch, Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, WorkflowEvent, WorkflowStatus
-from amends.schemas.family import CHILD_OFFSET, number_of
+from amends.schemas.family import CHILD_OFFSET, CHILD_STARTED_OFFSET, UNBORN, number_of
 
 _NAME = "amends-parent"
+_ENDED = "amends-ended-parent"
+
+STOPPED_LEASE_MS = 24 * 3_600_000
+"""So long a child that was stopped, and left, waits for its parent's request; then it is undone by itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +52,10 @@ class Reference:
     epoch: int
     lease_ms: int
     finished: tuple[int, ...] = ()  # from where to where children of earlier scopes have said that they finished
+    has_ended: bool = False  # it has claimed success: these are met, and no other begins
 
     def __str__(self) -> str:
-        name = "+".join([_NAME, *map(str, self.finished)])
+        name = "+".join([_ENDED if self.has_ended else _NAME, *map(str, self.finished)])
         return f"{name}:{self.workflow_offset}:{self.epoch}:{self.lease_ms}:{self.workflow_id}"
 
     def may_be_parent_of(self, child: Standing) -> bool:
@@ -65,10 +70,10 @@ class Reference:
         name, *finished = head.split("+")
         workflow_id = numbers.pop() if len(numbers) == 4 else ""
         are_numbers = all(n.isascii() and n.isdigit() for n in (*numbers, *finished))
-        if name != _NAME or not workflow_id or not are_numbers or len(finished) not in (0, 2):
+        if name not in (_NAME, _ENDED) or not workflow_id or not are_numbers or len(finished) not in (0, 2):
             raise ValueError(f"parent={text!r} is no reference to a workflow: take that of `wf.reference()`, unchanged")
         offset, epoch, lease_ms = (int(number) for number in numbers)
-        return cls(workflow_id, offset, epoch, lease_ms, tuple(map(int, finished)))
+        return cls(workflow_id, offset, epoch, lease_ms, tuple(map(int, finished)), name == _ENDED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,11 +86,41 @@ class Announced:
     begin_by_ms: int  # by the clock that only grows: until then the child's STARTED may be sent
 
 
-class Finished(NamedTuple):
-    """A child has told its parent that it claims success."""
+class KnownChildren:
+    """What the facts of a parent tell of its children. Not locked: the caller holds the scope's lock."""
 
-    workflow_offset: int  # where it began
-    told_offset: int  # where it said so, on its parent's partition
+    def __init__(self) -> None:
+        self.announced: list[Place] = []
+        self._began: dict[str, int] = {}  # by id: of the last life that has claimed success
+        self._undone: dict[str, int] = {}  # of the last of these that was undone for the parent
+        self._answered: set[int] = set()  # announcements: an answer may come again, behind the next life
+        self._told: dict[str, list[int]] = {}  # where all that stands
+
+    def remember(self, history: Iterable[tuple[int, Fact]]) -> None:
+        """Take facts of the parent, in ledger order."""
+        for offset, fact in history:
+            if not isinstance(fact, WorkflowEvent) or not (id := fact.child_workflow_id) or fact.detached:
+                continue
+            if fact.status is WorkflowStatus.CHILD_STARTED:
+                self.announced.append(Place(fact.epoch, offset))
+                continue
+            self._told.setdefault(id, []).append(offset)
+            self._began[id] = max(number_of(fact, CHILD_OFFSET), self._began.get(id, UNKNOWN_OFFSET))
+            announced = number_of(fact, CHILD_STARTED_OFFSET)
+            if fact.closed_as in refusals.TURNED and UNBORN not in fact.attributes and announced not in self._answered:
+                self._answered.add(announced)
+                self._undone[id] = self._began[id]
+
+    def began(self, child_id: str) -> int:
+        """Return where a child began that has finished and was not undone; UNKNOWN_OFFSET if there is none."""
+        offset = self._began.get(child_id, UNKNOWN_OFFSET)
+        return UNKNOWN_OFFSET if offset == self._undone.get(child_id) else offset
+
+    def stretch(self, child_id: str | None) -> tuple[int, ...]:
+        """Return from where to where that can be read of a child, or of all; nothing if none is to be met."""
+        ids = [id for id in self._told if child_id in (None, id)]
+        told = [offset for id in ids for offset in self._told[id]]
+        return (min(told), max(told)) if any(self.began(id) != UNKNOWN_OFFSET for id in ids) else ()
 
 
 ReferenceFlow = Generator[Effect, Any, Reference]
@@ -102,9 +137,10 @@ def reference_flow(terms: ScopeTerms, finished: tuple[int, ...] = ()) -> Referen
         raise refusals.no_processor(terms.workflow_id, terms.standing_within_ms)
     if standing.phase in refusals.TURNED or not standing.known:
         raise refusals.turned(terms.workflow_id, standing, "it begins no child.")
-    if standing.phase is not Phase.RUNNING and not finished:
+    has_ended = standing.phase is not Phase.RUNNING
+    if has_ended and not finished:
         raise refusals.finished(terms.workflow_id, standing)
-    return Reference(terms.workflow_id, standing.workflow_offset, standing.epoch, terms.lease_ms, finished)
+    return Reference(terms.workflow_id, standing.workflow_offset, standing.epoch, terms.lease_ms, finished, has_ended)
 
 
 def announce_flow(terms: ScopeTerms, parent: Reference) -> AnnounceFlow:
@@ -145,24 +181,19 @@ def finished_of(terms: ScopeTerms, standing: Standing, wall_ms: int) -> Workflow
     )
 
 
-def finished_in(history: Iterable[tuple[int, Fact]]) -> dict[str, Finished]:
-    """Return the children that have told their parent so, by id: of several lives the last."""
-    told = ((at, fact) for at, fact in history if isinstance(fact, WorkflowEvent) and CHILD_OFFSET in fact.attributes)
-    return dict(
-        sorted((fact.child_workflow_id or "", Finished(number_of(fact, CHILD_OFFSET), at)) for at, fact in told)
-    )
-
-
 def meet_flow(terms: ScopeTerms, parent: Reference) -> Generator[Effect, Any, int]:
     """Return where the workflow of `terms` began as a child that has finished; UNKNOWN_OFFSET if it is none.
 
-    Raises: LedgerUnavailable.
+    Raises: LedgerUnavailable; Rejected if it is none, and its parent begins no more.
     """
     if not parent.finished:
         return UNKNOWN_OFFSET
     history = yield ReadHistory(parent.finished[0], parent.finished[-1], parent.workflow_id)
-    found = finished_in(of_instance(history, parent.workflow_offset)).get(terms.workflow_id)
-    return UNKNOWN_OFFSET if found is None else found.workflow_offset
+    children = KnownChildren()
+    children.remember(of_instance(history, parent.workflow_offset))
+    if parent.has_ended and children.began(terms.workflow_id) == UNKNOWN_OFFSET:
+        raise refusals.finished(parent.workflow_id, Standing(parent.workflow_offset, parent.epoch, Phase.SUCCEEDED))
+    return children.began(terms.workflow_id)
 
 
 def stopped_by(parent: Standing, announced: Place, child: Standing) -> Standing:
@@ -171,4 +202,5 @@ def stopped_by(parent: Standing, announced: Place, child: Standing) -> Standing:
     if child.phase is not Phase.RUNNING or not is_condemned((announced,), parent.turns):
         return child
     whole = EndedEpoch(child.epoch, UNKNOWN_OFFSET)
-    return replace(child, phase=Phase.TURNED, turns=(whole,), story="It is to be undone with its parent, in its turn.")
+    story = "It is to be undone with its parent, in its turn."
+    return replace(child, phase=Phase.TURNED, turns=(whole,), story=story, stopped=True)

@@ -46,7 +46,7 @@ from amends.producers.effects import (
     Write,
     WriteFact,
 )
-from amends.producers.family import Finished, ReferenceFlow, finished_in, reference_flow, stopped_by
+from amends.producers.family import STOPPED_LEASE_MS, ReferenceFlow, reference_flow, stopped_by
 from amends.producers.ledger import History, Ledger, of_instance
 from amends.producers.others import Others
 from amends.producers.outbox import Outbox, Owed
@@ -119,7 +119,6 @@ class Scope:
         self._folded_to = -1
         self._acknowledged_to = -1
         self._others = Others(opening.instance, opening.terms.lease_ms, -1)
-        self._finished: dict[str, Finished] = {}
         self._announced: Place | None = None  # on its parent's partition
         self._children: set[Scope] = set()  # begun inside of it, and not left
         self._parent: Scope | None = None
@@ -154,7 +153,6 @@ class Scope:
         if isinstance(effect, Remember):
             standing = self.standing
             history = effect.history if standing is None else of_instance(effect.history, standing.workflow_offset)
-            self._finished |= finished_in(history)
             return self._book.remember(history)
         if isinstance(effect, AdmitAgain):
             return self._book.admit_again(effect)
@@ -430,8 +428,7 @@ class Scope:
     def referred_to(self, child_id: str | None = None) -> ReferenceFlow:
         """Return the flow that refers to this workflow as the parent of a child, or of any."""
         with self._lock:
-            told = [each.told_offset for id, each in self._finished.items() if child_id in (None, id)]
-        return reference_flow(self.terms, (min(told), max(told)) if told else ())
+            return reference_flow(self.terms, self._book.children.stretch(child_id))
 
     def adopt(self, child: Scope) -> None:
         """A child is begun inside of this scope: it hears of our turns as soon as we do."""
@@ -482,7 +479,7 @@ class Scope:
             return []
         if self.standing is None:
             return [unanswered_heartbeat(self.terms, self.opening.instance, wall_ms)]
-        running = self.standing.phase in (Phase.RUNNING, Phase.FINISHING)
+        running = self.standing.phase in (Phase.RUNNING, Phase.FINISHING) or self.standing.stopped
         if not running or not ours(self.opening, self.started_offset, self.standing):
             return []
         return [heartbeat(self.terms, self.standing, self.opening.instance, wall_ms)]
@@ -509,6 +506,8 @@ class Scope:
 
     def closed(self) -> None:
         """The scope is left: no more heartbeats of the workflow, nothing more is listened for."""
+        if self.standing is not None and self.standing.stopped:
+            self.leave(STOPPED_LEASE_MS)
         self.alive = False
 
     def forget(self) -> None:
