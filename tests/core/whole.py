@@ -34,7 +34,7 @@ TICK_MS = 500
 
 
 class Whole(FoldedLedger):
-    """One workflow, "w"."""
+    """Its workflow is "w", where no other is named."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,22 +45,23 @@ class Whole(FoldedLedger):
         self._owners = itertools.count()
 
     @contextmanager
-    def failing(self, *tools: Any) -> Iterator[None]:
+    def failing(self, *tools: Any, id: str = "w") -> Iterator[None]:
         """The scope of an agent with these tools, which fails at its end, or of a call that times out."""
         self.tools.add(*tools)
-        with suppress(TimeoutError), workflow("w"):
+        with suppress(TimeoutError), workflow(id):
             yield
             raise TimeoutError
 
     def later(self, seconds: int, happens: Callable[[], object]) -> None:
         self._later.append((self.now_ms + seconds * 1_000, happens))
 
-    def work(self, seconds: int) -> None:
-        """Let processor and compensator work for so long."""
+    def work(self, seconds: int, *, compensator: bool = True) -> None:
+        """Let the processor work for so long, and the compensator."""
         until_ms = self.now_ms + seconds * 1_000
         while self.now_ms < until_ms:
-            while self._waiting:
-                _Compensator(self).play(decide(self._waiting.pop(0), f"o{next(self._owners)}", "c"))
+            while compensator and self._waiting:
+                command = self._waiting.pop(0)
+                _Compensator(self, command.workflow_id).play(decide(command, f"o{next(self._owners)}", "c"))
             self.pass_by(TICK_MS)
             for proposed in self.partition.timeouts(self.now_ms):
                 self.add(cast("Fact", decode(proposed.value)))
@@ -91,9 +92,9 @@ class Whole(FoldedLedger):
 class _Compensator(Stage):
     """One delivery. To the handlers it is their pool, and their source of steps."""
 
-    def __init__(self, whole: Whole) -> None:
+    def __init__(self, whole: Whole, workflow_id: str) -> None:
         super().__init__()
-        self._whole = whole
+        self._whole, self._workflow_id = whole, workflow_id
         handlers = Handlers(whole.tools, cast("Any", self), cast("Any", None))
         self._asks: dict[type, Callable[..., Any]] = {
             effects.CallUndo: handlers.call_undo,
@@ -108,7 +109,7 @@ class _Compensator(Stage):
         if type(effect) in self._asks:
             return asyncio.run(self._asks[type(effect)](effect, self))
         if isinstance(effect, effects.ReadBack):
-            read = self._whole.history("w", effect.from_offset, effect.to_offset)
+            read = self._whole.history(self._workflow_id, effect.from_offset, effect.to_offset)
             return tuple(effects.LedgerFact(offset, fact) for offset, fact in read)
         if isinstance(effect, effects.Wait):
             self._whole.pass_by(effect.duration_ms)

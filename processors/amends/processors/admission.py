@@ -76,7 +76,7 @@ class Admission:
             name, terms = slot.key.decode(), gate.breaker_terms
             found = breakers.failed(gate.breaker, name, was.opened_at_ms, at_ms, error, terms)
             self._set_breaker(gate, found)
-        elif undo.state in CLOSED_UNDO and was.state is UndoState.OPEN and isinstance(fact, UndoEvent):
+        elif undo.state in CLOSED_UNDO and _is_under_way(was, at_ms) and isinstance(fact, UndoEvent):
             gate = self._tool(after.tool_name, contract)
             self._set_breaker(gate, breakers.closed(gate.breaker, at_ms))
 
@@ -261,8 +261,8 @@ class Admission:
             self._held[slot].remove(before)
             for place in before:
                 if place not in begun_of_run:
-                    place.tool.taken -= 1
-                    place.lane.taken -= 1
+                    place.tool.untake()
+                    place.lane.untake()
             if begun_of_run:
                 self._held[slot].append(begun_of_run)
         self._take(slot, places)
@@ -389,3 +389,8 @@ def _goes_on(gate: Gate, begun: int, now_ms: int) -> bool:
     if not begun:
         return gate.lets_through(now_ms, None, has_place=False)
     return gate.rate is None or gate.rate.available(now_ms) > begun
+
+
+def _is_under_way(undo: Undo, at_ms: int) -> bool:
+    """Whether a compensator is at it, or its remote, which took it to do it later."""
+    return undo.state is UndoState.OPEN or (undo.state is UndoState.DUE and at_ms < undo.accepted_until_ms)

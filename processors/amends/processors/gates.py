@@ -131,11 +131,16 @@ class Gate:
             has_place: it was commanded before, and is to be again.
         """
         if self.breaker.is_open:
-            return now_ms >= self.breaker.retry_at_ms and (self.probe is None or self.probe == mine)
+            if now_ms < self.breaker.retry_at_ms:
+                return False
+            return self._has_rate(now_ms) if self.probe is None else self.probe == mine
         if has_place:
             return True
         if self.taken >= self.places or (self.grows and self.taken >= FIRST_PLACES + self._grown):
             return False
+        return self._has_rate(now_ms)
+
+    def _has_rate(self, now_ms: int) -> bool:
         return self.rate is None or self.rate.available(now_ms) > 0
 
     def is_turn_of(self, slot: Slot, turn: Turn) -> bool:
@@ -164,6 +169,8 @@ class Gate:
         if not self.queue:
             return None
         if self.breaker.is_open:
+            if self.probe is None and self.rate is not None and not self._has_rate(now_ms):
+                return max(self.breaker.retry_at_ms, self.rate.next_ms())
             return None if self.probe not in (None, self.put_off) else self.breaker.retry_at_ms
         if self.lets_through(now_ms, None, has_place=False):
             return now_ms
@@ -174,6 +181,12 @@ class Gate:
         self.taken += 1
         if self.rate is not None:
             self.rate.tokens -= 1
+
+    def untake(self) -> None:
+        """What has not begun is commanded again: it has one place, and counts once for the rate."""
+        self.taken -= 1
+        if self.rate is not None:
+            self.rate.tokens += 1
 
     def give_back(self, *, took: bool) -> None:
         """An undo is under way no longer; `took` if that is because it closed."""

@@ -1,0 +1,59 @@
+"""Rates and breakers: from the declaration to the world."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from tests.core.whole import Whole, whole_pipeline
+
+from amends.tools import (
+    Accepted,
+    NotUndone,
+    Undone,
+    compensable,
+    current_step,
+)
+
+
+@pytest.fixture
+def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
+    yield from whole_pipeline(monkeypatch)
+
+
+def fail_many(whole: Whole, count: int, undo: Callable[[], object], **declared: Any) -> None:
+    order = compensable("shop.order")(lambda: None)
+    order.undo(arguments={}, **declared)(undo)
+    whole.tools.add(order)
+    for number in range(count):
+        with whole.failing(id=f"w{number}"):
+            order()
+
+
+def test_commands_that_are_repeated_while_no_compensator_is_there_use_up_no_rate(whole: Whole) -> None:
+    undone: list[int] = []
+    fail_many(whole, 4, lambda: undone.append(whole.now_ms), undos_per_minute=6)
+    whole.work(200, compensator=False)
+    whole.work(40)
+    assert len(undone) == 4
+
+
+def test_a_remote_that_is_back_and_answers_by_callback_closes_its_breaker_and_keeps_its_rate(whole: Whole) -> None:
+    back_at_ms, taken = whole.now_ms + 60_000, Counter[int]()
+
+    def cancel() -> object:
+        if whole.now_ms < back_at_ms:
+            return NotUndone("503")
+        token = current_step().callback_token()
+        whole.later(2, lambda: whole.call_back(token, Undone()))
+        taken[whole.now_ms] += 1
+        return Accepted()
+
+    fail_many(whole, 12, cancel, undos_per_minute=60, attempts=20, breaker_failures=3)
+    whole.work(59)
+    assert whole.partition._admission.breaker("shop.order").is_open
+    whole.work(200)
+    assert list(taken.values()) == [1] * 12
+    assert not whole.partition._admission.breaker("shop.order").is_open
