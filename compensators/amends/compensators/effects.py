@@ -82,6 +82,7 @@ class Uncertain:
     """It may or may not have happened: an undeclared exception, the lease's end, a dead process, "not yet"."""
 
     error: Failure
+    taken: Succeeded | None = None  # of a re-sent call that the remote only took: what it answered
 
 
 @quick

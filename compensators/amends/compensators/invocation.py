@@ -123,10 +123,10 @@ def _judged(asked: Invocation, value: object) -> Answer:
             assert asked.step is not None, "what a capture reads is compared with its step"
             return odd_capture(value) or compared(asked.step, asked.contract, value)
         case Role.FORWARD:
-            sent = call_answer(value)
+            sent = _with_arguments(asked, call_answer(value), value)
             if isinstance(sent, Succeeded) and (taken := _taken_for_later(asked, value)) is not None:
-                return Uncertain(taken)
-            return _with_arguments(asked, sent, value) if isinstance(sent, Succeeded) else sent
+                return Uncertain(taken, sent)
+            return sent
         case Role.PREFLIGHT:
             raise AssertionError("agents ask it before their calls, and nobody else")
 

@@ -104,7 +104,7 @@ def _send(command: ResendCommand, started: StepEvent, own_offset: int, started_a
     if half_is_gone(started_at_ms, now_ms, command.lease_ms):
         return _not_executed(started, "half the lease had gone before the call")
     if (yield from is_forgotten(command.not_after_ms)):
-        return _not_executed(started, "the remote no longer remembers the key of the call")
+        return _not_executed(started, "too late: the remote forgets the key of the call, or its window closes")
     gone_ms = now_ms - started_at_ms
     begin_within_ms = (command.lease_ms + 1) // 2 - gone_ms
     answer: CallAnswer = yield CallForward(command, begin_within_ms, command.lease_ms - gone_ms, started.attempt)
@@ -129,6 +129,8 @@ def _as_event(started: StepEvent, answer: CallAnswer) -> StepEvent:
             )
         case Refused():
             return replace(started, status=StepStatus.FAILED, error=answer.error)
+        case Uncertain(taken=Succeeded() as taken):
+            return replace(_as_event(started, taken), status=StepStatus.UNKNOWN, error=answer.error)
         case Uncertain():
             return replace(started, status=StepStatus.UNKNOWN, error=answer.error)
         case NotDeployed():

@@ -39,9 +39,9 @@ from amends.processors.state import (
     replace,
     standing,
 )
-from amends.schemas.contract import Contract, Idempotency, does_calls_later
+from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
 from amends.schemas.data_flow import IDS_MAX, RULES, bounded
-from amends.schemas.facts import ACCEPTED, Decision, Party, Resolution, StepEvent, StepStatus
+from amends.schemas.facts import ACCEPTED, LATE, Decision, Party, Resolution, StepEvent, StepStatus
 
 _STARTED: Final = StepStatus.STARTED
 _SUCCEEDED: Final = StepStatus.SUCCEEDED
@@ -329,8 +329,7 @@ def _ended(
         ended = replace(attempt, state=after, ended_offset=offset, ended_at_ms=at_ms)
     elif attempt.state is after:  # a repeat changes nothing; neither does an end that contradicts what counts
         ended = attempt
-    elif after is ATTEMPT_SUCCEEDED and step.undo is not None and step.undo.state is UndoState.NOTHING:
-        # The undo found nothing, and then the effect came to light: the close does not speak for it.
+    elif after is ATTEMPT_SUCCEEDED and _may_have_missed(step, contract):
         ended = replace(attempt, state=after, ended_offset=offset, ended_at_ms=at_ms)
     else:
         ended = replace(attempt, state=after)
@@ -340,6 +339,8 @@ def _ended(
         and (_is_accepted(fact) or (anew and _may_be_taken(contract)))
     ):
         ended = replace(ended, accepted=True)
+    if ended.state is AttemptState.FAILED and ended is not attempt:  # a refusal belies a claim only if it was not told
+        ended = replace(ended, absent=LATE in fact.attributes or (ended.absent and not anew))
     ended = _with_effect(ended, contract)
     given_up = ended.state is _NOT_EXECUTED and ended is not attempt
     if given_up and fact.writer is _COMPENSATOR and attempt is not None:
@@ -349,6 +350,19 @@ def _ended(
         reason = f"attempt {fact.attempt} ended twice: {attempt.state if attempt else ''} and {fact.status.value}"
         step = with_trouble(step, "contradiction", reason, offset, at_ms)
     return step
+
+
+def _may_have_missed(step: Step, contract: Contract | None) -> bool:
+    """Whether an undo does not speak for an effect that comes to light now: it found nothing, or it is one that says
+    "undone" of nothing too, and that may be run twice."""
+    undo = step.undo
+    if undo is None or undo.state is UndoState.NOTHING:
+        return undo is not None
+    if contract is None or contract.undo is None or contract.undo.idempotency is not Idempotency.NATURAL:
+        return False
+    may_be_new = contract.call.idempotency is Idempotency.NATURAL or standing(step) is not PRESENT
+    has_run = bool(undo.started) and undo.state in (UndoState.OPEN, UndoState.UNDONE)
+    return has_run and may_be_new and contract.restores != COMPARE
 
 
 def _with_effect(ended: Attempt, contract: Contract | None) -> Attempt:

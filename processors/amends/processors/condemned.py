@@ -181,7 +181,7 @@ def _given_up_in_vain(step: Step, at_ms: int) -> Step:
     """What was given up on turned out not to be there: the incident is over."""
     undo = step.undo
     if undo is None or undo.state is not UndoState.DEAD:
-        return step
+        return attempts.without_trouble(step, "unknown", at_ms, "proven absent")  # a claim of success had asked
     for trouble in step.troubles:
         step = attempts.without_trouble(step, trouble.kind, at_ms, "proven absent")
     if undo.started:

@@ -8,7 +8,8 @@ A remote that took the request and does it later (202) is polled: its probe is a
 take no longer, whatever the count; only then the next rung.
 
 An irreversible call is never sent again. Neither is one whose undo compares: it would write over what somebody else
-wrote since, and the comparison tells by itself whether there is anything to undo.
+wrote since, and the comparison tells by itself whether there is anything to undo. Nor one in the last quarter of its
+window, or behind it: it may be the re-send that makes the effect.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from amends.processors.state import (
     Step,
     arguments_of,
     asked_from_ms,
-    is_key_remembered,
     settles_at_ms,
 )
+from amends.processors.windows import warned_at_ms
 from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency
 
 RESENDS_MAX = 3
@@ -78,8 +79,8 @@ def span_of(step: Step, contract: Contract | None, now_ms: int) -> tuple[int, in
     """Return the span of time around `now_ms` in which `climb` answers the same of a step that doesn't change: from
     when on (0: ever), and before when (None: for ever)."""
     turns = [settles_at_ms(step, contract)]
-    if contract is not None and contract.call.key_reusable_ms is not None:
-        turns.append(step.first_at_ms + contract.call.key_reusable_ms)
+    if contract is not None and (until_ms := resent_until_ms(step, contract)) is not None:
+        turns.append(until_ms)
     since = max((at_ms for at_ms in turns if at_ms <= now_ms), default=0)
     return since, min((at_ms for at_ms in turns if at_ms > now_ms), default=None)
 
@@ -94,8 +95,18 @@ def _can_resend(step: Step, contract: Contract, now_ms: int) -> bool:
         return False
     if NO_RESEND in contract.attributes or contract.restores == COMPARE or len(step.attempts) >= ATTEMPTS_MAX:
         return False
-    call = contract.call
-    return call.idempotency is Idempotency.NATURAL or is_key_remembered(call, step.first_at_ms, now_ms)
+    until_ms = resent_until_ms(step, contract)
+    return contract.call.idempotency is not Idempotency.NEITHER and (until_ms is None or now_ms < until_ms)
+
+
+def resent_until_ms(step: Step, contract: Contract) -> int | None:
+    """Return from when on a call is not sent again, None if never: its remote forgets the key, or the window is about
+    to close in which what the call may make then can be undone."""
+    closing_ms, reusable_ms = warned_at_ms(step, contract), contract.call.key_reusable_ms
+    if contract.call.idempotency is not Idempotency.KEY or reusable_ms is None:
+        return closing_ms
+    forgets_ms = step.first_at_ms + reusable_ms
+    return forgets_ms if closing_ms is None else min(forgets_ms, closing_ms)
 
 
 def _resend_again_ms(step: Step, contract: Contract) -> int:

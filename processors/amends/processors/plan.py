@@ -14,7 +14,7 @@ from types import MappingProxyType
 
 from amends.processors.agenda import NEVER, Due
 from amends.processors.elsewhere import may_cover
-from amends.processors.ladder import Rung, climb, span_of
+from amends.processors.ladder import Rung, climb, resent_until_ms, span_of
 from amends.processors.runs import BOUNDS, Bounds, Run, ready
 from amends.processors.state import (
     CLOSED_PHASES,
@@ -292,13 +292,5 @@ def _resend(workflow: Workflow, step: Step, contract: Contract, as_of: int, now_
         started_offset=intent_offset(step),
         timestamp_ms=now_ms,
         traceparent=header.traceparent,
-        not_after_ms=_forgets_at_ms(step, contract),
+        not_after_ms=resent_until_ms(step, contract),
     )
-
-
-def _forgets_at_ms(step: Step, contract: Contract) -> int | None:
-    """When the remote of a call forgets its key; None: never, or it needs none."""
-    reusable_ms = contract.call.key_reusable_ms
-    if contract.call.idempotency is not Idempotency.KEY or reusable_ms is None:
-        return None
-    return step.first_at_ms + reusable_ms

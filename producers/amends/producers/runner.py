@@ -7,6 +7,7 @@ import contextvars
 import logging
 import threading
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any
 
 from amends.producers import clock, refusals
@@ -27,7 +28,7 @@ from amends.producers.flow import call_flow, observed_flow
 from amends.producers.outcome import Call, ended
 from amends.producers.scope import Scope
 from amends.schemas.commands import Phase
-from amends.schemas.facts import StepEvent, StepStatus
+from amends.schemas.facts import LATE, StepEvent, StepStatus
 from amends.tools.runner import BoundCall, KeepsSecrets, RunningStep, fresh_key, running
 
 logger = logging.getLogger(__name__)
@@ -182,7 +183,9 @@ class Send:
             self._tell(started, Raised(InterruptedError("the call was cut off")))
 
     def _tell(self, started: StepEvent, result: Result) -> None:
-        self._scope.queue(ended(started, self.call, result, self._scope.terms.limits, clock.wall_ms()))
+        """Record an end that the agent does not get."""
+        end = ended(started, self.call, result, self._scope.terms.limits, clock.wall_ms())
+        self._scope.queue(replace(end, attributes={**end.attributes, LATE: "true"}))
 
     def _running(self, effect: Invoke) -> RunningStep:
         if self._timeout_ms is not None:

@@ -108,6 +108,8 @@ class ApprovalTerms:
 
 UNSET = "unset"
 """Attribute of a step's STARTED: the fields of models among its arguments that were not set, for a re-send."""
+LATE = "late"
+"""Attribute of the end of a call: its agent had stopped waiting for it, and was not told."""
 SCOPE = "scope"
 """Attribute of a workflow's STARTED: a mark that its scope alone has. A client that recovers may write it twice."""
 

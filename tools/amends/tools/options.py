@@ -358,5 +358,9 @@ def _exceptions(where: str, name: str, kinds: Any) -> None:
         named = isinstance(kind, str) and "." in kind
         if not named and not (isinstance(kind, type) and issubclass(kind, Exception)):
             raise ContractError(f"{where}: {name} has {kind!r}, which is no exception class (nor its full name).")
-        if isinstance(kind, type) and kind in (Exception, TimeoutError):
-            raise ContractError(f"{where}: {name} has {kind.__name__}, which does not prove that nothing happened.")
+        for wide in TimeoutError.__mro__:
+            if kind in (wide, f"builtins.{wide.__name__}"):
+                raise ContractError(
+                    f"{where}: {name} has {wide.__name__}, which does not prove that nothing happened: a timeout is "
+                    "one. Name the errors that do, such as PermissionError."
+                )

@@ -1,0 +1,150 @@
+"""Calls of unknown outcome, and claims of success over them: from the declaration to the world."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from tests.core.agent_tools import Declined, wait_for
+from tests.core.whole import Whole, whole_pipeline
+
+from amends.producers import workflow
+from amends.schemas.facts import Decision, Party, Resolution
+from amends.tools import (
+    KEY,
+    Absent,
+    ContractError,
+    Present,
+    Step,
+    Unknown,
+    compensable,
+    current_step,
+    irreversible,
+    reversible,
+)
+
+
+@pytest.fixture
+def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
+    yield from whole_pipeline(monkeypatch)
+
+
+@pytest.mark.parametrize("idempotency", ["neither", "natural"])
+def test_a_call_that_outlives_its_timeout_and_its_undo_is_undone_again(whole: Whole, idempotency: Any) -> None:
+    granted: set[str] = set()
+    lands = threading.Event()
+
+    @reversible("shop.grant", idempotency=idempotency)
+    def grant(user: str) -> None:
+        assert threading.current_thread() is threading.main_thread() or lands.wait(30)
+        granted.add(user)
+
+    @grant.undo(arguments={"user": "input.user"}, idempotency="natural", commutes=True)
+    def revoke(user: str) -> None:
+        granted.discard(user)
+
+    with whole.failing(grant):
+        grant.options(timeout="10ms")("ada")
+    whole.work(20)
+    assert whole.end() == ["COMPENSATED"]
+    known = len(whole.steps("w"))
+    lands.set()
+    wait_for(lambda: len(whole.steps("w")) > known)
+    whole.work(20)
+    assert (granted, whole.end()) == (set(), ["COMPENSATED"])
+
+
+@pytest.mark.parametrize("who_is_late", ["agent", "compensator"])
+def test_no_call_is_sent_again_that_could_not_be_undone_any_more(whole: Whole, who_is_late: str) -> None:
+    sent: list[str] = []
+
+    @compensable("shop.order")
+    def order(*, key: str = KEY) -> str:
+        sent.append(key)
+        raise TimeoutError
+
+    @order.undo(arguments={"id": "output"}, window="2m")
+    def cancel(id: str) -> None: ...
+
+    with whole.failing(order):
+        with suppress(TimeoutError):
+            order()
+        whole.pass_by(130_000 if who_is_late == "agent" else 0)
+    whole.work(130, compensator=who_is_late == "agent")
+    whole.work(30)
+    assert (len(sent), whole.end()) == (1, ["TURNED", "unknown"])
+
+
+def test_the_202_that_answers_a_call_sent_again_is_what_its_probe_is_asked_with(whole: Whole) -> None:
+    answers = [{"id": "job_1", "status": "pending"}, None]
+    cancelled: list[str] = []
+
+    @compensable("shop.order", accepted_when="output.status == 'pending'")
+    def order(*, key: str = KEY) -> dict[str, str]:
+        if (answer := answers.pop()) is None:
+            raise TimeoutError
+        return answer
+
+    @order.probe(attempts=1)
+    def is_ordered(step: Step) -> Present | Unknown:
+        return Present(step.output) if step.output_known else Unknown()
+
+    @order.undo(arguments={"id": "output.id"})
+    def cancel(id: str) -> None:
+        cancelled.append(id)
+
+    with whole.failing(order):
+        order()
+    whole.work(60)
+    assert (cancelled, whole.end()) == (["job_1"], ["COMPENSATED"])
+
+
+def test_a_claim_over_a_refusal_that_its_agent_was_told_stands_though_a_webhook_came_first(whole: Whole) -> None:
+    @compensable("shop.pay", refused_by=(Declined,))
+    def pay() -> None:
+        whole.call_back(current_step().callback_token(), Absent())
+        raise Declined
+
+    with workflow("w"), suppress(Declined):
+        pay()
+    assert whole.end() == ["SUCCEEDED"]
+
+
+def test_a_claim_over_a_refusal_that_came_behind_the_timeout_is_false(whole: Whole) -> None:
+    answers = threading.Event()
+
+    @compensable("shop.pay", refused_by=(Declined,))
+    def pay() -> None:
+        assert answers.wait(30)
+        raise Declined
+
+    with workflow("w"), suppress(TimeoutError):
+        pay.options(timeout="10ms")()
+    answers.set()
+    wait_for(lambda: whole.statuses("w")[-1] == "shop.pay FAILED")
+    assert whole.end() == ["COMPENSATED"]
+
+
+def test_the_incident_of_a_claim_over_what_nobody_knows_ends_when_a_person_says_absent(whole: Whole) -> None:
+    @irreversible("shop.mail")
+    def mail() -> None:
+        raise TimeoutError
+
+    with workflow("w"), suppress(TimeoutError):
+        mail()
+    whole.work(30)
+    assert whole.end() == ["FINISHING", "unknown"]
+    sent = whole.steps("w")[0]
+    whole.add(
+        Resolution("w", Decision.MARK_ABSENT, Party.PERSON, "ann", step_id=sent.step_id, attempts=(sent.attempt,))
+    )
+    assert whole.end() == ["COMPENSATED"]
+
+
+@pytest.mark.parametrize("kind", [OSError, "builtins.OSError", "builtins.TimeoutError", "builtins.BaseException"])
+def test_what_a_timeout_is_a_kind_of_is_no_refusal(kind: Any) -> None:
+    with pytest.raises(ContractError, match="does not prove that nothing happened"):
+        compensable("shop.save", refused_by=(kind,))(lambda: None)
