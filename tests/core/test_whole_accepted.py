@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -9,12 +10,18 @@ from typing import Any
 import pytest
 from tests.core.whole import Whole, whole_pipeline
 
+from amends.compensators.effects import Uncertain
+from amends.compensators.invocation import Invocation, invoke_in_loop
+from amends.compensators.verdicts import taken_for_later
 from amends.producers import workflow
 from amends.tools import (
     Absent,
     Accepted,
+    HandlerRegistry,
     NotUndone,
     Present,
+    Role,
+    RunningStep,
     StillThere,
     Undone,
     compensable,
@@ -93,7 +100,7 @@ def test_a_call_that_may_have_been_taken_is_not_undone_before_it_lands(
     assert (machines, whole.end()) == (set(), ["COMPENSATED"])
 
 
-@pytest.mark.parametrize("closed_by", ["handler", "callback", "poll"])
+@pytest.mark.parametrize("closed_by", ["handler", "callback", "poll", "a look behind a timeout"])
 def test_a_refund_that_bounces_behind_its_end_is_an_incident(whole: Whole, closed_by: str) -> None:
     tokens: list[str] = []
 
@@ -101,8 +108,10 @@ def test_a_refund_that_bounces_behind_its_end_is_an_incident(whole: Whole, close
     def pay() -> None: ...
 
     @pay.undo(arguments={})
-    def refund() -> Accepted | None:
+    def refund() -> object:
         tokens.append(current_step().callback_token())
+        if closed_by == "a look behind a timeout":
+            raise TimeoutError
         return None if closed_by == "handler" else Accepted()
 
     @pay.verify
@@ -120,10 +129,10 @@ def test_a_refund_that_bounces_behind_its_end_is_an_incident(whole: Whole, close
     assert (len(tokens), whole.end()) == (1, ["COMPENSATED", "contradiction"])
 
 
-def granting(tokens: list[str], revoked: list[str | None]) -> Callable[[], object]:
+def granting(told: Callable[[str], None], revoked: list[str | None]) -> Callable[[], object]:
     @compensable("shop.grant", accepted_when="output.status == 'pending'")
     def grant() -> dict[str, str]:
-        tokens.append(current_step().callback_token())
+        told(current_step().callback_token())
         return {"id": "g_1", "status": "pending"}
 
     @grant.undo(arguments={"id": "output.id"})
@@ -136,7 +145,7 @@ def granting(tokens: list[str], revoked: list[str | None]) -> Callable[[], objec
 def test_a_remote_that_says_absent_of_what_it_called_present_is_an_incident(whole: Whole) -> None:
     tokens: list[str] = []
     with workflow("w"):
-        granting(tokens, [])()
+        granting(tokens.append, [])()
         whole.call_back(tokens[0], Present())
         whole.call_back(tokens[0], Absent())
     assert whole.end() == ["SUCCEEDED", "contradiction"]
@@ -145,9 +154,42 @@ def test_a_remote_that_says_absent_of_what_it_called_present_is_an_incident(whol
 def test_a_callback_that_says_no_more_than_present_keeps_what_the_202_told(whole: Whole) -> None:
     tokens: list[str] = []
     revoked: list[str | None] = []
-    grant = granting(tokens, revoked)
+    grant = granting(tokens.append, revoked)
     with whole.failing(grant):
         grant()
         whole.call_back(tokens[0], Present())
     whole.work(20)
     assert revoked == ["g_1"]
+
+
+def test_such_a_callback_that_overtakes_the_202_leaves_the_word_to_that(whole: Whole) -> None:
+    revoked: list[str | None] = []
+    grant = granting(lambda token: whole.call_back(token, Present()), revoked)
+    with whole.failing(grant):
+        grant()
+    whole.work(3_700)
+    assert revoked == ["g_1"]
+
+
+async def test_an_undo_that_is_cut_off_at_its_lease_behind_a_202_was_taken() -> None:
+    pay = compensable("shop.pay")(lambda: None)
+
+    @pay.undo(arguments={})
+    async def refund() -> None:
+        current_step().accepted("202")
+        raise asyncio.CancelledError
+
+    tools = HandlerRegistry()
+    tools.add(pay)
+    running = RunningStep("w", "s", "0", "k", "shop.pay")
+    asked = Invocation(
+        role=Role.UNDO,
+        name="shop.pay",
+        arguments={},
+        step_running=running,
+        step=None,
+        contract=None,
+        begin_by_ms=2**62,
+        end_by_ms=2**62,
+    )
+    assert await invoke_in_loop(tools, asked) == Uncertain(taken_for_later("202"))

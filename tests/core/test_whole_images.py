@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from tests.core.whole import Whole, whole_pipeline
 
+from amends.producers import workflow
 from amends.tools import (
     Present,
     Step,
@@ -109,6 +110,18 @@ def test_a_value_that_a_later_call_wrote_is_not_taken_for_the_one_of_before(whol
     whole.retry_all()
     whole.work(60)
     assert (store.held, whole.end()) == ("Rome", ["COMPENSATED"])
+
+
+def test_nor_is_one_that_a_child_may_have_written(whole: Whole) -> None:
+    store = Store(whole)
+    move = store.tool()
+    with whole.failing(move):
+        move("ada", "Bonn")
+        with workflow("child"):
+            move("ada", "Rome")
+        store.is_locked = True
+    whole.work(100)
+    assert whole.end() == ["TURNED", "changed_since", "child_waits"]
 
 
 def test_a_callback_behind_the_success_keeps_the_after_image(whole: Whole) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
 from typing import Any
 
 import pytest
@@ -85,3 +86,26 @@ def test_a_field_with_an_alias_keeps_its_value_for_capture_and_undo(whole: Whole
         rename(Address(city="Roma", zipCode="00100"))
     whole.work(30)
     assert (held, whole.end()) == (before, ["COMPENSATED"])
+
+
+class Page(BaseModel, frozen=True):
+    name: str = Field(alias="title")
+    slug: str = Field(default="", alias="name")
+
+
+def test_names_and_aliases_that_cross_and_models_in_any_container_are_sent_again_as_they_were(whole: Whole) -> None:
+    sent: list[list[str]] = []
+
+    @reversible("shop.publish", idempotency="natural")
+    def publish(pages: frozenset[Page], named: Mapping[str, Page]) -> None:
+        sent.append(sorted(page.model_dump_json(exclude_unset=True) for page in (*pages, *named.values())))
+        if len(sent) == 1:
+            raise TimeoutError
+
+    @publish.undo(arguments={}, idempotency="natural", commutes=True)
+    def withdraw() -> None: ...
+
+    with whole.failing(publish):
+        publish(frozenset([Page(title="A", name="a"), Page(title="B")]), MappingProxyType({"c": Page(title="C")}))
+    whole.work(30)
+    assert sent == [sent[0]] * 2

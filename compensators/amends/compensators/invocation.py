@@ -94,7 +94,9 @@ async def invoke_in_loop(tools: HandlerRegistry, asked: Invocation) -> Answer:
         with running(asked.step_running):
             value = await _call(tools, asked)
         return _judged(asked, value)
-    except asyncio.CancelledError:
+    except asyncio.CancelledError as cancelled:
+        if asked.step_running.said_accepted is not None:
+            return _answer_to(tools, asked, cancelled)
         return uncertain(asked.role, Failure("amends.LeaseOver", "it was still running when its lease ended"))
     except BaseException as error:
         return _failed(tools, asked, error)

@@ -149,11 +149,13 @@ def fold_evidence(step: Step, fact: Resolution, offset: int, at_ms: int) -> Step
 
 
 def _is_known_better(step: Step, present: Resolution) -> bool:
-    """Whether the call itself has told what its undo needs, and a remote's word adds nothing: the call has succeeded,
-    or the word is no more than "present"."""
-    if present.writer is Party.PERSON or step.outcome_offset == NOWHERE or step.undo_arguments is None:
+    """Whether the call itself has told what its undo needs, or is about to, and a remote's word adds nothing: the call
+    has succeeded, or the word is no more than "present"."""
+    if present.writer is Party.PERSON:
         return False
     is_bare = present.output_payload == b"null" and not present.external_resource_ids
+    if step.outcome_offset == NOWHERE or step.undo_arguments is None:
+        return is_bare and any(a.state is ATTEMPT_OPEN and a.name in present.attempts for a in step.attempts)
     succeeded = {attempt.name for attempt in step.attempts if attempt.state is ATTEMPT_SUCCEEDED}
     return is_bare or (bool(present.attempts) and succeeded.issuperset(present.attempts))
 

@@ -157,7 +157,7 @@ class Undo:
     over_offset: int = NOWHERE  # where it closed: a call that began behind this was not undone with it
     by_agent_at_ms: int = 0  # when its agent began to undo it by itself, which waited for no call to settle
     alone: bool = False  # it is made though another would cover it, for the sake of the order (`covered_order`)
-    done_by_attempt: int = NOWHERE  # whose request has undone it, until the remote says otherwise
+    done_from_attempt: int = NOWHERE  # the first whose request may have undone it, and that its remote has not denied
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ Rules
 - A remote that took an undo and does it later (202) has `accepted_ms`: until then nothing is spent, "still there" is
   "not yet", and an undo that can neither be asked about nor sent again waits. FAILED of that attempt ends the wait.
   Where it is declared to do so and takes no key, an attempt without an answer counts as taken.
-- The remote's "not undone" of the attempt that has undone it is an incident.
+- The remote's "not undone" of an attempt that may have undone it is an incident.
 - RELEASED and DEFERRED did nothing and spend nothing. UNKNOWN may have taken: the next attempt asks first (`doubt`).
 - The time of a budget begins with the first attempt that is spent. What could only be tried again behind its end is
   given up on at once, and what waits until then for whatever reason by a Timeout. An attempt under way may end.
@@ -52,7 +52,15 @@ from amends.processors.state import (
 )
 from amends.processors.windows import is_closed
 from amends.schemas.contract import COMPARE, Contract, Idempotency, UndoTerms
-from amends.schemas.facts import ACCEPTED, CHANGED_SINCE, NOT_UNDONE, Decision, Resolution, UndoEvent, UndoStatus
+from amends.schemas.facts import (
+    ACCEPTED,
+    CALLBACK,
+    CHANGED_SINCE,
+    Decision,
+    Resolution,
+    UndoEvent,
+    UndoStatus,
+)
 
 UNDO_FAILED = "undo_failed"
 GIVEN_UP = (UNDO_FAILED, "changed_since")
@@ -67,13 +75,13 @@ _STARTED_KEPT_MAX = 32
 
 def fold_undo_event(step: Step, fact: UndoEvent, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Return the step after `fact`; the same object where it changes nothing."""
+    if CALLBACK in fact.attributes and fact.status is UndoStatus.FAILED and step.undo is not None:
+        step = _denied(step, step.undo, fact, offset, at_ms)
     undo = step.undo or BLANK_UNDO
     if fact.status is _STARTED:
         return _started(step, undo, fact, offset, at_ms)
     if fact.status is _UNDONE or fact.status is _NOTHING_TO_UNDO:
         return _closed(step, undo, fact, contract, offset, at_ms)
-    if undo.state is UndoState.UNDONE:
-        return _denied(step, undo, fact, offset, at_ms)
     if fact.generation != undo.generation or fact.attempt != undo.attempt:
         if fact.status is UndoStatus.UNKNOWN:
             return _taken_later(step, undo, fact, contract, at_ms)
@@ -244,12 +252,10 @@ def _closed(step: Step, undo: Undo, fact: UndoEvent, contract: Contract | None, 
         since = 1 + min(ends, default=undo.covered_before - 1)
     if undo.doubt and not fact.verified and _answers_as_before(contract):
         since = first_begun(undo, since)
-    is_poll = undo.accepted_attempt < fact.attempt and undo.opened_at_ms < undo.accepted_until_ms
-    done_by = undo.accepted_attempt if is_poll else fact.attempt
     closed = replace(
         undo,
         state=UndoState.UNDONE if undone else UndoState.NOTHING,
-        done_by_attempt=done_by if fact.generation == undo.generation else NOWHERE,
+        done_from_attempt=_done_from(undo, fact.attempt) if fact.generation == undo.generation else NOWHERE,
         covered_before=since,
         over_offset=offset,
         evidence=in_words(fact.evidence),
@@ -260,13 +266,18 @@ def _closed(step: Step, undo: Undo, fact: UndoEvent, contract: Contract | None, 
 
 
 def _denied(step: Step, undo: Undo, fact: UndoEvent, offset: int, at_ms: int) -> Step:
-    """The remote says that the very request came to nothing which had undone it: a refund has bounced. Which word is
-    the later nobody knows, so nothing is sent again; a person is told, once."""
-    is_of_it = (fact.generation, fact.attempt) == (undo.generation, undo.done_by_attempt)
-    if not is_of_it or fact.error is None or fact.error.type != NOT_UNDONE:
+    """The remote says that a request came to nothing. If that may be the one which had undone it, a refund has bounced.
+    Which word is the later nobody knows, so nothing is sent again; a person is told, once."""
+    if fact.generation != undo.generation or not NOWHERE < undo.done_from_attempt <= fact.attempt:
         return step
-    told = replace(step, undo=replace(undo, done_by_attempt=NOWHERE))
+    told = replace(step, undo=replace(undo, done_from_attempt=fact.attempt + 1))
+    if undo.state is not UndoState.UNDONE:
+        return told
     return with_trouble(told, "contradiction", f"it was undone; now the remote says {_words(fact)}", offset, at_ms)
+
+
+def _done_from(undo: Undo, attempt: int) -> int:
+    return attempt if undo.done_from_attempt == NOWHERE or not undo.doubt else min(attempt, undo.done_from_attempt)
 
 
 def _answers_as_before(contract: Contract | None) -> bool:
@@ -300,7 +311,8 @@ def _unknown(step: Step, undo: Undo, contract: Contract | None, offset: int, at_
     awaited = at_ms < undo.accepted_until_ms
     terms = contract.undo if contract is not None else None
     settled_ms = at_ms + (0 if terms is None else terms.settle_ms)  # also where it is given up on: a person may retry
-    undo = replace(undo, doubt=True, last_error=words, not_before_ms=settled_ms)
+    done_from = _done_from(undo, undo.attempt)
+    undo = replace(undo, doubt=True, last_error=words, not_before_ms=settled_ms, done_from_attempt=done_from)
     if not awaited:
         undo = _spent(undo, contract, at_ms)
     if not awaited and undo.accepted_attempt != NOWHERE:  # sent anew: what is told of an older one says nothing of it

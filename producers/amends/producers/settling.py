@@ -10,7 +10,17 @@ from __future__ import annotations
 from amends.schemas.codec import UnreadableRecord, decode_as
 from amends.schemas.contract import Contract
 from amends.schemas.data_flow import RULES, ids_recorded
-from amends.schemas.facts import NOT_UNDONE, Decision, Failure, Party, Resolution, StepEvent, UndoEvent, UndoStatus
+from amends.schemas.facts import (
+    CALLBACK,
+    NOT_UNDONE,
+    Decision,
+    Failure,
+    Party,
+    Resolution,
+    StepEvent,
+    UndoEvent,
+    UndoStatus,
+)
 from amends.schemas.payload import UnreadablePayload, encode_result
 from amends.tools.answers import (
     Absent,
@@ -142,6 +152,7 @@ def _undo_event(
         verified=refusal is None,  # it is the remote's own word
         evidence=_words(evidence or "a callback of the remote says so"),
         error=None if refusal is None else Failure(NOT_UNDONE, _words(refusal.reason)),
+        attributes={CALLBACK: "true"},
     )
 
 

@@ -110,6 +110,8 @@ UNSET = "unset"
 """Attribute of a step's STARTED: the fields of models among its arguments that were not set, for a re-send."""
 LATE = "late"
 """Attribute of the end of a call: its agent had stopped waiting for it, and was not told."""
+CALLBACK = "callback"
+"""Attribute of the end of an undo: it is the remote's own word, and not its handler's."""
 SCOPE = "scope"
 """Attribute of a workflow's STARTED: a mark that its scope alone has. A client that recovers may write it twice."""
 

@@ -10,12 +10,14 @@ import functools
 import inspect
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
 from pydantic.errors import PydanticSchemaGenerationError, PydanticUndefinedAnnotation
 
+from amends.schemas.payload import decoded_form
 from amends.tools.errors import ArgumentsDoNotFit, ContractError
 from amends.tools.hints import evaluated
 from amends.tools.secrecy import holds_masked, is_secret, secret_names
@@ -111,13 +113,24 @@ class Shape:
         if adapter is None:
             return value
         try:
-            return adapter.validate_python(value, by_name=True)  # as models are recorded; a remote's JSON has aliases
+            return _rebuilt(adapter, value)
         except ValidationError as error:
             found = error.errors(include_input=False, include_url=False, include_context=False)
             why = "; ".join(entry["type"].replace("_", " ") for entry in found[:3])
             raise ArgumentsDoNotFit(
                 f"{self.location}: the recorded {name!r} (a {type(value).__name__}) does not fit: {why}."
             ) from None
+
+
+def _rebuilt(adapter: TypeAdapter[Any], value: object) -> Any:
+    """A model is recorded by the names of its fields, a remote's own JSON has their aliases: names alone count where
+    they give back the record."""
+    if type(value) in (dict, list):
+        with suppress(ValidationError):
+            by_names = adapter.validate_python(value, by_name=True, by_alias=False)
+            if decoded_form(by_names) == value:
+                return by_names
+    return adapter.validate_python(value, by_name=True)
 
 
 def shape_of(function: AnyCallable, *, handler: bool = False) -> Shape:

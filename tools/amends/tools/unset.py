@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import dataclasses
 import json
-from collections.abc import Iterator, Mapping
+from collections import deque
+from collections.abc import Iterator, Mapping, Set
 from typing import cast
 
 from pydantic import BaseModel
 
-from amends.schemas.payload import DEPTH_MAX
+from amends.schemas.payload import DEPTH_MAX, canonical
 
 
 def unset_of(arguments: Mapping[str, object]) -> str:
@@ -46,9 +47,11 @@ def _models(value: object, above: tuple[int, ...]) -> Iterator[BaseModel]:
 def _parts(value: object) -> list[object]:
     if isinstance(value, BaseModel):
         return [getattr(value, name) for name in type(value).model_fields]
-    if isinstance(value, dict):
-        return list(cast("dict[object, object]", value).values())
-    if isinstance(value, list | tuple):
+    if isinstance(value, Mapping):
+        return list(cast("Mapping[object, object]", value).values())
+    if isinstance(value, Set):
+        return sorted(cast("Set[object]", value), key=canonical)
+    if isinstance(value, list | tuple | deque):
         return list(cast("list[object]", value))
     if dataclasses.is_dataclass(value):
         return [getattr(value, field.name) for field in dataclasses.fields(value)]
