@@ -10,6 +10,7 @@ import pytest
 from confluent_kafka import TopicPartition as ClientPartition
 from confluent_kafka.admin import AdminClient
 from tests.contract.engine_kafka import until
+from tests.core.agent_tools import WORLD, charge
 from tests.core.ledger import contract_of
 
 from amends.kafka.owned import HEAD
@@ -25,6 +26,7 @@ from amends.processors.start import RefoldLosesError, check_start
 from amends.processors.state import Header
 from amends.processors.terms import Terms
 from amends.processors.transactions import TransactionalEngine
+from amends.producers import Succeeded, workflow
 from amends.producers.kafka_ledger import kafka_runtime
 from amends.schemas.codec import decode, encode
 from amends.schemas.commands import Phase, UndoCommand
@@ -153,3 +155,35 @@ def test_nobody_resumes_a_workflow_whose_beginning_the_ledger_has_forgotten(
     with pytest.raises(LedgerUnavailable, match="amends workflows undo w"):
         runtime.ledger.history("w", 0, 2)
     runtime.close()
+
+
+def test_a_resumed_parent_meets_a_child_that_was_forgotten(settings: KafkaSettings, publisher: Publisher) -> None:
+    terms = Terms(settings.topics, frozenset(settings.lanes), grace_ms=3_000)  # a child begins within half of it
+    processor = ProcessorSettings(application_id=settings.topic_prefix, checkpoint_ms=50)
+    engine = TransactionalEngine(settings, processor, lambda partition: Partition(partition, terms))
+    thread, runtime = threading.Thread(target=engine.run), kafka_runtime(settings)
+    thread.start()
+    WORLD.clear()
+
+    def from_the_top() -> object:
+        with workflow("order", on_existing="resume", runtime=runtime) as order:
+            order.leave_open("1h")
+            with workflow("payment", on_existing="resume", runtime=runtime) as child:
+                paid = charge("cus_1", 1)
+        assert child.outcome == Succeeded()
+        return paid
+
+    def forgotten() -> bool:
+        passes = WorkflowEvent("order", 0, WorkflowStatus.HEARTBEAT)  # the ledger's time
+        publisher.publish_sync(settings.topics.ledger, key=b"order", value=encode(passes))
+        return (b"payment", None) in values(settings, settings.topics.workflows)
+
+    try:
+        paid = from_the_top()
+        until(forgotten, lambda: "it is not forgotten")
+        assert from_the_top() == paid
+        assert WORLD == ["charge cus_1 1"]
+    finally:
+        runtime.close()
+        engine.stop()
+        thread.join()

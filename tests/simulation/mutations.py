@@ -46,7 +46,6 @@ from amends.producers.known_steps import KnownStep
 from amends.producers.scope import Scope
 from amends.schemas import approvals, keys
 from amends.schemas.commands import Phase
-from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Party, StepStatus, UndoEvent, WorkflowStatus
 from amends.schemas.policy import Around
 
@@ -295,8 +294,7 @@ def undos_write_over_others(patch: pytest.MonkeyPatch) -> None:
 
 
 def remotes_remember_keys_for_ever(patch: pytest.MonkeyPatch) -> None:
-    for module in (rungs, undos, plan):
-        patch.setattr(module, "is_key_remembered", lambda kind, *rest: kind is Idempotency.KEY)
+    patch.setattr("amends.schemas.contract._reusable_ms", lambda *given: None)
 
 
 def what_cannot_be_undone_has_no_strict_fence(patch: pytest.MonkeyPatch) -> None:
