@@ -57,3 +57,16 @@ def test_a_remote_that_is_back_and_answers_by_callback_closes_its_breaker_and_ke
     whole.work(200)
     assert list(taken.values()) == [1] * 12
     assert not whole.partition._admission.breaker("shop.order").is_open
+
+
+def test_a_callback_of_what_was_taken_before_an_outage_closes_no_breaker(whole: Whole) -> None:
+    tokens: list[str] = []
+
+    def cancel() -> object:
+        tokens.append(current_step().callback_token())
+        return Accepted() if len(tokens) == 1 else NotUndone("503")
+
+    fail_many(whole, 6, cancel, undos_per_minute=60, attempts=20, breaker_failures=3)
+    whole.work(60)
+    whole.call_back(tokens[0], Undone())
+    assert whole.partition._admission.breaker("shop.order").is_open

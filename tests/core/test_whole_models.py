@@ -7,10 +7,11 @@ from types import MappingProxyType
 from typing import Any
 
 import pytest
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, model_validator
 from tests.core.whole import Whole, whole_pipeline
 
 from amends.tools import (
+    compensable,
     reversible,
 )
 
@@ -109,3 +110,26 @@ def test_names_and_aliases_that_cross_and_models_in_any_container_are_sent_again
         publish(frozenset([Page(title="A", name="a"), Page(title="B")]), MappingProxyType({"c": Page(title="C")}))
     whole.work(30)
     assert sent == [sent[0]] * 2
+
+
+class Charge(BaseModel):
+    cents: int
+
+    @model_validator(mode="before")
+    @classmethod
+    def _of_the_remote(cls, said: dict[str, Any]) -> dict[str, Any]:
+        return {"cents": said.pop("amount", 0)}
+
+
+def test_a_validator_that_changes_what_it_is_given_is_given_the_record(whole: Whole) -> None:
+    refunded: list[int] = []
+    pay = compensable("shop.pay")(lambda: {"amount": 500})
+
+    @pay.undo(arguments={"charge": "output"})
+    def refund(charge: Charge) -> None:
+        refunded.append(charge.cents)
+
+    with whole.failing(pay):
+        assert pay() == {"amount": 500}
+    whole.work(10)
+    assert refunded == [500]

@@ -33,7 +33,10 @@ def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
 
 
 @pytest.mark.parametrize("idempotency", ["neither", "natural"])
-def test_a_call_that_outlives_its_timeout_and_its_undo_is_undone_again(whole: Whole, idempotency: Any) -> None:
+@pytest.mark.parametrize("is_alone", [True, False])
+def test_a_call_that_outlives_its_timeout_and_its_undo_is_undone_again_unless_that_may_undo_anothers(
+    whole: Whole, idempotency: Any, is_alone: bool
+) -> None:
     granted: set[str] = set()
     lands = threading.Event()
 
@@ -47,6 +50,8 @@ def test_a_call_that_outlives_its_timeout_and_its_undo_is_undone_again(whole: Wh
         granted.discard(user)
 
     with whole.failing(grant):
+        if not is_alone:
+            grant("ada")
         grant.options(timeout="10ms")("ada")
     whole.work(20)
     assert whole.end() == ["COMPENSATED"]
@@ -54,7 +59,7 @@ def test_a_call_that_outlives_its_timeout_and_its_undo_is_undone_again(whole: Wh
     lands.set()
     wait_for(lambda: len(whole.steps("w")) > known)
     whole.work(20)
-    assert (granted, whole.end()) == (set(), ["COMPENSATED"])
+    assert (granted, whole.end()) == ((set(), ["COMPENSATED"]) if is_alone else ({"ada"}, ["TURNED", "undo_failed"]))
 
 
 @pytest.mark.parametrize("who_is_late", ["agent", "compensator"])
@@ -76,6 +81,28 @@ def test_no_call_is_sent_again_that_could_not_be_undone_any_more(whole: Whole, w
     whole.work(130, compensator=who_is_late == "agent")
     whole.work(30)
     assert (len(sent), whole.end()) == (1, ["TURNED", "unknown"])
+
+
+def test_a_call_that_is_known_to_be_there_is_asked_for_its_answer_as_long_as_it_can_be_undone(whole: Whole) -> None:
+    tokens: list[str] = []
+
+    @compensable("shop.order")
+    def order(*, key: str = KEY) -> str:
+        tokens.append(current_step().callback_token())
+        if len(tokens) == 1:
+            raise TimeoutError
+        return "o_1"
+
+    @order.undo(arguments={"id": "output"}, window="2m")
+    def cancel(id: str) -> None: ...
+
+    with whole.failing(order):
+        with suppress(TimeoutError):
+            order()
+        whole.call_back(tokens[0], Present())
+        whole.pass_by(100_000)
+    whole.work(10)
+    assert whole.end() == ["COMPENSATED"]
 
 
 def test_the_202_that_answers_a_call_sent_again_is_what_its_probe_is_asked_with(whole: Whole) -> None:
@@ -113,19 +140,25 @@ def test_a_claim_over_a_refusal_that_its_agent_was_told_stands_though_a_webhook_
     assert whole.end() == ["SUCCEEDED"]
 
 
-def test_a_claim_over_a_refusal_that_came_behind_the_timeout_is_false(whole: Whole) -> None:
+@pytest.mark.parametrize("asks_again", [False, True])
+def test_a_claim_over_a_refusal_behind_the_timeout_is_false_unless_it_was_told_since(
+    whole: Whole, asks_again: bool
+) -> None:
     answers = threading.Event()
 
     @compensable("shop.pay", refused_by=(Declined,))
     def pay() -> None:
-        assert answers.wait(30)
+        assert threading.current_thread() is threading.main_thread() or answers.wait(30)
         raise Declined
 
-    with workflow("w"), suppress(TimeoutError):
-        pay.options(timeout="10ms")()
+    with workflow("w"), suppress(Declined):
+        with suppress(TimeoutError):
+            pay.options(timeout="10ms")()
+        if asks_again:
+            pay()
     answers.set()
     wait_for(lambda: whole.statuses("w")[-1] == "shop.pay FAILED")
-    assert whole.end() == ["COMPENSATED"]
+    assert whole.end() == ["SUCCEEDED" if asks_again else "COMPENSATED"]
 
 
 def test_the_incident_of_a_claim_over_what_nobody_knows_ends_when_a_person_says_absent(whole: Whole) -> None:

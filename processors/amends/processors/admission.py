@@ -76,9 +76,10 @@ class Admission:
             name, terms = slot.key.decode(), gate.breaker_terms
             found = breakers.failed(gate.breaker, name, was.opened_at_ms, at_ms, error, terms)
             self._set_breaker(gate, found)
-        elif undo.state in CLOSED_UNDO and _is_under_way(was, at_ms) and isinstance(fact, UndoEvent):
+        elif undo.state in CLOSED_UNDO and isinstance(fact, UndoEvent):
             gate = self._tool(after.tool_name, contract)
-            self._set_breaker(gate, breakers.closed(gate.breaker, at_ms))
+            if was.state is UndoState.OPEN or _was_taken_since(was, contract, gate.breaker):
+                self._set_breaker(gate, breakers.closed(gate.breaker, at_ms))
 
     def mended(self, tool: str, by: str, at_ms: int) -> None:
         """A person says that a tool works again."""
@@ -391,6 +392,9 @@ def _goes_on(gate: Gate, begun: int, now_ms: int) -> bool:
     return gate.rate is None or gate.rate.available(now_ms) > begun
 
 
-def _is_under_way(undo: Undo, at_ms: int) -> bool:
-    """Whether a compensator is at it, or its remote, which took it to do it later."""
-    return undo.state is UndoState.OPEN or (undo.state is UndoState.DUE and at_ms < undo.accepted_until_ms)
+def _was_taken_since(undo: Undo, contract: Contract, breaker: Breaker) -> bool:
+    """Whether a remote took an undo, to do it later, since its breaker opened. That it works off what it took before
+    says nothing of whether it takes more."""
+    if undo.state is not UndoState.DUE or contract.undo is None or not breaker.is_open:
+        return False
+    return undo.accepted_until_ms - contract.undo.accepted_ms >= breaker.opened_at_ms

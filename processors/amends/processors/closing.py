@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from amends.processors import acknowledging, asking, attempts, failing
-from amends.processors.state import TURNED_PHASES, Standing, Step, UndoState, replace, standing
+from amends.processors.state import TURNED_PHASES, AttemptState, Standing, Step, UndoState, replace, standing
 from amends.processors.workflow import Workflow
 from amends.schemas.commands import Phase
 
@@ -67,12 +67,17 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
     """
     if step.number in workflow.condemned or standing(step) is not Standing.ABSENT:
         return False
-    if not any(a.absent for a in step.attempts):
+    if not any(a.absent for a in step.attempts) or _was_refused(step):
         return False
     return not any(
         other.tool_name == step.tool_name
         and (other.call_digest == step.call_digest or not (other.call_digest and step.call_digest))
         and other.first_offset > step.first_offset
-        and standing(other) is Standing.PRESENT
+        and (standing(other) is Standing.PRESENT or _was_refused(other))
         for other in workflow.steps
     )
+
+
+def _was_refused(step: Step) -> bool:
+    """Whether the last that its agent heard of a call is that it was refused."""
+    return any(last.state is AttemptState.FAILED and not last.absent for last in step.attempts[-1:])

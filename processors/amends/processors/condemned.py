@@ -10,6 +10,7 @@ from amends.processors import attempts, children, covered_order, elsewhere, undo
 from amends.processors.ladder import Rung, climb
 from amends.processors.state import (
     ABSENT,
+    ATTEMPT_SUCCEEDED,
     CLOSED_UNDO,
     NOWHERE,
     PRESENT,
@@ -21,6 +22,7 @@ from amends.processors.state import (
     UndoState,
     arguments_of,
     has_open_attempt,
+    may_touch_the_same,
     owed,
     replace,
     settles_at_ms,
@@ -28,7 +30,7 @@ from amends.processors.state import (
 )
 from amends.processors.workflow import Workflow
 from amends.schemas.commands import Phase
-from amends.schemas.contract import DECLARED, Contract, Effect
+from amends.schemas.contract import COMPARE, DECLARED, Contract, Effect, Idempotency
 
 REVIVABLE = frozenset({"unknown", "arguments_missing", "unclassified", "no_undo"})
 """Given up on for want of something that may still come: certainty, an output, or the STARTED with the contract."""
@@ -201,6 +203,9 @@ def _with_undo(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     due = undos.with_undo_due(step, at_ms)
     obstacle = _obstacle(workflow, step, at_ms)
     if obstacle is None:
+        if _may_undo_anothers(workflow, step):
+            why = "its success was heard behind its undo, and to undo it again may take back what another call has done"
+            return undos.with_undo_dead(due, undos.UNDO_FAILED, f"{step.tool_name}: {why}", offset, at_ms)
         if undo is not None and elsewhere.raced_its_undo(step):
             why = "it was sent again while it was being undone, and may be there anew or gone"
             return elsewhere.doubted(due, workflow.contract_of(step), why, offset, at_ms)
@@ -211,6 +216,19 @@ def _with_undo(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     if kind == "resend":
         return step
     return undos.with_undo_dead(due, kind, reason, offset, at_ms)
+
+
+def _may_undo_anothers(workflow: Workflow, step: Step) -> bool:
+    """Whether nobody knows on which side of its natural undo a call has landed, and another is about the same thing."""
+    undo, contract = step.undo, workflow.contract_of(step)
+    if undo is None or undo.state is not UndoState.UNDONE or contract is None or contract.undo is None:
+        return False
+    if contract.undo.idempotency is not Idempotency.NATURAL or contract.restores == COMPARE:
+        return False
+    if any(a.state is ATTEMPT_SUCCEEDED and a.started_offset >= undo.covered_before for a in step.attempts):
+        return False
+    others = (other for other in workflow.steps if other.number != step.number and standing(other) is not ABSENT)
+    return any(may_touch_the_same(step, other) for other in others)
 
 
 def _revived(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:

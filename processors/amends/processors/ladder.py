@@ -25,6 +25,7 @@ from amends.processors.state import (
     arguments_of,
     asked_from_ms,
     settles_at_ms,
+    standing,
 )
 from amends.processors.windows import warned_at_ms
 from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency
@@ -103,6 +104,8 @@ def resent_until_ms(step: Step, contract: Contract) -> int | None:
     """Return from when on a call is not sent again, None if never: its remote forgets the key, or the window is about
     to close in which what the call may make then can be undone."""
     closing_ms, reusable_ms = warned_at_ms(step, contract), contract.call.key_reusable_ms
+    if contract.call.idempotency is Idempotency.KEY and standing(step) is Standing.PRESENT:
+        closing_ms = None  # it makes nothing, and only brings the answer
     if contract.call.idempotency is not Idempotency.KEY or reusable_ms is None:
         return closing_ms
     forgets_ms = step.first_at_ms + reusable_ms

@@ -28,6 +28,7 @@ from amends.processors.state import (
     arguments_of,
     intent_offset,
     is_key_remembered,
+    may_touch_the_same,
     owed,
     standing,
 )
@@ -235,17 +236,9 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
 
 
 def _is_overwritten(workflow: Workflow, step: Step) -> bool:
-    """Whether a later call whose undo was given up on may have written the same: it shares a resource with this one,
-    or, where none are known, is of its tool. What a child has written nobody knows here."""
-    touches = set(() if step.flow is None else step.flow.touches)
-    for later in workflow.troubled_steps():
-        if later.first_offset <= step.first_offset or later.undo is None or later.undo.state is not UNDO_DEAD:
-            continue
-        theirs = () if later.flow is None else later.flow.touches
-        is_same = touches.intersection(theirs) if touches and theirs else later.tool_name == step.tool_name
-        if is_same or later.child is not None:
-            return True
-    return False
+    """Whether a later call whose undo was given up on may have written the same."""
+    dead = (other for other in workflow.troubled_steps() if other.undo is not None and other.undo.state is UNDO_DEAD)
+    return any(other.first_offset > step.first_offset and may_touch_the_same(step, other) for other in dead)
 
 
 def _probe(workflow: Workflow, step: Step, contract: Contract, as_of: int, now_ms: int) -> ProbeCommand:

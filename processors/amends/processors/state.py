@@ -355,6 +355,13 @@ def intent_offset(step: Step) -> int:
     return step.first_offset if len(step.attempts) == 1 else min(first_sent(step), step.first_offset)
 
 
+def may_touch_the_same(one: Step, other: Step) -> bool:
+    """Whether two calls share a resource or, where none are known, are of one tool. What a child does nobody knows."""
+    ours, theirs = (() if step.flow is None else step.flow.touches for step in (one, other))
+    is_same = not set(ours).isdisjoint(theirs) if ours and theirs else one.tool_name == other.tool_name
+    return is_same or other.child is not None
+
+
 def is_covered(attempt: Attempt, undo: Undo) -> bool:
     """Whether a closed undo speaks for this attempt: it had ended before the undo started."""
     return attempt.ended_offset != NOWHERE and attempt.ended_offset < undo.covered_before

@@ -11,6 +11,7 @@ import inspect
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
@@ -127,9 +128,10 @@ def _rebuilt(adapter: TypeAdapter[Any], value: object) -> Any:
     they give back the record."""
     if type(value) in (dict, list):
         with suppress(ValidationError):
-            by_names = adapter.validate_python(value, by_name=True, by_alias=False)
+            by_names = adapter.validate_python(deepcopy(value), by_name=True, by_alias=False)  # it may change it
             if decoded_form(by_names) == value:
                 return by_names
+        value = deepcopy(value)  # it may be the very object that the agent gets
     return adapter.validate_python(value, by_name=True)
 
 
