@@ -20,7 +20,7 @@ from amends.producers.runtime import Runtime
 from amends.producers.settings import ProducerSettings
 from amends.producers.testing import MemoryLedger
 from amends.schemas.codec import decode, encode
-from amends.schemas.commands import Command, Phase, UndoCommand, WorkflowEcho
+from amends.schemas.commands import Command, Incident, Phase, UndoCommand, WorkflowEcho
 from amends.schemas.facts import Fact, StepEvent, UndoEvent, UndoStatus, WorkflowEvent
 
 
@@ -32,6 +32,7 @@ class FoldedLedger(MemoryLedger):
         self.partition = Partition(0, Terms(lanes=frozenset({"default", "shop"})))
         self.undoing = True
         self.undone: list[str] = []  # step ids, in the order they were undone
+        self.incidents: dict[str, Incident] = {}  # as they were told last
         self._waiting: list[Command] = []
         self._entries: list[Entry] = []
 
@@ -61,6 +62,8 @@ class FoldedLedger(MemoryLedger):
             sent = None if emission.value is None else decode(emission.value)
             if isinstance(sent, WorkflowEcho) and self.answering:
                 self.echo(sent)
+            elif isinstance(sent, Incident):
+                self.incidents[sent.incident_id] = sent
             elif isinstance(sent, Command):
                 self._waiting.append(sent)
             elif isinstance(sent, WorkflowEvent):

@@ -19,6 +19,8 @@ from amends.compensators import effects
 from amends.compensators.decide import decide
 from amends.compensators.handlers import Handlers, PastStep
 from amends.compensators.invocation import Invocation, invoke
+from amends.console.rulings import Ruling, resolutions
+from amends.console.steps import Placed
 from amends.producers import ProducerSettings, Runtime, clock, workflow
 from amends.producers.callback_settings import CallbackSettings
 from amends.producers.callbacks import CallbackDoor
@@ -81,6 +83,14 @@ class Whole(FoldedLedger):
         """A person has everything tried again that was given up on."""
         for step_id in dict.fromkeys(fact.step_id for fact in reversed(self.steps("w"))):
             self.add(Resolution("w", Decision.RETRY, Party.PERSON, "ann", step_id=step_id))
+
+    def rule(self, kind: str, decision: Decision, *, by: str = "ann", arguments: bytes | None = None) -> None:
+        """A person decides on the first open incident of a kind, as the command line has it."""
+        incident = next(each for each in self.incidents.values() if each.kind == kind and each.closed_at_ms is None)
+        placed = [Placed(offset, 0, fact) for offset, fact in enumerate(self.all_facts())]
+        ruling = Ruling(decision, by, "looked", arguments=arguments)
+        for fact in resolutions(incident, ruling, phase=self.phase("w"), placed=placed, unread=(), now_ms=self.now_ms):
+            self.add(fact)
 
     def end(self) -> list[str]:
         """Return the phase, and the kinds of the open incidents."""

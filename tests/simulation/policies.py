@@ -162,7 +162,7 @@ class _Account:
         was, now = (open_trouble(header.troubles, "unfinished") for header in (before, seen.header))
         too_often = self._failures > policy.finish_attempts_max
         too_late = seen.at_ms >= self._since_ms + policy.finish_within_ms
-        if was is None and now is not None and not (self._is_vacant and (too_often or too_late)):
+        if was is None and now is not None and not ((self._is_vacant and too_often) or (self._since_ms and too_late)):
             yield "a person is asked to have it finished, and others may still do that"
         if self._is_vacant and too_often and now is None:
             yield f"{self._failures} agents failed to finish it, and nobody is told"

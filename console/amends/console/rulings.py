@@ -15,6 +15,7 @@ from amends.schemas.decisions import (
     ACKNOWLEDGED,
     BREAKER_OPEN,
     KIND,
+    OWED,
     TOOL_MENDED,
     UNCONFIRMED,
     confirming,
@@ -84,9 +85,11 @@ def _facts(
         return [_resolution(incident, ruling, now_ms, unread_offset=o) for o in _to_rule_on(incident, unread, placed)]
     if ruling.decision in EVIDENCE:
         return [_resolution(incident, ruling, now_ms, attempts=_attempts(incident, ruling, placed))]
-    if incident.kind == "unknown" and phase is Phase.FINISHING:
+    if incident.kind == "window_closing" and _is_called(incident, placed):
+        raise Refused("the call has not ended yet, and what it does from now on would be undone: decide when it has")
+    if incident.kind == "unknown" and phase in (Phase.RUNNING, Phase.FINISHING) and OWED not in incident.attributes:
         raise Refused(
-            "its agent claims success and waits for this call, so there is no undo to rule on: find out whether the "
+            "the workflow is to succeed and waits for this call, so there is no undo to rule on: find out whether the "
             "call happened, then say present or mark-absent"
         )
     return [_resolution(incident, ruling, now_ms)]
@@ -128,7 +131,7 @@ def _attempts(incident: Incident, ruling: Ruling, placed: Sequence[Placed]) -> t
     if row is None:
         raise Refused("the ledger no longer holds the calls of this step: mark its undo, or accept the loss")
     ends = {end for _, end in row.attempts}
-    if StepStatus.SUCCEEDED in ends or row.evidence == Decision.PRESENT:
+    if StepStatus.SUCCEEDED in ends or (row.evidence == Decision.PRESENT and UNCONFIRMED not in incident.attributes):
         raise Refused(f"it is known that {row.tool} happened: mark it undone, or accept the loss")
     if StepStatus.STARTED in ends:
         raise Refused(f"a call of {row.tool} has not ended yet: decide when it has")
@@ -137,6 +140,11 @@ def _attempts(incident: Incident, ruling: Ruling, placed: Sequence[Placed]) -> t
             f"it is known how each call of {row.tool} ended, so there is no {word_of(ruling.decision)} to say"
         )
     return _names(row)
+
+
+def _is_called(incident: Incident, placed: Sequence[Placed]) -> bool:
+    rows = (row for row in steps_of(placed) if row.step_id == incident.step_id)
+    return any(end is StepStatus.STARTED for row in rows for _, end in row.attempts)
 
 
 def _names(row: StepRow) -> tuple[str, ...]:

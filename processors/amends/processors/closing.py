@@ -67,13 +67,15 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
     """
     if step.number in workflow.condemned or standing(step) is not Standing.ABSENT:
         return False
-    if not any(a.absent for a in step.attempts) or _was_refused(step):
+    absent = {a.state for a in step.attempts if a.absent}
+    is_late_refusal = absent == {AttemptState.FAILED}  # no news to an agent that has asked again, and was refused
+    if not absent or (is_late_refusal and _was_refused(step)):
         return False
     return not any(
         other.tool_name == step.tool_name
         and (other.call_digest == step.call_digest or not (other.call_digest and step.call_digest))
         and other.first_offset > step.first_offset
-        and (standing(other) is Standing.PRESENT or _was_refused(other))
+        and (standing(other) is Standing.PRESENT or (is_late_refusal and _was_refused(other)))
         for other in workflow.steps
     )
 

@@ -29,7 +29,6 @@ from amends.processors.state import (
     standing,
 )
 from amends.processors.workflow import Workflow
-from amends.schemas.commands import Phase
 from amends.schemas.contract import COMPARE, DECLARED, Contract, Effect, Idempotency
 
 REVIVABLE = frozenset({"unknown", "arguments_missing", "unclassified", "no_undo"})
@@ -39,6 +38,8 @@ REVIVABLE = frozenset({"unknown", "arguments_missing", "unclassified", "no_undo"
 def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
     """Replace a step, and bring it on if it is condemned, and with it those that wait for it."""
     number = step.number
+    if step.troubles and step.undo is None and standing(step) in (PRESENT, ABSENT):  # the workflow had waited for it
+        step = attempts.without_trouble(step, "unknown", at_ms, "it came to light")
     before = workflow.steps[number].undo if number < len(workflow.steps) else None
     workflow.put(step)
     if workflow.coverage.is_used:
@@ -183,7 +184,7 @@ def _given_up_in_vain(step: Step, at_ms: int) -> Step:
     """What was given up on turned out not to be there: the incident is over."""
     undo = step.undo
     if undo is None or undo.state is not UndoState.DEAD:
-        return attempts.without_trouble(step, "unknown", at_ms, "proven absent")  # a claim of success had asked
+        return step
     for trouble in step.troubles:
         step = attempts.without_trouble(step, trouble.kind, at_ms, "proven absent")
     if undo.started:
@@ -237,8 +238,10 @@ def _revived(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     assert undo is not None
     if undo.started or all(t.kind not in REVIVABLE or t.closed_at_ms for t in step.troubles):
         return step
-    if _obstacle(workflow, step, at_ms) is not None:
-        return step
+    if (obstacle := _obstacle(workflow, step, at_ms)) is not None:
+        kind, reason = obstacle
+        known = attempts.without_trouble(step, "unknown", at_ms, "it came to light")
+        return step if known is step or kind == "resend" else undos.with_undo_dead(known, kind, reason, offset, at_ms)
     for trouble in step.troubles:
         step = attempts.without_trouble(step, trouble.kind, at_ms, "it came to light")
     return replace(step, undo=replace(undo, state=UndoState.DUE, not_before_ms=at_ms, version=undo.version + 1))
@@ -290,5 +293,5 @@ def leave_ladder(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Non
     elif rung is Rung.INCIDENT and condemned:
         due = undos.with_undo_due(step, at_ms)
         put(workflow, undos.with_undo_dead(due, "unknown", reason, offset, at_ms), offset, at_ms)
-    elif rung is Rung.INCIDENT and workflow.header.phase is Phase.FINISHING:
+    elif rung is Rung.INCIDENT and workflow.waits_to_know(step):
         put(workflow, attempts.with_trouble(step, "unknown", reason, offset, at_ms), offset, at_ms)

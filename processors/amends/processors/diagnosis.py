@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from amends.processors.policies import finish_due_ms
+from amends.processors.policies import finish_due_ms, is_being_finished
 from amends.processors.state import TURNED_PHASES, Header, in_words
 from amends.processors.timers import Silences
 from amends.schemas.commands import Phase
@@ -91,8 +91,7 @@ def ran_out(header: Header, fact: Timeout, silences: Silences, at_ms: int) -> st
         if header.phase is not Phase.RUNNING or fact.armed_offset != header.armed_offset:
             return None
         if header.is_vacant:
-            so_long = f"{(at_ms - header.finishing_since_ms) / 1000:g} s"
-            return f"nobody has finished it for {so_long} past its pivot" if at_ms >= finish_due_ms(header) else None
+            return _unfinished(header, at_ms)
         due_ms = silences.heartbeat_due_ms(header.armed_at_ms, header.lease_ms, at_ms)
         silent_s = (at_ms - header.armed_at_ms) / 1000
         return (
@@ -102,6 +101,13 @@ def ran_out(header: Header, fact: Timeout, silences: Silences, at_ms: int) -> st
         )
     if header.phase not in (Phase.RUNNING, Phase.FINISHING):
         return None  # proposed before the end and appended behind it: what succeeded stays
+    if is_being_finished(header):
+        return _unfinished(header, at_ms)
     if header.finishing_since_ms or header.deadline_ms is None or at_ms < header.started_at_ms + header.deadline_ms:
         return None
     return f"the deadline of {header.deadline_ms / 1000:g} s passed" if fact.kind is TimeoutKind.DEADLINE else None
+
+
+def _unfinished(header: Header, at_ms: int) -> str | None:
+    so_long = f"{(at_ms - header.finishing_since_ms) / 1000:g} s"
+    return f"nobody has finished it for {so_long} past its pivot" if at_ms >= finish_due_ms(header) else None

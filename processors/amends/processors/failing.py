@@ -104,13 +104,15 @@ def count_failed_call(workflow: Workflow, step: Step, fact: StepEvent, offset: i
 
 def _vacate(workflow: Workflow, reason: str, offset: int, at_ms: int) -> None:
     here = turning.Target(offset, "past its pivot nothing is undone: it waits for an agent that finishes it")
-    turning.turn(workflow, reason, offset, at_ms, here)
+    is_too_often = len(workflow.header.turns) >= turning.TURNS_MAX
+    if is_too_often:  # the next turn would be of the whole: the epoch goes on instead, and a person is asked
+        workflow.put_header(replace(workflow.header, phase=Phase.RUNNING, turned_at_ms=at_ms, failed_calls=()))
+    else:
+        turning.turn(workflow, reason, offset, at_ms, here)
     header = workflow.header
-    if workflow.is_turned:  # it had been turned too often
-        return
     failures = header.finish_attempts + 1
     since_ms = header.finishing_since_ms or at_ms
     workflow.put_header(replace(header, is_vacant=True, finish_attempts=failures, finishing_since_ms=since_ms))
     most = policy_of(header).finish_attempts_max
-    if failures > most:
+    if failures > most or is_too_often:
         workflow.with_trouble("unfinished", f"{failures} agents failed to finish it; the last: {reason}", offset, at_ms)

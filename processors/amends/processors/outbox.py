@@ -26,6 +26,7 @@ from amends.schemas.commands import (
     UndoCommand,
 )
 from amends.schemas.contract import lane_of
+from amends.schemas.decisions import OWED
 from amends.schemas.envelope import headers_of
 from amends.schemas.facts import Carry, Timeout
 from amends.schemas.keys import incident_id, undo_key
@@ -134,6 +135,8 @@ class Outbox:
         state, _, waits_from = _told(trouble, waiting)
         detail = story.incident_detail(workflow, step, trouble, name)
         asked = approving.attributes_of(step) if step is not None and trouble.kind == TROUBLE else {}
+        if step is not None and trouble.kind == "unknown" and step.undo is not None:
+            asked = {OWED: "true"}
         contract = workflow.contract_of(step) if step is not None else None
         incident = Incident(
             incident_id=name,

@@ -218,7 +218,7 @@ class Partition:
         sent = slot.sent
         assert sent is not None
         made = None
-        if workflow.owing or workflow.header.phase is _FINISHING:
+        if workflow.owing or workflow.header.phase is _FINISHING or workflow.header.is_vacant:
             made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands)
         self._admission.look(slot, workflow)
         if made is not None and made.is_held_up:

@@ -34,7 +34,7 @@ from amends.processors.state import (
 )
 from amends.processors.undos import forgotten_at_ms, shows_whether_undone
 from amends.processors.workflow import Workflow
-from amends.schemas.commands import Command, Phase, ProbeCommand, ResendCommand, UndoCommand, UndoEntry
+from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.contract import COMPARE, Contract, Idempotency, UndoTerms, lane_of
 from amends.schemas.keys import forward_key, undo_key
 
@@ -73,7 +73,7 @@ def plan(
     if header.observe:
         return made
     asked = _asked(workflow, fresh, now_ms, made) if workflow.probes.known else []
-    if asked and header.phase is Phase.FINISHING:
+    if asked:
         made.commands.extend(_probe(workflow, s, c, as_of, now_ms) for s, c in asked if s.number not in workflow.owing)
     if workflow.owing and not _is_commanded(workflow, fresh, now_ms, made):
         made.commands.extend(_probe(workflow, s, c, as_of, now_ms) for s, c in asked if s.number in workflow.owing)
@@ -89,7 +89,8 @@ def _asked(
     if now_ms < probes.asked_at_ms:  # the clock went back: what was put off may have been commanded again since
         probes.ask_anew()
     probes.asked_at_ms = now_ms
-    probes.refresh(now_ms, phase, lambda number: _probe_due(workflow, workflow.steps[number], now_ms))
+    under = (phase, workflow.header.is_vacant)
+    probes.refresh(now_ms, under, lambda number: _probe_due(workflow, workflow.steps[number], now_ms))
     asked: list[tuple[Step, Contract]] = []
     for number in sorted(probes.due(now_ms)):
         step = workflow.steps[number]
@@ -142,7 +143,7 @@ def _probe_due(workflow: Workflow, step: Step, now_ms: int) -> Due:
     if contract is None or contract.probe is None or step.number not in workflow.unsure:
         return NEVER
     condemned = step.number in workflow.condemned
-    if step.number not in workflow.owing and (condemned or workflow.header.phase is not Phase.FINISHING):
+    if step.number not in workflow.owing and (condemned or not workflow.waits_to_know(step)):
         return NEVER
     what = owed(step, contract) if condemned else standing(step)
     if what is not Standing.UNKNOWN:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from amends.processors.state import Header
+from amends.schemas.commands import Phase
 from amends.schemas.policy import DEFAULT, Policy, UnreadablePolicy, decode_policy
 
 POLICY_BYTES_MAX = 4_096
@@ -37,3 +38,11 @@ def policy_trouble(header: Header) -> str | None:
 def finish_due_ms(header: Header) -> int:
     """Return when a workflow past its pivot must be finished, or a person is asked."""
     return header.finishing_since_ms + policy_of(header).finish_within_ms
+
+
+def is_being_finished(header: Header) -> bool:
+    """Whether an agent is at a workflow that has failed past its pivot, and nobody was told that its time is over."""
+    if not header.finishing_since_ms or header.is_vacant or header.phase is not Phase.RUNNING:
+        return False
+    told = (trouble.closed_at_ms for trouble in header.troubles if trouble.kind == "unfinished")
+    return all(closed_ms is not None and closed_ms < finish_due_ms(header) for closed_ms in told)

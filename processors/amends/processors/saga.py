@@ -329,7 +329,7 @@ def _fold_timeout(workflow: Workflow, fact: Timeout, offset: int, at_ms: int, si
             reason = diagnosis.ran_out(workflow.header, fact, silences, at_ms)
             if reason is None:
                 return
-            if workflow.header.is_vacant and fact.kind is TimeoutKind.HEARTBEAT:
+            if workflow.header.is_vacant or (workflow.header.finishing_since_ms and fact.kind is TimeoutKind.DEADLINE):
                 workflow.with_trouble("unfinished", reason, offset, at_ms)
                 return
             by = FailedBy.SILENCE if fact.kind is TimeoutKind.HEARTBEAT else FailedBy.DEADLINE

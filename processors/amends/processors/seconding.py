@@ -15,7 +15,7 @@ import dataclasses
 from amends.processors import acknowledging
 from amends.processors.policies import policy_of
 from amends.processors.state import Header, Step, Trouble, Unconfirmed, in_words, replace
-from amends.processors.undos import is_of_version
+from amends.processors.undos import is_of_version, undo_ruled_on
 from amends.processors.workflow import Workflow
 from amends.schemas import approvals
 from amends.schemas.decisions import ACKNOWLEDGED, KIND, UNCONFIRMED, UNCONFIRMED_BY, is_same_person
@@ -100,7 +100,8 @@ def _stands(workflow: Workflow, step: Step | None, fact: Resolution, at_ms: int)
         approval = step.approval if step is not None else None
         return approval is not None and not approvals.refusal(approval, fact, workflow.header.epoch, at_ms)
     if fact.decision in _ON_AN_UNDO:
-        return step is not None and step.undo is not None and is_of_version(fact, step.undo)
+        undo = None if step is None else undo_ruled_on(step)
+        return undo is not None and is_of_version(fact, undo)
     return True
 
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from amends.processors.agenda import Due
 from amends.processors.ladder import Rung, climb, last_end_offset, span_of
-from amends.processors.policies import finish_due_ms
+from amends.processors.policies import finish_due_ms, is_being_finished
 from amends.processors.state import (
     ATTEMPT_OPEN,
     CLOSED_UNDO,
@@ -61,6 +61,9 @@ def armed(workflow: Workflow, silences: Silences, now_ms: int) -> Iterator[Armed
         due_ms = header.started_at_ms + header.deadline_ms
         name = (TimeoutKind.DEADLINE, header.started_offset, None, None, None, None)
         yield Armed(due_ms, header.lease_ms, name, header.epoch)
+    elif is_being_finished(header):
+        name = (TimeoutKind.DEADLINE, header.started_offset, None, None, None, None)
+        yield Armed(finish_due_ms(header), header.lease_ms, name, header.epoch)
     leased = sorted(number for _, number in workflow.leases.upcoming(now_ms))
     for number in leased:
         yield from _of_attempts(workflow.steps[number])
@@ -97,7 +100,7 @@ def _refresh_ladders(workflow: Workflow, now_ms: int) -> None:
         timer = _of_ladder(workflow, step, now_ms)
         return Due(None if timer is None else timer.due_ms, *span_of(step, _climbed(workflow, step), now_ms))
 
-    workflow.ladders.refresh(now_ms, (header.phase is _FINISHING, header.observe, header.epoch), look)
+    workflow.ladders.refresh(now_ms, (header.phase is _FINISHING, header.is_vacant, header.observe, header.epoch), look)
 
 
 def soonest_ms(
@@ -110,7 +113,7 @@ def soonest_ms(
             the proposals are what splits the silence of a lone dead agent.
     """
     header = workflow.header
-    if proposed or header.troubles or header.deadline_ms is not None or header.is_vacant:
+    if proposed or header.troubles or header.deadline_ms is not None or header.finishing_since_ms:
         timers = armed(workflow, silences, now_ms)
         return min((proposed.get(timer.name, timer.due_ms) for timer in timers), default=None)
     # What is armed for most workflows needs no names: the heartbeat, leases of calls and undos, the next window
@@ -188,7 +191,7 @@ def _of_ladder(workflow: Workflow, step: Step, now_ms: int) -> Armed | None:
     condemned = number in workflow.climbing and not header.observe
     if not condemned:
         awaited = number in workflow.unsure and (header.observe or number not in workflow.condemned)
-        if header.phase is not _FINISHING or not awaited:
+        if not awaited or not workflow.waits_to_know(step):
             return None
         if any(t.kind == "unknown" and t.closed_at_ms is None for t in step.troubles):
             return None

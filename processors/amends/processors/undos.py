@@ -50,7 +50,7 @@ from amends.processors.state import (
     is_key_remembered,
     replace,
 )
-from amends.processors.windows import is_closed
+from amends.processors.windows import is_closed, warning
 from amends.schemas.contract import COMPARE, Contract, Idempotency, UndoTerms
 from amends.schemas.facts import (
     ACCEPTED,
@@ -153,7 +153,7 @@ def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) 
 
 def fold_ruling(step: Step, fact: Resolution, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Return the step after a person's ruling on its undo. One taken on another version does nothing."""
-    undo = step.undo
+    undo = undo_ruled_on(step)
     if undo is None or not is_of_version(fact, undo):
         return step
     if fact.decision is Decision.RETRY:
@@ -165,6 +165,12 @@ def fold_ruling(step: Step, fact: Resolution, contract: Contract | None, offset:
     if undo.state is UndoState.OPEN:
         return replace(step, undo=replace(undo, pending=fact.decision.value, pending_by=fact.by))
     return _ruled(step, replace(undo, pending=fact.decision.value, pending_by=fact.by), offset, at_ms)
+
+
+def undo_ruled_on(step: Step) -> Undo | None:
+    """Return the undo that a person's ruling is about. He is warned of a window before one is due, too."""
+    warned = warning(step) if step.undo is None else None
+    return step.undo if warned is None else replace(BLANK_UNDO, version=warned.version)
 
 
 def is_of_version(fact: Resolution, undo: Undo) -> bool:

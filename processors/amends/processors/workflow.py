@@ -40,7 +40,8 @@ from amends.processors.state import (
     standing,
 )
 from amends.processors.windows import Timetable, closes_at_ms, next_at_ms
-from amends.schemas.contract import Around, Contract, Effect
+from amends.schemas.commands import Phase
+from amends.schemas.contract import Around, Contract, Effect, Idempotency
 
 _SETS = ("live", "unsure", "undoing", "troubled", "asked", "condemned", "owing", "climbing", "spared")
 (
@@ -112,6 +113,14 @@ class Workflow:
     def expected(self) -> set[int]:
         """Return the steps that are open or unknown and that nobody wants undone."""
         return self.unsure - self.condemned
+
+    def waits_to_know(self, step: Step) -> bool:
+        """Whether a call that nobody wants undone climbs the ladder: success is claimed over it, or the agent that is
+        to finish the workflow can't send it again."""
+        if not self.header.is_vacant:
+            return self.header.phase is Phase.FINISHING
+        contract = self.contract_of(step)
+        return contract is not None and contract.call.idempotency is Idempotency.NEITHER
 
     def contract_of(self, step: Step) -> Contract | None:
         return self.contracts.get(step.contract) if step.contract else None

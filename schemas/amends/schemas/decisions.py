@@ -51,6 +51,9 @@ it is (`accept_loss`). Kinds that are neither here nor above close by themselves
 KIND = "incident_kind"
 """Attribute of a Resolution that acknowledges: the kind of the incident, whose workflow and step the fact names."""
 
+OWED = "owed"
+"""Attribute of an incident `unknown`: its call is to be undone, though the workflow may go on."""
+
 TOOL_MENDED = "tool"
 """Attribute of a Resolution that is about no workflow: the tool that works again, a person says (`mended_key`)."""
 

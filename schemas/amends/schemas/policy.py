@@ -81,6 +81,15 @@ class Policy:
                 raise ValueError(f"policy: {name} is a number, 0 or more, not {value!r}")
         if not isinstance(self.parallel_undos, bool):
             raise TypeError(f"policy: parallel_undos is True or False, not {self.parallel_undos!r}")
+        words = [
+            ("around_waiting", Around, self.around_waiting),
+            ("before_irreversible", Around, self.before_irreversible),
+            ("past_pivot", PastPivot, self.past_pivot),
+            *(("failed_by", FailedBy, each) for each in self.failed_by),
+        ]
+        for name, known, word in words:
+            if word not in list(known):
+                raise ValueError(f"policy: {name} is of {', '.join(known)}, not {word!r}")
         alone = sorted(set(self.second_person) - SECONDED)
         if alone:
             raise ValueError(f"policy: second_person is of {', '.join(sorted(SECONDED))}, not {', '.join(alone)}")

@@ -1,0 +1,164 @@
+"""What people decide, and workflows that are to be finished: from the declaration to the world."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from tests.core.whole import Whole, whole_pipeline
+
+from amends.console.rulings import Refused
+from amends.processors.turning import TURNS_MAX
+from amends.producers import workflow
+from amends.schemas.facts import Decision
+from amends.schemas.policy import PastPivot, Policy
+from amends.tools import (
+    Absent,
+    NotConfirmed,
+    Present,
+    Unknown,
+    compensable,
+    irreversible,
+)
+
+
+@pytest.fixture
+def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
+    yield from whole_pipeline(monkeypatch)
+
+
+FINISH = Policy(past_pivot=PastPivot.FINISH, finish_within_ms=100_000)
+
+
+class Shop:
+    """Its first `losing` charges have no answer."""
+
+    def __init__(
+        self, whole: Whole, *, losing: int = 1, probe: Callable[[], Any] | None = None, **declared: Any
+    ) -> None:
+        self.charges = 0
+        self.refunds: list[str] = []
+
+        @compensable("shop.charge", **declared)
+        def charge() -> str:
+            self.charges += 1
+            if self.charges <= losing:
+                raise TimeoutError
+            return "ch_1"
+
+        @charge.undo(arguments={"id": "output"}, window="10m")
+        def refund(id: str) -> None:
+            self.refunds.append(id)
+
+        if probe is not None:
+            charge.probe(backoff_cap="5s")(probe)
+        self.charge, self.ship = charge, irreversible("shop.ship")(lambda: None)
+        whole.tools.add(charge)
+
+    def finish(self) -> None:
+        with suppress(TimeoutError), workflow("w", policy=FINISH, on_existing="resume"):
+            self.ship()
+            self.charge()
+
+
+@pytest.mark.parametrize("people", [["ann"], ["ann", "bob"]])
+def test_what_is_undone_by_hand_before_its_window_closes_is_not_undone_again(whole: Whole, people: list[str]) -> None:
+    answers: list[object] = [Unknown("pending")]
+    shop = Shop(whole, probe=lambda: answers[-1], done_within="2h", second_person=["mark_undone"] if people[1:] else [])
+    with whole.failing():
+        shop.charge()
+    whole.work(460)
+    for person in people:
+        assert whole.end() == ["TURNED", "window_closing"]
+        whole.rule("window_closing", Decision.MARK_UNDONE, by=person)
+    answers.append(Present("ch_1"))
+    whole.work(30)
+    assert (shop.refunds, whole.end()) == ([], ["COMPENSATED"])
+
+
+def test_two_people_say_present_and_are_then_asked_for_what_is_missing(whole: Whole) -> None:
+    shop = Shop(whole, second_person=["present"])
+    with whole.failing():
+        shop.charge()
+    whole.work(20)
+    for person in ("ann", "bob"):
+        whole.rule("unknown", Decision.PRESENT, by=person)
+    assert whole.end() == ["TURNED", "arguments_missing"]
+    whole.rule("arguments_missing", Decision.EDIT_ARGS, arguments=b'{"id":"ch_9"}')
+    whole.work(10)
+    assert (shop.refunds, whole.end()) == (["ch_9"], ["COMPENSATED"])
+
+
+def test_of_two_calls_that_a_claim_waits_for_each_incident_ends_when_it_is_decided(whole: Whole) -> None:
+    shop = Shop(whole, losing=2)
+    with workflow("w"):
+        for _ in range(2):
+            with suppress(TimeoutError):
+                shop.charge()
+    whole.work(20)
+    whole.rule("unknown", Decision.PRESENT)
+    assert whole.end() == ["FINISHING", "unknown"]
+
+
+def test_the_loss_of_what_was_to_be_undone_can_be_accepted_while_a_claim_waits_for_it(whole: Whole) -> None:
+    shop = Shop(whole)
+    with workflow("w", lease="1h") as wf:
+        wf.savepoint("begun")
+        with suppress(TimeoutError):
+            shop.charge()
+        with suppress(NotConfirmed):
+            wf.undo_to("begun", within="1ms")
+        whole.work(20)
+        wf.undo_to("begun")
+    whole.rule("unknown", Decision.ACCEPT_LOSS)
+    assert whole.end() == ["SUCCEEDED"]
+
+
+@pytest.mark.parametrize("has_probe", [True, False])
+def test_past_its_pivot_what_is_unknown_is_found_out_for_who_finishes_it(whole: Whole, has_probe: bool) -> None:
+    shop = Shop(whole, probe=(lambda: Absent("not there")) if has_probe else None)
+    shop.finish()
+    whole.work(20)
+    if not has_probe:
+        with pytest.raises(Refused, match="no undo to rule on"):
+            whole.rule("unknown", Decision.ACCEPT_LOSS)
+        whole.rule("unknown", Decision.MARK_ABSENT)
+    assert whole.end() == ["RUNNING"]
+    shop.finish()
+    assert (shop.charges, whole.end()) == (2, ["SUCCEEDED"])
+
+
+def test_past_its_pivot_nothing_is_undone_however_often_its_agents_fail(whole: Whole) -> None:
+    shop = Shop(whole, losing=0)
+    for _ in range(TURNS_MAX + 2):
+        with suppress(KeyError), workflow("w", policy=FINISH, on_existing="resume"):
+            shop.charge()
+            shop.ship()
+            raise KeyError
+    whole.work(10)
+    assert (shop.refunds, whole.end()) == ([], ["RUNNING", "unfinished"])
+    shop.finish()
+    assert whole.end() == ["SUCCEEDED"]
+
+
+def test_a_person_is_asked_when_the_time_to_finish_is_over_though_an_agent_is_at_it(whole: Whole) -> None:
+    shop = Shop(whole, idempotency="natural")
+    shop.finish()
+    with workflow("w", on_existing="resume", lease="1h"):
+        whole.work(99)
+        assert whole.end() == ["RUNNING"]
+        whole.work(2)
+        assert whole.end() == ["RUNNING", "unfinished"]
+        shop.charge()
+    assert whole.end() == ["SUCCEEDED"]
+
+
+@pytest.mark.parametrize(
+    "said",
+    [{"past_pivot": "wait"}, {"around_waiting": "wait"}, {"before_irreversible": "wait"}, {"failed_by": ["wait"]}],
+)
+def test_a_word_that_a_policy_does_not_know_is_refused_where_it_is_written(said: dict[str, Any]) -> None:
+    with pytest.raises(ValueError, match="not 'wait'"):
+        Policy(**said)
