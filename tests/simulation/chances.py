@@ -227,6 +227,8 @@ class RandomFaults:
         freeze_ms = chance.choice(
             (chance.randint(50, 1_000), chance.randint(500, 5_000), chance.randint(3_000, 25_000))
         )
+        if mix.keeps_a1 and any(isinstance(held, SENDS) for held in process.held_up):
+            return None  # another of its tasks has slept before a send, for as long as A1 allows
         if mix.keeps_a1 and isinstance(effect, SENDS):
             freeze_ms = min(
                 freeze_ms, (UNDO_LEASE_MS if isinstance(effect, CallUndo) else CALL_LEASE_MS) // 2 - A1_MARGIN_MS

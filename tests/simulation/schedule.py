@@ -44,6 +44,7 @@ class Process:
     frozen_until_ms: int = 0
     points: int = 0
     written_at_ms: int = 0  # its records reach the broker in the order they were sent
+    held_up: list[object] = field(default_factory=list[object])  # effects before which its tasks have frozen
 
 
 class Schedule:
@@ -136,9 +137,14 @@ class Task:
         if not schedule.passes(process, effect):
             return
         if process.frozen_until_ms > schedule.now_ms:
-            schedule.after(0, lambda: self.perform(effect, self.answer), process)
+            process.held_up.append(effect)
+            schedule.after(0, lambda: self._wake(effect), process)
         else:
             self.perform(effect, self.answer)
+
+    def _wake(self, effect: object) -> None:
+        self.process.held_up.remove(effect)
+        self.perform(effect, self.answer)
 
 
 def described(effect: object) -> str:
