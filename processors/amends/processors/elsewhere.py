@@ -516,13 +516,15 @@ def _closed(step: Step, span: _Span, how: str, at_ms: int) -> Step:
 
 
 def with_doubt(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
-    """Return the step with the undo that is due in doubt, if it may have been undone otherwise."""
+    """Return the step with the undo that is due in doubt, if it may have been undone otherwise: once for each other
+    that may have. A doubt of its own does not stand for that, for its key says nothing of another's undo."""
     undo = step.undo
-    if undo is None or undo.state is not UndoState.DUE or undo.doubt:
+    if undo is None or undo.state is not UndoState.DUE:
         return step
-    other = next(_perhaps_undone_with(workflow, step, undo), None)
-    if other is None:
+    others = {other.number for other in _perhaps_undone_with(workflow, step, undo)}
+    if len(others) <= undo.doubted_for:
         return step
+    other, step = workflow.steps[min(others)], replace(step, undo=replace(undo, doubted_for=len(others)))
     why = f"it may have been undone with {other.tool_name} (step {other.step_id})"
     return doubted(step, workflow.contract_of(step), why, offset, at_ms)
 
@@ -540,7 +542,8 @@ def doubted(step: Step, contract: Contract | None, why: str, offset: int, at_ms:
     """Return the step with its undo, which is due, in doubt: a person's, where a second one could do harm."""
     if step.undo is None or contract is None or contract.undo is None:
         return step
-    step = replace(step, undo=replace(step.undo, doubt=True, not_before_ms=at_ms + contract.undo.settle_ms))
+    settled_ms = max(step.undo.not_before_ms, at_ms + contract.undo.settle_ms)
+    step = replace(step, undo=replace(step.undo, doubt=True, not_before_ms=settled_ms))
     if contract.undo.idempotency is Idempotency.NATURAL or undos.shows_whether_undone(contract):
         return step
     return undos.with_undo_dead(step, undos.UNDO_FAILED, f"{why}, and the remote can't be asked", offset, at_ms)

@@ -158,6 +158,7 @@ class Undo:
     by_agent_at_ms: int = 0  # when its agent began to undo it by itself, which waited for no call to settle
     alone: bool = False  # it is made though another would cover it, for the sake of the order (`covered_order`)
     done_from_attempt: int = NOWHERE  # the first whose request may have undone it, and that its remote has not denied
+    doubted_for: int = 0  # how many other steps may have undone it, when that was last taken into account
 
 
 @dataclass(frozen=True)
