@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from amends.tools import (
     Present,
     Step,
     current_step,
+    irreversible,
     reversible,
 )
 
@@ -122,6 +124,25 @@ def test_nor_is_one_that_a_child_may_have_written(whole: Whole) -> None:
         store.is_locked = True
     whole.work(100)
     assert whole.end() == ["TURNED", "changed_since", "child_waits"]
+
+
+@pytest.mark.parametrize("unanswered", ["call", "undo"])
+def test_no_child_is_suspected_of_what_an_unanswered_request_explains(whole: Whole, unanswered: str) -> None:
+    class Silent(Store):
+        def write(self, city: str) -> None:
+            if unanswered == "undo":
+                super().write(city)
+            if self.held == "Rome":
+                raise TimeoutError
+
+    move = Silent(whole).tool()
+    with whole.failing(move):
+        with suppress(TimeoutError):
+            move("ada", "Bonn")
+        with workflow("child"):
+            irreversible("shop.mail")(lambda: None)()
+    whole.work(100)
+    assert whole.end() == ["TURNED", "child_waits"]
 
 
 def test_a_callback_behind_the_success_keeps_the_after_image(whole: Whole) -> None:

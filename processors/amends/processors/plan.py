@@ -237,9 +237,12 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
 
 
 def _is_overwritten(workflow: Workflow, step: Step) -> bool:
-    """Whether a later call whose undo was given up on may have written the same."""
+    """Whether a later call whose undo was given up on may have written the same. Nothing says so of a child, which is
+    suspected only where nothing else explains the before-image: a call that never arrived, an undo that took."""
+    is_explained = standing(step) is not Standing.PRESENT or (step.undo is not None and step.undo.doubt)
     dead = (other for other in workflow.troubled_steps() if other.undo is not None and other.undo.state is UNDO_DEAD)
-    return any(other.first_offset > step.first_offset and may_touch_the_same(step, other) for other in dead)
+    later = (other for other in dead if other.first_offset > step.first_offset)
+    return any(may_touch_the_same(step, other) for other in later if other.child is None or not is_explained)
 
 
 def _probe(workflow: Workflow, step: Step, contract: Contract, as_of: int, now_ms: int) -> ProbeCommand:
