@@ -417,12 +417,14 @@ def _has_open_undo(step: Step) -> bool:
 
 def _is_a_persons_behind(case: Case, workflow: Workflow, step: Step) -> bool:
     """Whether a call, or a child, of an epoch that is over was begun behind the success of its workflow, and a person
-    is told that its undo is theirs: what had succeeded stays so. So does it where a closed child began late."""
+    is told that its undo is theirs: what had succeeded stays so. So does it where a closed child began late, or
+    the success of a call is heard behind its undo."""
     if workflow.header.phase is not Phase.SUCCEEDED or step.undo is None or step.undo.state is not UndoState.DEAD:
         return False
     succeeded_at = case.succeeded[workflow.header.started_offset]
     was_closed = step.child is not None and any(at < succeeded_at for at, _ in case.answers[step.first_offset])
-    return (step.first_offset > succeeded_at or was_closed) and _is_incident(step)
+    was_heard_late = step.undo.floor > 0 and any(at > succeeded_at for at in case.present[step.step_id])
+    return (step.first_offset > succeeded_at or was_closed or was_heard_late) and _is_incident(step)
 
 
 def _is_told_behind(case: Case, workflow: Workflow, step: Step) -> bool:

@@ -13,6 +13,8 @@ from amends.processors import slots
 SEEDS = 1_000
 BATCH = 50
 MENDED = {
+    100834675: "a person was asked, behind the success, about a call heard behind its undo (the judge's fault)",
+    100886085: "a loss that was accepted became COMPENSATED when a stale re-send came to nothing",
     100799546: "an undo that was in doubt by itself was sent again behind another that may have covered it",
     100752082: "two freezes in a row kept a send waiting for longer than A1 allows (the harness's fault)",
     8528515: "an undo was taken, sent anew, and told to have come to nothing: what was sent since was forgotten",

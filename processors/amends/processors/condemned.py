@@ -172,12 +172,19 @@ def _is_given_up_unseen(step: Step) -> bool:
     return all(t.closed_at_ms is not None or t.kind == "contradiction" for t in step.troubles)
 
 
+def _proven_absent(undo: Undo) -> Undo:
+    """That a later send came to nothing leaves an earlier one the loss that it was."""
+    if undo.was_lost:
+        return replace(undo, state=UndoState.LOSS, evidence="what was sent since is proven absent", owner="")
+    return replace(undo, state=UndoState.NOTHING, evidence="proven absent", owner="")
+
+
 def _granted_in_vain(step: Step) -> Step:
     """What an undo was granted for turned out not to be there: no attempt follows, and one begun late has no effect."""
     undo = step.undo
     if undo is None or undo.state is not UNDO_DUE:
         return step
-    return replace(step, undo=replace(undo, state=UndoState.NOTHING, evidence="proven absent", owner=""))
+    return replace(step, undo=_proven_absent(undo))
 
 
 def _given_up_in_vain(step: Step, at_ms: int) -> Step:
@@ -191,7 +198,7 @@ def _given_up_in_vain(step: Step, at_ms: int) -> Step:
         return step
     if undo.generation == 0:
         return replace(step, undo=None)
-    return replace(step, undo=replace(undo, state=UndoState.NOTHING, evidence="proven absent"))
+    return replace(step, undo=_proven_absent(undo))
 
 
 def _with_undo(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:

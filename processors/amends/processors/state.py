@@ -159,6 +159,7 @@ class Undo:
     alone: bool = False  # it is made though another would cover it, for the sake of the order (`covered_order`)
     done_from_attempt: int = NOWHERE  # the first whose request may have undone it, and that its remote has not denied
     doubted_for: int = 0  # how many other steps may have undone it, when that was last taken into account
+    was_lost: bool = False  # what was sent before this generation was accepted as a loss
 
 
 @dataclass(frozen=True)

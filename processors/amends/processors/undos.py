@@ -140,6 +140,7 @@ def with_undo_due(step: Step, at_ms: int) -> Step:
         version=undo.version + 1,
         not_before_ms=at_ms,
         covered_before=undo.covered_before,
+        was_lost=undo.state is UndoState.LOSS,
     )
     return replace(step, present=False, undo=due)  # evidence so far spoke of what is undone
 
