@@ -322,6 +322,8 @@ def _of_order(case: Case, world: World, deed: Deed) -> list[Broken]:
             continue
         if covering & given_up:
             continue  # it waits for a person with what covers it, and holds no more than that
+        if _is_a_circle(case, world, deed, other):
+            continue
         if not case.was_condemned(instance, later, since):
             continue  # its agent went on beside what was given up on; a person had that tried again
         gone_ms = gone_at_ms(case, world, workflow, other)
@@ -329,6 +331,19 @@ def _of_order(case: Case, world: World, deed: Deed) -> list[Broken]:
             words = f"deed {deed.number} ({deed.tool}) was undone while deed {other.number} ({other.tool}) was there"
             broken.append(Broken(3, words))
     return broken
+
+
+def _is_a_circle(case: Case, world: World, deed: Deed, later: Deed) -> bool:
+    """Whether no order keeps both (decision 0019): the window of `later` had closed, so it can only go with what covers
+    it, and `deed` was built on that."""
+    contract, step_id = _contract_of(case, later), case.steps[later.reference]
+    step = case.workflow_of(step_id).find(step_id)
+    if step is None or contract is None or contract.undo is None or contract.undo.window_ms is None:
+        return False
+    had_closed = deed.undone[0].at_ms >= step.first_at_ms + contract.undo.window_ms
+    covering = (base for base in world.deeds if base.number < deed.number and _covers(case, base, later))
+    told = case.told[case.steps[deed.reference]]
+    return had_closed and any(_is_built_on(deed, base) or case.steps[base.reference] in told for base in covering)
 
 
 def _covers(case: Case, base: Deed, deed: Deed) -> bool:

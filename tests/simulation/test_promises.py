@@ -13,6 +13,7 @@ from amends.processors import slots
 SEEDS = 1_000
 BATCH = 50
 MENDED = {
+    100982781: "a covered step whose window had closed stood in a circle: no order keeps both (the judge's fault)",
     100834675: "a person was asked, behind the success, about a call heard behind its undo (the judge's fault)",
     100886085: "a loss that was accepted became COMPENSATED when a stale re-send came to nothing",
     100799546: "an undo that was in doubt by itself was sent again behind another that may have covered it",
