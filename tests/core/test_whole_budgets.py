@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -70,3 +71,19 @@ def test_a_callback_of_what_was_taken_before_an_outage_closes_no_breaker(whole: 
     whole.work(60)
     whole.call_back(tokens[0], Undone())
     assert whole.partition._admission.breaker("shop.order").is_open
+
+
+def test_failures_with_callbacks_of_success_between_them_open_no_breaker(whole: Whole) -> None:
+    calls = itertools.count()
+
+    def cancel() -> object:
+        if next(calls) % 4 == 0:
+            return NotUndone("503")
+        token = current_step().callback_token()
+        whole.later(1, lambda: whole.call_back(token, Undone()))
+        return Accepted()
+
+    fail_many(whole, 12, cancel, undos_per_minute=20, breaker_failures=2)
+    for _ in range(120):
+        whole.work(1)
+        assert not whole.partition._admission.breaker("shop.order").is_open

@@ -12,7 +12,7 @@ from tests.core.whole import Whole, whole_pipeline
 from amends.console.rulings import Refused
 from amends.processors.turning import TURNS_MAX
 from amends.producers import workflow
-from amends.schemas.facts import Decision
+from amends.schemas.facts import Decision, Party, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import PastPivot, Policy
 from amends.tools import (
     Absent,
@@ -128,6 +128,18 @@ def test_past_its_pivot_what_is_unknown_is_found_out_for_who_finishes_it(whole: 
     assert whole.end() == ["RUNNING"]
     shop.finish()
     assert (shop.charges, whole.end()) == (2, ["SUCCEEDED"])
+
+
+def test_what_was_probed_in_vain_for_who_finishes_is_probed_anew_for_its_undo(whole: Whole) -> None:
+    answers: list[object] = [Unknown("down")]
+    shop = Shop(whole, probe=lambda: answers[-1])
+    shop.finish()
+    whole.work(60)
+    assert whole.end() == ["RUNNING", "unknown"]
+    answers.append(Present("ch_1"))
+    whole.add(WorkflowEvent("w", 1, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann"))
+    whole.work(30)
+    assert (shop.refunds, whole.end()) == (["ch_1"], ["TURNED", "irreversible"])
 
 
 def test_past_its_pivot_nothing_is_undone_however_often_its_agents_fail(whole: Whole) -> None:

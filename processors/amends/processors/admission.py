@@ -393,8 +393,8 @@ def _goes_on(gate: Gate, begun: int, now_ms: int) -> bool:
 
 
 def _was_taken_since(undo: Undo, contract: Contract, breaker: Breaker) -> bool:
-    """Whether a remote took an undo, to do it later, since its breaker opened. That it works off what it took before
-    says nothing of whether it takes more."""
-    if undo.state is not UndoState.DUE or contract.undo is None or not breaker.is_open:
+    """Whether a remote took an undo, to do it later, and not before its breaker opened. That it works off what it
+    took before says nothing of whether it takes more."""
+    if undo.state is not UndoState.DUE or contract.undo is None or not undo.accepted_until_ms:
         return False
-    return undo.accepted_until_ms - contract.undo.accepted_ms >= breaker.opened_at_ms
+    return not breaker.is_open or undo.accepted_until_ms - contract.undo.accepted_ms >= breaker.opened_at_ms

@@ -24,6 +24,7 @@ from amends.processors.state import (
     Step,
     arguments_of,
     asked_from_ms,
+    open_trouble,
     settles_at_ms,
     standing,
 )
@@ -59,8 +60,10 @@ def climb(step: Step, what: Standing, contract: Contract | None, *, condemned: b
     if contract is None:
         return Climb(Rung.INCIDENT, settled_ms)
     if what is Standing.UNKNOWN and contract.probe is not None:
+        # One that was asked about in vain while its workflow was to succeed is asked about anew once it is condemned.
+        budgets = 2 if condemned and step.undo is None and open_trouble(step.troubles, "unknown") else 1
         ask_at_ms = max(asked_from_ms(step, contract), _probe_again_ms(step, contract))
-        if step.probes < contract.probe.attempts_max or max(ask_at_ms, now_ms) < settled_ms:
+        if step.probes < budgets * contract.probe.attempts_max or max(ask_at_ms, now_ms) < settled_ms:
             return Climb(Rung.PROBE, ask_at_ms)
     if condemned and _can_resend(step, contract, now_ms):
         return Climb(Rung.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
