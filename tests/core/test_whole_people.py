@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -12,7 +13,7 @@ from tests.core.whole import Whole, whole_pipeline
 from amends.console.rulings import Refused
 from amends.processors.turning import TURNS_MAX
 from amends.producers import workflow
-from amends.schemas.facts import Decision, Party, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import PastPivot, Policy
 from amends.tools import (
     Absent,
@@ -74,6 +75,19 @@ def test_what_is_undone_by_hand_before_its_window_closes_is_not_undone_again(who
         assert whole.end() == ["TURNED", "window_closing"]
         whole.rule("window_closing", Decision.MARK_UNDONE, by=person)
     answers.append(Present("ch_1"))
+    whole.work(30)
+    assert (shop.refunds, whole.end()) == ([], ["COMPENSATED"])
+
+
+def test_a_ruling_on_that_warning_counts_though_the_undo_has_become_due_since(whole: Whole) -> None:
+    shop = Shop(whole, done_within="2h")
+    with whole.failing():
+        shop.charge()
+    whole.work(460)
+    sent = whole.steps("w")[0]
+    found = Resolution("w", Decision.PRESENT, Party.COMPENSATOR, "c", step_id=sent.step_id, attempts=(sent.attempt,))
+    whole.add(replace(found, undo_arguments=b'{"id":"ch_1"}'))
+    whole.rule("window_closing", Decision.MARK_UNDONE)
     whole.work(30)
     assert (shop.refunds, whole.end()) == ([], ["COMPENSATED"])
 

@@ -130,7 +130,7 @@ def with_undo_due(step: Step, at_ms: int) -> Step:
     """Return the step with an undo that is owed: a first one, or the next generation after a new effect."""
     undo = step.undo
     if undo is None:
-        return replace(step, undo=replace(BLANK_UNDO, not_before_ms=at_ms))
+        return replace(step, undo=replace(undo_ruled_on(step) or BLANK_UNDO, not_before_ms=at_ms))
     if undo.state not in CLOSED_UNDO:
         return step
     generation = undo.generation + 1
