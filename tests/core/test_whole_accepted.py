@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.core.whole import Whole, whole_pipeline
+from tests.core.whole import Whole
 
 from amends.compensators.effects import Uncertain
 from amends.compensators.invocation import Invocation, invoke_in_loop
@@ -27,11 +27,6 @@ from amends.tools import (
     compensable,
     current_step,
 )
-
-
-@pytest.fixture
-def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
-    yield from whole_pipeline(monkeypatch)
 
 
 @pytest.mark.parametrize("arrives", [True, False])

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
-import pytest
-from tests.core.whole import Whole, whole_pipeline
+from tests.core.whole import Whole
 
 from amends.tools import (
     Accepted,
@@ -17,11 +16,6 @@ from amends.tools import (
     compensable,
     current_step,
 )
-
-
-@pytest.fixture
-def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
-    yield from whole_pipeline(monkeypatch)
 
 
 def fail_many(whole: Whole, count: int, undo: Callable[[], object], **declared: Any) -> None:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
 import pytest
-from tests.core.whole import Whole, whole_pipeline
+from tests.core.whole import Whole
 
 from amends.producers import workflow
 from amends.tools import (
@@ -17,11 +16,6 @@ from amends.tools import (
     irreversible,
     reversible,
 )
-
-
-@pytest.fixture
-def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
-    yield from whole_pipeline(monkeypatch)
 
 
 class LockedError(Exception):

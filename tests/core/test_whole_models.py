@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any
 
-import pytest
 from pydantic import BaseModel, Field, model_validator
-from tests.core.whole import Whole, whole_pipeline
+from tests.core.whole import Whole
 
 from amends.tools import (
     compensable,
     reversible,
 )
-
-
-@pytest.fixture
-def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
-    yield from whole_pipeline(monkeypatch)
 
 
 class Address(BaseModel):

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 import pytest
-from tests.core.whole import Whole, whole_pipeline
+from tests.core.whole import Whole
 
 from amends.console.rulings import Refused
 from amends.processors.turning import TURNS_MAX
@@ -23,12 +23,6 @@ from amends.tools import (
     compensable,
     irreversible,
 )
-
-
-@pytest.fixture
-def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
-    yield from whole_pipeline(monkeypatch)
-
 
 FINISH = Policy(past_pivot=PastPivot.FINISH, finish_within_ms=100_000)
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
 import pytest
 from tests.core.agent_tools import Declined, wait_for
-from tests.core.whole import Whole, whole_pipeline
+from tests.core.whole import Whole
 
 from amends.producers import workflow
 from amends.schemas.facts import Decision, Party, Resolution
@@ -25,11 +24,6 @@ from amends.tools import (
     irreversible,
     reversible,
 )
-
-
-@pytest.fixture
-def whole(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:
-    yield from whole_pipeline(monkeypatch)
 
 
 @pytest.mark.parametrize("idempotency", ["neither", "natural"])

@@ -26,6 +26,7 @@ from amends.processors.state import (
     DEFAULT_STEP_LEASE_MS,
     NOWHERE,
     PRESENT,
+    WITHOUT_EFFECT,
     Attempt,
     AttemptState,
     DataFlow,
@@ -46,7 +47,6 @@ from amends.schemas.facts import ACCEPTED, LATE, Decision, Party, Resolution, St
 _STARTED: Final = StepStatus.STARTED
 _SUCCEEDED: Final = StepStatus.SUCCEEDED
 _NOT_EXECUTED: Final = AttemptState.NOT_EXECUTED
-_WITHOUT_EFFECT: Final = (AttemptState.FAILED, AttemptState.NOT_EXECUTED)
 _COMPENSATOR: Final = Party.COMPENSATOR
 
 DIGEST_KEPT = 16
@@ -139,7 +139,7 @@ def fold_evidence(step: Step, fact: Resolution, offset: int, at_ms: int) -> Step
         if (
             step.present and fact.probe_number is None and attempts != step.attempts
         ):  # a probe may have come behind the undo
-            contradicted = contradicted or all(a.absent or a.state in _WITHOUT_EFFECT for a in attempts)
+            contradicted = contradicted or all(a.absent or a.state in WITHOUT_EFFECT for a in attempts)
         step = replace(step, attempts=attempts)
         if contradicted:
             step = with_trouble(
