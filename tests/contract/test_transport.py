@@ -486,6 +486,7 @@ async def test_a_ledger_that_was_made_anew_is_read_and_not_what_was_held_of_the_
     with Publisher(settings) as publisher:
         old = write_all(publisher, topic, ["k"] * 100, partition=0)
     assert len(await follower.read(0, b"k", old[0], old[-1])) == len(old)
+    eventually(lambda: not follower._read_now)  # one read earns a while of following
     admin = AdminClient({"bootstrap.servers": settings.bootstrap_servers})
     admin.delete_topics([topic])[topic].result()
     eventually(lambda: topic not in admin.list_topics().topics)
