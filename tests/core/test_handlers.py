@@ -195,7 +195,8 @@ async def test_an_undo_has_its_key_and_its_step_at_hand(handlers: Handlers, tool
 
 @BOTH
 async def test_one_that_hangs_is_ended_at_its_lease_and_the_next_one_runs(handlers: Handlers, tool: str) -> None:
-    answer = await handlers.call_undo(undo_of(tool, "hang", lease_ms=300), Source())
+    await handlers.call_undo(undo_of(tool, "none"), Source())  # the process that another test ended is back
+    answer = await handlers.call_undo(undo_of(tool, "hang", lease_ms=1_000), Source())
     assert isinstance(answer, Uncertain)
     assert isinstance(await handlers.call_undo(undo_of(tool, "none"), Source()), Succeeded)
 

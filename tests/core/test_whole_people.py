@@ -25,6 +25,7 @@ from amends.tools import (
 )
 
 FINISH = Policy(past_pivot=PastPivot.FINISH, finish_within_ms=100_000)
+ROLLBACK = WorkflowEvent("w", 1, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann")
 
 
 class Shop:
@@ -138,14 +139,42 @@ def test_past_its_pivot_what_is_unknown_is_found_out_for_who_finishes_it(whole: 
     assert (shop.charges, whole.end()) == (2, ["SUCCEEDED"])
 
 
-def test_what_was_probed_in_vain_for_who_finishes_is_probed_anew_for_its_undo(whole: Whole) -> None:
+def test_the_loss_of_a_call_can_be_accepted_that_was_an_incident_before_it_was_condemned(whole: Whole) -> None:
+    shop = Shop(whole)
+    with suppress(TimeoutError), workflow("w", policy=FINISH, lease="1h") as wf:
+        shop.ship()
+        wf.savepoint("shipped")
+        shop.charge()
+    whole.work(20)
+    whole.add(replace(ROLLBACK, savepoint="shipped"))
+    whole.work(20)
+    whole.rule("unknown", Decision.ACCEPT_LOSS)
+    assert whole.end() == ["RUNNING"]
+
+
+def test_what_was_probed_in_vain_for_who_finishes_is_probed_anew_for_his_claim(whole: Whole) -> None:
     answers: list[object] = [Unknown("down")]
-    shop = Shop(whole, probe=lambda: answers[-1])
-    shop.finish()
+    Shop(whole, probe=lambda: answers[-1]).finish()
     whole.work(60)
     assert whole.end() == ["RUNNING", "unknown"]
     answers.append(Present("ch_1"))
-    whole.add(WorkflowEvent("w", 1, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann"))
+    with workflow("w", on_existing="resume"):
+        pass
+    whole.work(10)
+    assert whole.end() == ["SUCCEEDED"]
+
+
+@pytest.mark.parametrize("done_within", [None, "80s"])
+def test_what_was_probed_in_vain_for_who_finishes_is_probed_anew_for_its_undo(
+    whole: Whole, done_within: str | None
+) -> None:
+    answers: list[object] = [Unknown("down")]
+    shop = Shop(whole, probe=lambda: answers[-1], done_within=done_within)
+    shop.finish()
+    whole.work(95)
+    assert whole.end() == ["RUNNING", "unknown"]
+    answers.append(Present("ch_1"))
+    whole.add(ROLLBACK)
     whole.work(30)
     assert (shop.refunds, whole.end()) == (["ch_1"], ["TURNED", "irreversible"])
 

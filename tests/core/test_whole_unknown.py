@@ -27,9 +27,9 @@ from amends.tools import (
 
 
 @pytest.mark.parametrize("idempotency", ["neither", "natural"])
-@pytest.mark.parametrize("is_alone", [True, False])
+@pytest.mark.parametrize("another", ["none", "before", "behind"])
 def test_a_call_that_outlives_its_timeout_and_its_undo_is_undone_again_unless_that_may_undo_anothers(
-    whole: Whole, idempotency: Any, is_alone: bool
+    whole: Whole, idempotency: Any, another: str
 ) -> None:
     granted: set[str] = set()
     lands = threading.Event()
@@ -44,16 +44,20 @@ def test_a_call_that_outlives_its_timeout_and_its_undo_is_undone_again_unless_th
         granted.discard(user)
 
     with whole.failing(grant):
-        if not is_alone:
+        if another == "before":
             grant("ada")
-        grant.options(timeout="10ms")("ada")
+        with suppress(TimeoutError):
+            grant.options(timeout="10ms")("ada")
+        if another == "behind":
+            grant("bob")
     whole.work(20)
     assert whole.end() == ["COMPENSATED"]
     known = len(whole.steps("w"))
     lands.set()
     wait_for(lambda: len(whole.steps("w")) > known)
     whole.work(20)
-    assert (granted, whole.end()) == ((set(), ["COMPENSATED"]) if is_alone else ({"ada"}, ["TURNED", "undo_failed"]))
+    assert granted == ({"ada"} if another == "before" else set())
+    assert whole.end() == (["TURNED", "undo_failed"] if another == "before" else ["COMPENSATED"])
 
 
 @pytest.mark.parametrize("who_is_late", ["agent", "compensator"])

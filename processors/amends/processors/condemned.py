@@ -21,6 +21,7 @@ from amends.processors.state import (
     Undo,
     UndoState,
     arguments_of,
+    first_sent,
     has_open_attempt,
     may_touch_the_same,
     owed,
@@ -49,6 +50,15 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
         _tell_covered(workflow, changed, offset, at_ms)
     elif number in workflow.condemned:
         bring_on(workflow, number, offset, at_ms)
+
+
+def renew_probes(workflow: Workflow) -> None:
+    """A turn or a claim asks anew what became of the calls that no turn has condemned yet. They may have been probed in
+    vain long ago, for another purpose, while their remote was down: each has its whole budget of probes again."""
+    for number in sorted(workflow.unsure - workflow.condemned):
+        step = workflow.steps[number]
+        if step.probes > step.probes_before:
+            workflow.put(replace(step, probes_before=step.probes))
 
 
 def bring_all_on(workflow: Workflow, offset: int, at_ms: int) -> None:
@@ -236,7 +246,13 @@ def _may_undo_anothers(workflow: Workflow, step: Step) -> bool:
     if any(a.state is ATTEMPT_SUCCEEDED and a.started_offset >= undo.covered_before for a in step.attempts):
         return False
     others = (other for other in workflow.steps if other.number != step.number and standing(other) is not ABSENT)
-    return any(may_touch_the_same(step, other) for other in others)
+    return any(may_touch_the_same(step, other) and not _is_undone_first(workflow, other, step) for other in others)
+
+
+def _is_undone_first(workflow: Workflow, other: Step, step: Step) -> bool:
+    """Whether `other` came behind `step` and is gone. What the undo of an earlier one put back must stay."""
+    is_gone = other.undo is not None and other.undo.state in (UndoState.UNDONE, UndoState.NOTHING)
+    return is_gone and other.number not in workflow.owing and first_sent(other) > step.first_offset
 
 
 def _revived(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:

@@ -24,7 +24,6 @@ from amends.processors.state import (
     Step,
     arguments_of,
     asked_from_ms,
-    open_trouble,
     settles_at_ms,
     standing,
 )
@@ -60,10 +59,8 @@ def climb(step: Step, what: Standing, contract: Contract | None, *, condemned: b
     if contract is None:
         return Climb(Rung.INCIDENT, settled_ms)
     if what is Standing.UNKNOWN and contract.probe is not None:
-        # One that was asked about in vain while its workflow was to succeed is asked about anew once it is condemned.
-        budgets = 2 if condemned and step.undo is None and open_trouble(step.troubles, "unknown") else 1
         ask_at_ms = max(asked_from_ms(step, contract), _probe_again_ms(step, contract))
-        if step.probes < budgets * contract.probe.attempts_max or max(ask_at_ms, now_ms) < settled_ms:
+        if step.probes - step.probes_before < contract.probe.attempts_max or max(ask_at_ms, now_ms) < settled_ms:
             return Climb(Rung.PROBE, ask_at_ms)
     if condemned and _can_resend(step, contract, now_ms):
         return Climb(Rung.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
@@ -124,7 +121,8 @@ def _resend_again_ms(step: Step, contract: Contract) -> int:
 
 
 def _probe_again_ms(step: Step, contract: Contract) -> int:
-    if step.probes == 0 or contract.probe is None:
+    spent = step.probes - step.probes_before
+    if spent == 0 or contract.probe is None:
         return 0
-    wait_ms = min(contract.probe.backoff_cap_ms, contract.probe.backoff_ms * 2 ** min(step.probes - 1, 30))
+    wait_ms = min(contract.probe.backoff_cap_ms, contract.probe.backoff_ms * 2 ** min(spent - 1, 30))
     return step.probed_at_ms + int(wait_ms)

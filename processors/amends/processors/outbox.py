@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from amends.processors import approving, asking, children, seconding, story
 from amends.processors.acknowledging import version_of
@@ -31,8 +32,14 @@ from amends.schemas.envelope import headers_of
 from amends.schemas.facts import Carry, Timeout
 from amends.schemas.keys import incident_id, undo_key
 
-Told = tuple[IncidentState, int, int]
-"""What an incident is sent for when it changes: state, version, and where a ruling stands that is to be confirmed."""
+
+class Told(NamedTuple):
+    """What an incident is sent for when it changes."""
+
+    state: IncidentState
+    version: int
+    waits_from: int  # where a ruling stands that is to be confirmed
+    is_owed: bool  # it is open, about an unknown call, and that has an undo to rule on
 
 
 @dataclass(slots=True)
@@ -72,7 +79,9 @@ class Outbox:
         if family is not None:
             sent.asks = {ask.announced: ask for ask in family.asks}
         for step, trouble in _troubles(workflow):
-            sent.incidents[trouble.kind, _subject(step)] = _told(trouble, seconding.waiting_on(workflow, step, trouble))
+            sent.incidents[trouble.kind, _subject(step)] = _told(
+                step, trouble, seconding.waiting_on(workflow, step, trouble)
+            )
             if step is not None and trouble.kind in GIVEN_UP and step.undo is not None:
                 sent.dead.add((step.step_id, trouble.version))
         return sent
@@ -121,7 +130,7 @@ class Outbox:
         header = workflow.header
         for step, trouble in _troubles(workflow):
             kind, subject = trouble.kind, _subject(step)
-            told = _told(trouble, seconding.waiting_on(workflow, step, trouble))
+            told = _told(step, trouble, seconding.waiting_on(workflow, step, trouble))
             if sent.incidents.get((kind, subject)) == told:
                 continue
             sent.incidents[kind, subject] = told
@@ -132,10 +141,10 @@ class Outbox:
 
     def _incident(self, workflow: Workflow, step: Step | None, trouble: Trouble, name: str, now_ms: int) -> None:
         header, waiting = workflow.header, seconding.waiting_on(workflow, step, trouble)
-        state, _, waits_from = _told(trouble, waiting)
+        state, _, waits_from, is_owed = _told(step, trouble, waiting)
         detail = story.incident_detail(workflow, step, trouble, name)
         asked = approving.attributes_of(step) if step is not None and trouble.kind == TROUBLE else {}
-        if step is not None and trouble.kind == "unknown" and step.undo is not None:
+        if is_owed:
             asked = {OWED: "true"}
         contract = workflow.contract_of(step) if step is not None else None
         incident = Incident(
@@ -158,9 +167,8 @@ class Outbox:
             closed_by=trouble.closed_by,
             attributes={**asked, **seconding.attributes_of(waiting)},
         )
-        self._send(
-            self.terms.topics.incidents, incident, name, now_ms, f"{name}-{trouble.version}-{state}-{waits_from}", None
-        )
+        event_id = f"{name}-{trouble.version}-{state}-{waits_from}{'-owed' if is_owed else ''}"
+        self._send(self.terms.topics.incidents, incident, name, now_ms, event_id, None)
 
     def _dead_letter(
         self, workflow: Workflow, step: Step, trouble: Trouble, name: str, sent: Sent, now_ms: int
@@ -410,9 +418,10 @@ def _subject(step: Step | None) -> str:
     return "" if step is None else step.step_id
 
 
-def _told(trouble: Trouble, waiting: Unconfirmed | None) -> Told:
+def _told(step: Step | None, trouble: Trouble, waiting: Unconfirmed | None) -> Told:
     state = IncidentState.OPEN if trouble.closed_at_ms is None else IncidentState.CLOSED
-    return state, trouble.version, NOWHERE if waiting is None else waiting.offset
+    is_owed = trouble.kind == "unknown" and state is IncidentState.OPEN and step is not None and step.undo is not None
+    return Told(state, trouble.version, NOWHERE if waiting is None else waiting.offset, is_owed)
 
 
 def _troubles(workflow: Workflow) -> list[tuple[Step | None, Trouble]]:

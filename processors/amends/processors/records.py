@@ -166,10 +166,8 @@ def encode_step(step: Step) -> bytes:
         step.flow,
         step.call_digest,
     ]
-    if step.approval is not None or step.child is not None:
-        row.append(step.approval)
-    if step.child is not None:
-        row.append(step.child)
+    if step.approval is not None or step.child is not None or step.probes_before:
+        row += (step.approval, step.child, step.probes_before)
     return _encode(row).encode()
 
 
@@ -185,7 +183,7 @@ def decode_step(data: bytes) -> Step:
         row[_FLOW] = DataFlow(*flow)
     if len(row) > _APPROVAL and row[_APPROVAL] is not None:
         row[_APPROVAL] = Approval(ApprovalState(row[_APPROVAL][0]), *row[_APPROVAL][1:])
-    if len(row) > _CHILD:
+    if len(row) > _CHILD and row[_CHILD] is not None:
         row[_CHILD] = Child(*row[_CHILD])
     return Step(*row)
 

@@ -29,7 +29,7 @@ from amends.processors import (
     turning,
     undos,
 )
-from amends.processors.condemned import leave_ladder, put, window_ran_out
+from amends.processors.condemned import leave_ladder, put, renew_probes, window_ran_out
 from amends.processors.diagnosis import Action, Signal
 from amends.processors.ladder import last_end_offset
 from amends.processors.policies import kept_policy, policy_trouble
@@ -294,6 +294,7 @@ def _fold_workflow(workflow: Workflow, fact: WorkflowEvent, offset: int, at_ms: 
             else:
                 _turn(workflow, signal, reason, fact.savepoint, offset, at_ms)
         case Action.FINISH:
+            renew_probes(workflow)
             workflow.put_header(replace(workflow.header, phase=Phase.FINISHING))
         case Action.INCIDENT:
             workflow.with_trouble("failed_after_success", f"it had succeeded; then {reason}", offset, at_ms)

@@ -220,6 +220,7 @@ class Step:
     call_digest: str = ""  # of tool and canonical arguments; "" where its STARTED did not say
     approval: Approval | None = None  # None: nobody was asked
     child: Child | None = None  # this is no call, but a child: its undo is a request, its only attempt CHILD_STARTED
+    probes_before: int = 0  # of `probes`, those of earlier budgets
 
 
 class Savepoint(NamedTuple):

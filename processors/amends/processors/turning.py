@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from amends.processors import acknowledging
-from amends.processors.condemned import bring_all_on
+from amends.processors.condemned import bring_all_on, renew_probes
 from amends.processors.state import CLOSED_PHASES, NOWHERE, Savepoint, Turn, in_words, replace
 from amends.processors.workflow import Workflow
 from amends.schemas.commands import Phase
@@ -59,6 +59,7 @@ def turn(workflow: Workflow, reason: str, offset: int, at_ms: int, target: Targe
     )
     if not final:  # who goes on has a whole lease from here
         changed = replace(changed, armed_offset=offset, armed_at_ms=at_ms)
+    renew_probes(workflow)
     workflow.put_header(changed)
     acknowledging.moot(workflow, at_ms, "it turned")
     workflow.reindex()

@@ -132,7 +132,7 @@ def contract_of(effect: Effect, name: str, shape: Shape, given: ToolOptions) -> 
         lease_ms=_duration(where, given, "lease", defaults.lease_ms),
         settle_ms=_duration(where, given, "settles_in", defaults.settle_ms),
         accepted_ms=_duration(where, given, "done_within", defaults.accepted_ms),
-        answers_later="done_within" in given,
+        answers_later=given.get("done_within") is not None,
     )
     _exceptions(where, "refused_by", given.get("refused_by", ()))
     _plain(where, given, {"version": str, "repeatable": bool, "accepted_when": str, "pivot": bool})
@@ -193,7 +193,7 @@ def undo_terms_of(tool_name: str, shape: Shape, given: UndoOptions) -> UndoTerms
         undos_per_minute=_count(where, given, "undos_per_minute", 1),
         breaker_failures=_count(where, given, "breaker_failures", 0),
         retry_within_ms=_duration(where, given, "retry_within", None),
-        answers_later="done_within" in given or Accepted in (shape.returns, *get_args(shape.returns)),
+        answers_later=given.get("done_within") is not None or Accepted in (shape.returns, *get_args(shape.returns)),
     )
 
 
