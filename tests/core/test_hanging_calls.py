@@ -33,6 +33,10 @@ class Process:
 
 @pytest.fixture
 def scope() -> Scope:
+    return running()
+
+
+def running() -> Scope:
     """A scope of which the ledger has a STARTED, and no call yet."""
     scope = Scope(Opening(dataclasses.replace(TERMS, call_max_ms=CALL_MAX_MS), "i"), Process())
     scope.started_offset, scope.alive = 7, True
@@ -102,3 +106,14 @@ def test_the_heartbeats_of_a_call_renew_the_lease_of_its_agent_too() -> None:
         ledger.wait(300)
         ledger.append(StepEvent("w", "t", "p1", 0, StepStatus.HEARTBEAT, "t"))
     assert ledger.phase == "RUNNING"
+
+
+@pytest.mark.parametrize("another_gets_on", [False, True])
+def test_a_parent_whose_children_all_hang_is_silent_too(scope: Scope, another_gets_on: bool) -> None:
+    child = running()
+    scope.adopt(child)
+    if another_gets_on:
+        scope.adopt(running())
+    at_ms = begun(child)
+    assert beats(scope, at_ms + CALL_MAX_MS - 1) == ["agent"]
+    assert beats(scope, at_ms + 2 * CALL_MAX_MS) == (["agent"] if another_gets_on else [])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import replace
 from typing import Any
 
@@ -211,3 +212,27 @@ def test_a_person_is_asked_when_the_time_to_finish_is_over_though_an_agent_is_at
 def test_a_word_that_a_policy_does_not_know_is_refused_where_it_is_written(said: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match="not 'wait'"):
         Policy(**said)
+
+
+def test_going_back_to_a_savepoint_does_not_make_a_workflow_less_unfinished(whole: Whole) -> None:
+    with suppress(KeyError), workflow("w", policy=FINISH):
+        Shop(whole).ship()
+        raise KeyError
+    with workflow("w", on_existing="resume", lease="1h") as wf:
+        wf.savepoint("resumed")
+        whole.work(101)
+        wf.undo_to("resumed")
+        assert whole.end() == ["RUNNING", "unfinished"]
+    assert whole.end() == ["SUCCEEDED"]
+
+
+def test_an_agent_that_was_superseded_does_not_cut_short_the_wait_of_its_successor(whole: Whole) -> None:
+    def successor() -> None:
+        with workflow("w", on_existing="resume") as resumed:
+            resumed.leave_open("3d")
+
+    with workflow("w") as wf:
+        Context().run(successor)
+        wf.leave_open("30s")
+    whole.work(300)
+    assert whole.end() == ["RUNNING"]

@@ -5,10 +5,11 @@ from __future__ import annotations
 from amends.processors.attempts import without_trouble
 from amends.processors.state import Step, Trouble, open_trouble
 from amends.processors.workflow import Workflow
+from amends.schemas.commands import Phase
 from amends.schemas.decisions import ACKNOWLEDGED, KIND
 from amends.schemas.facts import UNKNOWN_OFFSET, Decision, Resolution
 
-_MOOT = ("agent_failed", "agent_silent", "deadline_passed", "unfinished")
+_MOOT = ("agent_failed", "agent_silent", "deadline_passed")
 """They ask what is to become of a workflow that goes on."""
 
 
@@ -43,7 +44,8 @@ def is_of_open(workflow: Workflow, fact: Resolution) -> bool:
 
 
 def moot(workflow: Workflow, at_ms: int, why: str) -> None:
-    """The workflow no longer goes on as it did: what was asked about that is answered."""
-    for kind in _MOOT:
+    """The workflow no longer goes on as it did: what was asked about that is answered. One that goes back to a
+    savepoint is as unfinished as it was."""
+    for kind in _MOOT if workflow.header.phase is Phase.RUNNING else (*_MOOT, "unfinished"):
         if open_trouble(workflow.header.troubles, kind) is not None:
             workflow.without_trouble(kind, at_ms, why)

@@ -79,8 +79,12 @@ def signal_of(header: Header, fact: WorkflowEvent) -> tuple[Signal, str] | None:
 def _is_not_the_owner(header: Header, fact: WorkflowEvent) -> bool:
     """Of two agents in one workflow only the one that began or last resumed it claims its success or its failure; the
     other may ask for undoing. A claim that names no instance is the owner's."""
-    claims = fact.status in (WorkflowStatus.SUCCEEDED, WorkflowStatus.FAILED)
-    return claims and bool(fact.instance and header.instance) and in_words(fact.instance) != header.instance
+    return fact.status in (WorkflowStatus.SUCCEEDED, WorkflowStatus.FAILED) and is_of_another(header, fact)
+
+
+def is_of_another(header: Header, fact: WorkflowEvent) -> bool:
+    """Whether a fact names another instance than the one that owns the workflow."""
+    return bool(fact.instance and header.instance) and in_words(fact.instance) != header.instance
 
 
 def ran_out(header: Header, fact: Timeout, silences: Silences, at_ms: int) -> str | None:

@@ -265,7 +265,8 @@ def _heard_again(workflow: Workflow, at_ms: int) -> None:
 
 def _fold_workflow(workflow: Workflow, fact: WorkflowEvent, offset: int, at_ms: int) -> None:
     if fact.status is WorkflowStatus.HEARTBEAT and fact.lease_ms and workflow.header.armed_offset == offset:
-        workflow.put_header(replace(workflow.header, lease_ms=fact.lease_ms))
+        at_least_ms = workflow.header.lease_ms if diagnosis.is_of_another(workflow.header, fact) else 0
+        workflow.put_header(replace(workflow.header, lease_ms=max(fact.lease_ms, at_least_ms)))
     if fact.status is WorkflowStatus.SAVEPOINT:
         turning.take_savepoint(workflow, fact.savepoint or "", fact.epoch, offset, number_of(fact, BEHIND))
         return

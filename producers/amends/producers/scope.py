@@ -458,9 +458,9 @@ class Scope:
         A call that hangs has none, and while one does the agent has none either: it may be waiting for it for ever.
         What else its workflow writes, other calls under way among it, still says that it is alive.
         """
+        hangs = self._children_hang(now_ms)
         with self._lock:
             due: list[Owed] = []
-            hangs = False
             for attempt in self._open.values():
                 if now_ms >= attempt.until_ms:
                     hangs = True
@@ -472,6 +472,19 @@ class Scope:
             if due:
                 self._sent_at_ms = now_ms
             return due
+
+    def _children_hang(self, now_ms: int) -> bool:
+        """Whether children are under way inside of this scope, and none of them gets on."""
+        with self._lock:
+            children = [child for child in self._children if child.alive]
+        return bool(children) and all(child._hangs(now_ms) for child in children)
+
+    def _hangs(self, now_ms: int) -> bool:
+        """Whether it has written nothing for a lease, for a call hangs in it or below it."""
+        with self._lock:
+            is_silent = now_ms - self._sent_at_ms >= self.terms.lease_ms
+            hangs = any(now_ms >= attempt.until_ms for attempt in self._open.values())
+        return is_silent and (hangs or self._children_hang(now_ms))
 
     def _beat(self, wall_ms: int) -> list[Owed]:
         """Return the heartbeat of the agent, or none if the scope is left or its workflow is somebody else's."""

@@ -216,7 +216,9 @@ def leave_flow(terms: ScopeTerms, lease_ms: int, reason: str) -> EndFlow:
     if standing is None or standing.phase is not Phase.RUNNING:
         return LeftOpen(reason)
     now: Instant = yield ReadClock()
-    fact = workflow_event(terms, standing, WorkflowStatus.HEARTBEAT, now.wall_ms, lease_ms=lease_ms)
+    fact = workflow_event(
+        terms, standing, WorkflowStatus.HEARTBEAT, now.wall_ms, lease_ms=lease_ms, instance=terms.instance
+    )
     write: Write = yield WriteFact(fact)
     if not isinstance(write, Acknowledged):
         yield QueueFact(fact)

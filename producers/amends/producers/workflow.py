@@ -41,6 +41,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
             recorded, and the scope acts for the workflow as its first one did.
         lease: how long the agent may be silent before its workflow turns.
         deadline: the longest the workflow may run, heartbeats or not, before it turns; by default there is none.
+            It is that of the scope that began the workflow: one that resumes it does not change it.
         confirm_within: how long the end of the scope waits for the fold's word.
         confirm: without that word in time, `warn` logs and leaves an `Unconfirmed` outcome, `raise` raises
             NotConfirmed.
