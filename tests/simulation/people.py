@@ -168,7 +168,7 @@ class Approver(Process):
 
 class Container(Process):
     """Somebody who has everything undone that an agent did, or all agents, finished workflows included: what `amends
-    contain` writes, of what it reads."""
+    contain` writes, of what it reads. She asks finished children too, as somebody may by their ids."""
 
     def __init__(self, pipeline: Pipeline, chance: Random) -> None:
         super().__init__("person", "carol")

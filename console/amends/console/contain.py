@@ -11,17 +11,22 @@ from amends.console.exits import USAGE, Stop
 from amends.console.options import AsJson, Kafka, Since, since_ms
 from amends.console.read_model import Latest, WorkflowFilter
 from amends.console.reading import kafka_settings, read_topics
-from amends.console.undoing import UNDOABLE, Request, subject_of
+from amends.console.undoing import Request, contained
 from amends.console.writing import By, DryRun, Reason, Yes, user_of_machine
 from amends.schemas.commands import WorkflowEcho
 
 app = typer.Typer()
 
+NOT_HELD = (
+    "Workflows that ended longer ago than the processors' grace (an hour by default) are not found here: "
+    "amends workflows undo WORKFLOW..."
+)
+
 
 @app.command("contain")
 def contain(
     reason: Reason,
-    agent: Annotated[str | None, typer.Option("--agent", help="What this agent did.")] = None,
+    agent: Annotated[str | None, typer.Option("--agent", help="What this agent began or resumed.")] = None,
     since: Since = None,
     open_only: Annotated[bool, typer.Option("--open", help="Only what has not succeeded yet.")] = False,
     by: By = None,
@@ -38,7 +43,8 @@ def contain(
     table = Latest(WorkflowEcho)
     for record in read_topics(settings, [settings.topics.workflows]):
         table.fold(record)
-    wanted = WorkflowFilter(UNDOABLE, agent, open_only, False, since_ms(since))
-    rows = sorted(filter(wanted.wants, table.rows()), key=lambda row: row.started_at_ms, reverse=True)
+    wanted = WorkflowFilter(agent=agent, open_only=open_only, started_since_ms=since_ms(since))
     request = Request(by or user_of_machine(), reason)
-    ask([subject_of(row) for row in rows], request, dry_run=dry_run, yes=yes, as_json=as_json, kafka=kafka)
+    if not open_only:
+        typer.echo(NOT_HELD, err=True)
+    ask(contained(table.rows(), wanted, request), request, dry_run=dry_run, yes=yes, as_json=as_json, kafka=kafka)

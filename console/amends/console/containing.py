@@ -37,11 +37,11 @@ def ask(
 ) -> None:
     """Show what is to be undone, ask, and write the requests. Raises Stop where none would do anything."""
     require_reason(request.reason)
-    wanted = [found for found in subjects if not in_vain(found)]
+    wanted = [found for found in subjects if not in_vain(found, request)]
     if not as_json:
         show_table(
             ["workflow", "phase", "agent", "what comes of it"],
-            [(s.workflow_id, s.phase or "forgotten", s.agent_id, in_vain(s) or "is undone") for s in subjects],
+            [(s.workflow_id, s.phase or "forgotten", s.agent_id, in_vain(s, request) or "is undone") for s in subjects],
             none="no workflow fits",
         )
     if subjects and not wanted:

@@ -106,12 +106,16 @@ class WorkflowFilter:
     def wants(self, row: WorkflowEcho) -> bool:
         return (
             (not self.phases or row.phase in self.phases)
-            and self.agent in (None, row.agent_id)
+            and self._was_entered(row)
             and not (self.open_only and row.phase in CLOSED_PHASES)
             and not (self.with_incidents and not row.incidents_open)
-            and (self.started_since_ms is None or row.started_at_ms >= self.started_since_ms)
             and not (self.vacant and not row.vacant_since_ms)
         )
+
+    def _was_entered(self, row: WorkflowEcho) -> bool:
+        """Whether that agent began or resumed it since then."""
+        entered = ((row.agent_id, row.started_at_ms), *((each.agent_id, each.at_ms) for each in row.resumptions))
+        return any(self.agent in (None, who) and at_ms >= (self.started_since_ms or 0) for who, at_ms in entered)
 
 
 def with_open_incidents(rows: Iterable[WorkflowEcho], incidents: Iterable[Incident]) -> list[WorkflowEcho]:

@@ -16,7 +16,7 @@ from amends.console.read_model import Latest, WorkflowFilter, with_open_incident
 from amends.console.reading import echo_of, kafka_settings, placed, read_partition, read_topics
 from amends.console.retrying import fact_of, to_retry
 from amends.console.story import TO_FINISH, Story, tell
-from amends.console.undoing import Request
+from amends.console.undoing import Request, left_to_parents
 from amends.console.writing import (
     By,
     DryRun,
@@ -134,6 +134,8 @@ def undo_workflows(
     settings = kafka_settings(kafka)
     request = Request(by or user_of_machine(), reason, savepoint)
     subjects = [subject(settings, workflow_id) for workflow_id in dict.fromkeys(workflow_ids)]
+    if savepoint is None:
+        subjects = left_to_parents(subjects)
     ask(subjects, request, dry_run=dry_run, yes=yes, as_json=as_json, kafka=kafka)
 
 

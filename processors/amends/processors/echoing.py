@@ -5,7 +5,7 @@ from __future__ import annotations
 from amends.processors import approving, asking, story
 from amends.processors.state import NOWHERE, UNDO_DEAD, Step
 from amends.processors.workflow import Workflow
-from amends.schemas.commands import EndedEpoch, Phase, ToldApproval, ToldStep, WorkflowEcho
+from amends.schemas.commands import EndedEpoch, Phase, Resumption, ToldApproval, ToldStep, WorkflowEcho
 
 STEPS_MAX = 200
 """Steps told one by one to an agent that goes on."""
@@ -75,6 +75,7 @@ def echo_of(workflow: Workflow, now_ms: int) -> WorkflowEcho:
         owner="" if header.asked_offset == header.started_offset else header.instance,
         parent_workflow_id="" if header.family is None else header.family.parent_id,
         parent_workflow_offset=NOWHERE if header.family is None else header.family.parent_offset,
+        resumptions=tuple(Resumption(*each) for each in header.resumptions) if header.resumptions else (),
     )
 
 

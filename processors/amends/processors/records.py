@@ -64,6 +64,7 @@ _ROWS_OF_HEADER: tuple[tuple[str, Callable[..., object]], ...] = (
     ("savepoints", Savepoint),
     ("unconfirmed", Unconfirmed),
     ("failed_calls", lambda tool, count: (tool, count)),
+    ("resumptions", lambda agent_id, at_ms: (agent_id, at_ms)),
 )
 _FLOW = 19
 _APPROVAL = 21

@@ -86,6 +86,8 @@ _CHILD_CLOSED: Final = WorkflowStatus.CHILD_CLOSED
 _AGENT: Final = Party.AGENT
 
 EFFECT_AFTER_SUCCESS = "effect_after_success"
+RESUMPTIONS_MAX = 16
+"""Agents of different names that are remembered to have resumed a workflow; the oldest go first."""
 UNREAD_MAX = 64
 """Records of one workflow that could not be read and are remembered one by one; of those beyond the count is kept."""
 
@@ -229,6 +231,7 @@ def _fold_start(workflow: Workflow, fact: WorkflowEvent, offset: int, at_ms: int
         if header.phase in CLOSED_PHASES and not header.superseded and not asking.may_begin(fact):
             workflow.put_header(replace(workflow.header, closed_at_ms=at_ms))  # it is held for who meets it again
         if header.armed_offset == offset:
+            _note_resumption(workflow, fact, at_ms)
             failing.take_over(workflow, in_words(fact.instance), at_ms)
         asking.resumed(workflow, fact)
         return
@@ -255,6 +258,14 @@ def _fold_start(workflow: Workflow, fact: WorkflowEvent, offset: int, at_ms: int
     )
     if (unread := policy_trouble(workflow.header)) is not None:
         workflow.with_trouble("policy_unreadable", f"{unread}; the default policy is kept", offset, at_ms)
+
+
+def _note_resumption(workflow: Workflow, fact: WorkflowEvent, at_ms: int) -> None:
+    """Keep who resumes the workflow: containment looks for it. A repeated STARTED resumes nothing."""
+    header, agent_id = workflow.header, in_words(fact.agent_id)
+    if diagnosis.is_of_another(header, fact):
+        others = (each for each in header.resumptions if each[0] != agent_id)
+        workflow.put_header(replace(header, resumptions=(*others, (agent_id, at_ms))[-RESUMPTIONS_MAX:]))
 
 
 def _heard_again(workflow: Workflow, at_ms: int) -> None:

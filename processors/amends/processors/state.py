@@ -315,6 +315,7 @@ class Header:
     family: Family | None = None  # None: it stands alone
     scope: str = ""  # the mark of the scope whose STARTED began it
     unconfirmed: tuple[Unconfirmed, ...] = ()  # oldest first
+    resumptions: tuple[tuple[str, int], ...] = ()  # (agent, when it last resumed it), oldest first
 
 
 # --- what follows from a record --------------------------------------------------------------------------------------

@@ -127,6 +127,15 @@ class Phase(StrEnum):
 
 @quick
 @dataclass(frozen=True, slots=True)
+class Resumption:
+    """When an agent last resumed a workflow."""
+
+    agent_id: str
+    at_ms: int
+
+
+@quick
+@dataclass(frozen=True, slots=True)
 class EndedEpoch:
     """A turn, as its agent has to know it: which calls it condemned."""
 
@@ -191,6 +200,7 @@ class WorkflowEcho:
     owner: str = ""  # the instance that claims success or failure; told once a second STARTED has come
     parent_workflow_id: str | None = None  # "" where it stands alone; None: the processor does not say
     parent_workflow_offset: int = -1
+    resumptions: tuple[Resumption, ...] = ()  # of the last agents that resumed it, oldest first
 
 
 class IncidentState(StrEnum):

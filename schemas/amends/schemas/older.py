@@ -51,6 +51,7 @@ LEFT_OUT = frozenset({
     ("WorkflowEcho", "turns"), ("WorkflowEcho", "steps"), ("WorkflowEcho", "approvals"), ("WorkflowEcho", "scope"),
     ("WorkflowEcho", "spared"), ("WorkflowEcho", "vacant_since_ms"), ("WorkflowEcho", "owner"),
     ("WorkflowEcho", "parent_workflow_id"), ("WorkflowEcho", "parent_workflow_offset"),
+    ("WorkflowEcho", "resumptions"),
 })  # fmt: skip
 """Fields that the older release does without."""
 
