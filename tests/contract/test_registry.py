@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import traceback
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
 from redis.asyncio import Redis
+from tests.security.redis_servers import BOSS, await_answer, redis_server
 
 from amends.compensators.redis_check import setting_of
 from amends.compensators.redis_registry import RedisRegistry, RegistryUnusable, connect
@@ -27,6 +30,7 @@ from amends.compensators.registry import (
     Registry,
     State,
 )
+from amends.local.children import free_port
 from amends.schemas.facts import UndoStatus
 
 LEASE_MS = 60_000
@@ -231,6 +235,7 @@ async def test_a_redis_that_comes_back_is_used_again(client: Redis) -> None:
         {"state": "CLAIMED", "attempt": "1", "owner": "me", "fence": "?"},
         {"state": "CLAIMED", "attempt": "1", "owner": "you", "fence": "1"},
         {"state": "CLAIMED", "attempt": "?"},
+        {"state": "DONE", "attempt": "1", "closing": '{"attempt": 1e999}'},
         "of another type",
     ],
 )
@@ -244,6 +249,48 @@ async def test_an_entry_that_nobody_can_read_shuts_no_undo_out(client: Redis, en
         await client.hset(name, mapping=cast("Any", entry))
     assert await bench.claim("k", 1, "me") == Go(NO_FENCE)
     await client.delete(name)
+
+
+async def test_only_one_claim_waits_for_a_redis_that_was_silent_before() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        client = connect(f"redis://127.0.0.1:{silent.getsockname()[1]}")
+        now_s = [0.0]
+        registry = RedisRegistry(client, now_s=lambda: now_s[0])
+        registry._went_away(TimeoutError())
+        now_s[0] = 1.5
+        first, second = (registry.settle(key, 1, 7, State.FAILED, None) for key in "ab")
+        assert (first.done(), second.done()) == (False, True)
+    await registry.close()
+    await client.aclose()
+
+
+async def test_a_full_redis_takes_no_claim_and_is_asked_over_a_new_connection_then(client: Redis) -> None:
+    registry = RedisRegistry(client, prefix=f"test-{uuid.uuid4().hex[:8]}", ttl_ms=10_000)
+    bench = Bench(registry, lambda: asyncio.sleep(0))
+    assert await bench.go("first", 1, "a") > 0
+    await client.config_set("maxmemory", 1)
+    try:
+        assert await bench.go("second", 1, "a") == NO_FENCE
+    finally:
+        await client.config_set("maxmemory", 0)
+    assert registry._wire is not None
+    assert registry._wire._connection is None
+
+
+@pytest.mark.redis
+@pytest.mark.parametrize("line", ['rename-command HELLO ""', "databases 1"])
+async def test_a_redis_that_can_never_serve_is_refused_and_its_password_not_repeated(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, line: str
+) -> None:
+    port = free_port()
+    with redis_server(tmp_path, [f"port {port}", f"requirepass {BOSS}", line]):
+        await_answer(port, protocol=2)
+        async with connect(f"redis://:{BOSS}@127.0.0.1:{port}/3") as client:
+            registry = RedisRegistry(client)
+            with pytest.raises(RegistryUnusable, match="REDIS_URL") as refused:
+                await registry.check()
+            assert not await registry.renew("k", 1, 7, LEASE_MS)
+    assert BOSS not in caplog.text + "".join(traceback.format_exception(refused.value))
 
 
 async def test_a_redis_that_evicts_is_refused_with_what_to_change(client: Redis) -> None:

@@ -17,7 +17,7 @@ from tests.security.certificates import Authority, Identity
 
 BOSS = "boss-password"
 USER, WORD = "amends", "word-of:amends/%"
-LEAST = ("evalsha", "script|load", "time", "hmget", "hset", "del", "pexpire")
+LEAST = ("evalsha", "script|load", "time", "hmget", "hset", "pexpire")
 """What docs/security.md says that the registry needs on any Redis."""
 READS = ("config|get", "cluster|info")
 """What it asks at start, and goes without."""

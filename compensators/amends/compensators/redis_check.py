@@ -18,7 +18,7 @@ from redis.exceptions import (
 
 from amends.compensators.redis_address import PREFIX, URL
 from amends.compensators.redis_client import sentinel_of, service_of
-from amends.compensators.redis_refusals import places_of, why_unusable
+from amends.compensators.redis_refusals import places_of, said_by, why_unusable
 
 _CLOSED = "closed by server"
 """What brokers of Kafka do to who speaks another language; and proxies whose Redis is away."""
@@ -59,9 +59,11 @@ async def check_redis(
         return await _warnings(client) if reads_settings else []
     except (RedisError, RedisClusterException, OSError, TimeoutError) as error:
         if why := await asyncio.to_thread(why_unusable, error, places_of(client)):
-            raise RegistryUnusable(why) from error
+            raise RegistryUnusable(why) from None
         hint = f" (make sure that {URL} names a Redis)" if _CLOSED in str(error) else ""
-        return [f"the registry's Redis does not answer; going on without, the read back decides: {error}{hint}"]
+        return [
+            f"the registry's Redis does not answer; going on without, the read back decides: {said_by(error)}{hint}"
+        ]
 
 
 async def _ask_sentinels(client: Redis | RedisCluster) -> None:

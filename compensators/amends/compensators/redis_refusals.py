@@ -16,12 +16,13 @@ from amends.compensators.redis_address import PREFIX, URL
 LOOK_S = 4.0
 PING = b"PING\r\n"
 LEAST = (
-    "+evalsha +script|load +time +hmget +hset +del +pexpire, on keys that begin with "
+    "+evalsha +script|load +time +hmget +hset +pexpire, on keys that begin with "
     "AMENDS_COMPENSATOR__REGISTRY_PREFIX; on a cluster also +cluster|slots +cluster|info +command"
 )
 """What the registry asks of a user; docs/security.md has it as a line to copy."""
 
 _NO_RIGHT = re.compile(r"NOPERM|ACL failure|can't run this command|no permissions? to", re.IGNORECASE)
+_OTHER_KIND = re.compile(r"DB index is out of range|Cluster mode is not enabled|unknown command")
 _ALERT = re.compile(r"alert[_ ](certificate|bad[_ ]certificate|unknown[_ ]ca)", re.IGNORECASE)
 _WRONG_WORD = re.compile(r"WRONGPASS|NOAUTH|invalid username-password|Authentication required", re.IGNORECASE)
 
@@ -38,9 +39,14 @@ class Place:
     key_password: str | None = field(default=None, repr=False)
 
 
+def said_by(error: BaseException) -> str:
+    """Return an error's words without what Redis repeats of an unknown command: HELLO has the password."""
+    return str(error).partition(", with args beginning")[0]
+
+
 def why_unusable(error: BaseException, places: Sequence[Place]) -> str:
     """Return what is wrong and what to change, or nothing where Redis is merely out of reach. May look at the ports."""
-    text = " ".join(str(each) for each in _chain(error))
+    text = " ".join(said_by(each) for each in _chain(error))
     if isinstance(error, NoPermissionError) or (isinstance(error, ResponseError) and _NO_RIGHT.search(text)):
         return f"Redis lets this user do too little: {error}. Let it ({PREFIX}USER) do {LEAST}"
     if isinstance(error, AuthenticationError) or _WRONG_WORD.search(text):
@@ -50,6 +56,8 @@ def why_unusable(error: BaseException, places: Sequence[Place]) -> str:
             "Redis is in protected mode and answers nobody from another machine: give it a password, or set "
             "`protected-mode no` where only our parts can reach it"
         )
+    if _OTHER_KIND.search(text):
+        return f"this is not the Redis (7 or later) that {URL} and {PREFIX}CLUSTER describe: {said_by(error)}"
     distrust = next((each for each in _chain(error) if isinstance(each, ssl.SSLCertVerificationError)), None)
     if distrust is not None or "CERTIFICATE_VERIFY_FAILED" in text:
         return _distrusted(distrust.verify_message if distrust is not None else text)

@@ -8,7 +8,7 @@ call by call exhausts redis-py's pool at a hundred in flight (facts/hot-path.md,
 On a Redis Cluster what is claimed together has to be in one slot: the keys of a workflow share a hash tag.
 
 Redis out of reach is no error: claims answer `Go(NO_FENCE)` and the read back decides. It is said once in the log, and
-counted, and Redis is left alone for a second, so that its time-outs don't become ours.
+counted, and Redis is left alone for a second; then one call tries it, so that its time-outs don't become those of all.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from redis.exceptions import NoScriptError, RedisClusterException, RedisError
 
 from amends.compensators.redis_check import RegistryUnusable, check_redis, text_of
 from amends.compensators.redis_client import connect, connect_cluster
+from amends.compensators.redis_refusals import said_by
 from amends.compensators.redis_wire import RedisWire
 from amends.compensators.registry import (
     NO_FENCE,
@@ -78,9 +79,9 @@ for i, key in ipairs(KEYS) do
     answer = {'busy'}
   else
     local taken = string.format('%.0f', math.max(fence + 1, now_us))
-    redis.call('DEL', key)
+    -- The first write: behind a DEL, Redis would let a script write beyond its maxmemory.
     redis.call('HSET', key, 'state', 'CLAIMED', 'attempt', attempt, 'owner', owner, 'fence', taken,
-      'lease_ends_at_us', string.format('%.0f', now_us + lease_ms * 1000))
+      'lease_ends_at_us', string.format('%.0f', now_us + lease_ms * 1000), 'closing', '')
     redis.call('PEXPIRE', key, ARGV[1])
     answer = {'go', taken}
   end
@@ -185,12 +186,13 @@ class RedisRegistry:
         self, script: str, keys: Sequence[str], arguments: Sequence[str | int], read: Callable[[Any], T]
     ) -> asyncio.Future[T]:
         """Have the script run, and its answer read, None where Redis is out of reach."""
-        if self._now_s() < self._left_alone_until_s:
+        is_sending = self._sender is not None and not self._sender.done()
+        if self._now_s() < self._left_alone_until_s or (self._away and is_sending):
             self._on_away()
             return self._answered(read(None))
         call = _Call(script, keys, arguments, read, asyncio.get_running_loop().create_future())
         self._waiting.append(call)
-        if self._sender is None or self._sender.done():
+        if not is_sending:
             self._sender = asyncio.create_task(self._send_all(), name="amends-registry")
         return call.answer
 
@@ -206,6 +208,7 @@ class RedisRegistry:
                 answers = await self._send(calls)
             except (RedisError, RedisClusterException, OSError, TimeoutError) as error:
                 self._went_away(error)
+                calls, self._waiting = [*calls, *self._waiting], []
                 answers = [None for _ in calls]
             except BaseException:
                 for call in (*calls, *self._waiting):
@@ -228,6 +231,8 @@ class RedisRegistry:
         failed = next((answer for answer in answers if isinstance(answer, Exception)), None)
         if failed is not None:
             self._went_away(failed)
+            if self._wire is not None:  # a primary that was demoted: its address may lead to the new one by now
+                await self._wire.close()
         elif self._away:
             self._away = False
             log.warning("the registry's Redis is back")
@@ -247,12 +252,14 @@ class RedisRegistry:
         self._left_alone_until_s = self._now_s() + LEFT_ALONE_MS / 1000
         if not self._away:
             self._away = True
-            log.warning("the registry's Redis does not answer; going on without, the read back decides: %s", error)
+            log.warning(
+                "the registry's Redis does not answer; going on without, the read back decides: %s", said_by(error)
+            )
 
     def _claim_answer(self, answer: Sequence[Any]) -> ClaimAnswer:
         try:
             return _claim_answer(answer)
-        except (ValueError, TypeError, KeyError) as error:
+        except (ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
             # A gate that can't be read must not shut an undo out for ever.
             self._on_away()
             log.warning("an entry of the registry can't be read; going on without, the read back decides: %r", error)
