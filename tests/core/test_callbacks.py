@@ -6,17 +6,19 @@ import dataclasses
 import json
 from collections.abc import MutableMapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import pytest
 from pydantic import SecretStr, ValidationError
 from tests.core.ledger import Ledger, contract_of
 
+from amends.kafka.loading import load_settings
 from amends.producers import webhooks
 from amends.producers.callback_settings import CallbackSettings
 from amends.producers.callbacks import CallbackDoor, read_own
 from amends.producers.effects import Acknowledged, Uncertain, Unwritten, Write
-from amends.producers.ledger import History
+from amends.producers.ledger import History, HistoryGone
 from amends.producers.settling import AnswerUnfit
 from amends.schemas.codec import decode
 from amends.schemas.contract import Contract, Idempotency
@@ -28,6 +30,7 @@ from amends.tools.callbacks import (
     CallbackToken,
     UnknownToken,
     read_token,
+    token_secrets,
     write_token,
 )
 from amends.tools.errors import LedgerUnavailable
@@ -52,6 +55,7 @@ class FoldedLedger:
     fold: Ledger = field(default_factory=Ledger)
     write: Write | None = None  # in place of an acknowledgement
     unreadable: bool = False
+    is_cut: bool = False
     written: list[Resolution | UndoEvent] = field(default_factory=list)
 
     async def write_async(self, fact: Resolution | UndoEvent, /) -> Write:
@@ -63,6 +67,8 @@ class FoldedLedger:
     def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History:
         if self.unreadable:
             raise LedgerUnavailable("no broker")
+        if self.is_cut:
+            raise HistoryGone("by retention")
         found = self.fold.entries[from_offset : to_offset + 1]
         return tuple((e.offset, decode(e.value or b"")) for e in found)  # type: ignore[misc]
 
@@ -425,3 +431,33 @@ async def test_the_door_opens_and_closes_with_its_server() -> None:
 def test_our_own_form_has_each_answer() -> None:
     assert read_own(UNDO, said(outcome="not_undone", reason="no", retryable=False)) == NotUndone("no", retryable=False)
     assert read_own(CALL, said(outcome="present", output=1, evidence="e")) == Present(1, {}, "e")
+
+
+@pytest.mark.parametrize(("given", "kept"), [(None, [{}]), (7, [{"charge": "7"}]), ({"id": 7}, []), (False, [])])
+async def test_what_is_no_id_is_not_made_into_one(given: object, kept: list[dict[str, str]]) -> None:
+    ledger = taken_call()
+    status = await Post(said(outcome="present", external_resource_ids={"charge": given})).to(door(ledger))
+    assert status == (204 if kept else 400)
+    assert [fact.external_resource_ids for fact in ledger.written if isinstance(fact, Resolution)] == kept
+
+
+async def test_a_call_whose_intent_is_gone_can_still_be_said_to_be_present() -> None:
+    ledger = dataclasses.replace(taken_call(), is_cut=True)
+    assert (await Post(said(outcome="present")).to(door(ledger)), len(ledger.written)) == (204, 1)
+
+
+async def test_a_body_of_any_depth_and_an_id_in_any_script_have_their_answers() -> None:
+    assert await Post(b"[" * 2_000).to(door(taken_call())) == 400
+    assert await Post(said(outcome="absent"), message_id="grüße").to(door(taken_call())) == 204
+
+
+@pytest.mark.parametrize("text", [f"{NEW_TOKEN_SECRET}, {TOKEN_SECRET}", json.dumps([NEW_TOKEN_SECRET, TOKEN_SECRET])])
+@pytest.mark.parametrize("is_in_file", [False, True])
+def test_who_signs_tokens_reads_the_secrets_as_the_door_does(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, text: str, is_in_file: bool
+) -> None:
+    file = tmp_path / "secrets"
+    file.write_text(text + "\n")
+    monkeypatch.setenv(*((f"{SECRETS_VARIABLE}_FILE", str(file)) if is_in_file else (SECRETS_VARIABLE, text)))
+    at_the_door = load_settings(CallbackSettings, "callbacks").token_secrets
+    assert token_secrets() == tuple(each.get_secret_value() for each in at_the_door) == (NEW_TOKEN_SECRET, TOKEN_SECRET)

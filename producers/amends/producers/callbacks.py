@@ -24,7 +24,7 @@ from typing import Any, Protocol, cast
 from amends.producers import webhooks
 from amends.producers.callback_settings import CallbackSettings
 from amends.producers.effects import Acknowledged, Write
-from amends.producers.ledger import History
+from amends.producers.ledger import History, HistoryGone
 from amends.producers.settling import AnswerUnfit, CallbackAnswer, fact_of
 from amends.schemas.facts import Resolution, StepEvent, StepStatus, UndoEvent
 from amends.tools.answers import Absent, NotUndone, Present, Undone
@@ -68,7 +68,7 @@ def read_own(token: CallbackToken, body: bytes) -> CallbackAnswer:
     """
     try:
         found = json.loads(body)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise BodyUnreadable("the body is no JSON") from error
     said: Mapping[str, Any] = cast("Mapping[str, Any]", found) if isinstance(found, dict) else {}
     evidence = str(said.get("evidence", ""))
@@ -77,6 +77,8 @@ def read_own(token: CallbackToken, body: bytes) -> CallbackAnswer:
             ids = said.get("external_resource_ids") or {}
             if not isinstance(ids, dict):
                 raise BodyUnreadable("external_resource_ids is no object")
+            if any(type(id) not in (str, int, type(None)) for id in cast("dict[str, object]", ids).values()):
+                raise BodyUnreadable("one of external_resource_ids is neither a text nor a whole number")
             return Present(said.get("output"), cast("dict[str, str]", ids), evidence)
         case "absent":
             return Absent(evidence)
@@ -137,7 +139,7 @@ class CallbackDoor:
         body = await _body(receive, self._settings.body_bytes_max)
         if body is None:
             return 413
-        headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}
+        headers = _headers(scope)
         try:
             message_id = webhooks.verify(
                 headers, body, self._signing_secrets, self._now_ms(), self._settings.tolerance_ms
@@ -185,7 +187,11 @@ class CallbackDoor:
 
     def _started(self, token: CallbackToken) -> StepEvent | None:
         """The step's STARTED; None where the ledger no longer holds it. Raises LedgerUnavailable."""
-        for _, fact in self._ledger.history(token.workflow_id, token.started_offset, token.started_offset):
+        try:
+            history = self._ledger.history(token.workflow_id, token.started_offset, token.started_offset)
+        except HistoryGone:
+            return None
+        for _, fact in history:
             if isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED and fact.step_id == token.step_id:
                 return fact
         return None
@@ -206,11 +212,17 @@ class CallbackDoor:
                 return
 
 
+def _headers(scope: Scope) -> dict[str, str]:
+    """Return the headers as they are signed: UTF-8. Signatures may stand on several lines."""
+    lines = [(name.decode("latin-1").lower(), value.decode(errors="replace")) for name, value in scope["headers"]]
+    return {**dict(lines), "webhook-signature": " ".join(value for name, value in lines if name == "webhook-signature")}
+
+
 def _signed_token(body: bytes) -> object:
     """Return the token that a webhook names itself, None if it names none."""
     try:
         return json.loads(body).get("amends_token")
-    except (ValueError, AttributeError):
+    except (ValueError, AttributeError, RecursionError):
         return None
 
 

@@ -15,7 +15,7 @@ from amends.kafka.schema_registry_opening import open_schema_registry
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.producers.echo import EchoReader
 from amends.producers.effects import Acknowledged, Uncertain, Unwritten, Write
-from amends.producers.ledger import History, Listener, OnWritten
+from amends.producers.ledger import History, HistoryGone, Listener, OnWritten
 from amends.producers.runtime import Runtime
 from amends.producers.settings import ProducerSettings
 from amends.schemas.codec import UnreadableRecord, decode, encode_value
@@ -85,7 +85,7 @@ class KafkaLedger:
                 for batch in reader.read({place: from_offset}, {place: to_offset + 1}, idle_max_ms=10_000):
                     found += [(r.offset, fact) for r in batch if r.key == key and (fact := _readable(r))]
         except RecordGone as gone:
-            raise LedgerUnavailable(
+            raise HistoryGone(
                 f"workflow {workflow_id!r} began before the oldest record that the ledger still holds: what it did "
                 f"can't be read, so nobody can resume it. Have it undone (amends workflows undo {workflow_id}), and "
                 f"choose a retention of {self._topic} that is twice the longest workflow"

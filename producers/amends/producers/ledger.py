@@ -8,10 +8,17 @@ from typing import Protocol
 from amends.producers.effects import Write
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, StepEvent, WorkflowEvent
+from amends.tools.errors import LedgerUnavailable
 
 OnWritten = Callable[[Write], None]
 Listener = Callable[[WorkflowEcho], None]
 History = tuple[tuple[int, Fact], ...]
+
+
+class HistoryGone(LedgerUnavailable):
+    """The ledger no longer holds what was asked for, and never will."""
+
+    what_to_do = "Trying again does not help; nothing was done."
 
 
 def of_instance(history: History, workflow_offset: int) -> History:

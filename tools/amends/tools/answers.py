@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, cast
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +18,11 @@ class Present:
     output: Any = None
     external_resource_ids: Mapping[str, str] = field(default_factory=dict)
     evidence: str = ""
+
+    def __post_init__(self) -> None:
+        """An id that is None is not known: it would reach the undo as the text "None"."""
+        given = cast("Mapping[str, str | None]", self.external_resource_ids)
+        object.__setattr__(self, "external_resource_ids", {name: id for name, id in given.items() if id is not None})
 
 
 @dataclass(frozen=True, slots=True)

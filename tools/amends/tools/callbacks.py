@@ -13,7 +13,9 @@ import hmac
 import json
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from amends.schemas.facts import UNKNOWN_OFFSET
@@ -83,13 +85,12 @@ def read_token(text: str, secrets: Sequence[str]) -> CallbackToken:
 
 
 def token_secrets(given: str | None = None) -> tuple[str, ...]:
-    """Return the secrets for tokens: those of `given`, else of the environment, apart by commas.
+    """Return the secrets for tokens: those of `given`, else of the environment or the file that it names.
 
     Raises:
-        ContractError: there is none, or one is too short.
+        ContractError: there is none, one is too short, or their file can't be read.
     """
-    text = os.environ.get(SECRETS_VARIABLE, "") if given is None else given
-    secrets = tuple(part.strip() for part in text.split(",") if part.strip())
+    secrets = _apart(_of_environment() if given is None else given)
     if not secrets:
         raise ContractError(
             f"There is no secret to sign tokens of callbacks with: set {SECRETS_VARIABLE} to a random text, the same "
@@ -97,6 +98,22 @@ def token_secrets(given: str | None = None) -> tuple[str, ...]:
         )
     check_secrets(secrets)
     return secrets
+
+
+def _of_environment() -> str:
+    file = os.environ.get(f"{SECRETS_VARIABLE}_FILE")
+    try:
+        return Path(file).read_text(encoding="utf-8") if file else os.environ.get(SECRETS_VARIABLE, "")
+    except (OSError, UnicodeError) as error:
+        raise ContractError(f"{SECRETS_VARIABLE}_FILE names no file to read: {type(error).__name__}.") from None
+
+
+def _apart(text: str) -> tuple[str, ...]:
+    """Return the items of a list as the door's settings read it: JSON, or with commas between."""
+    if text.lstrip().startswith("["):
+        with suppress(ValueError):
+            return tuple(map(str, json.loads(text)))
+    return tuple(part.strip() for part in text.split(",") if part.strip())
 
 
 def check_secrets(secrets: Sequence[str]) -> None:
