@@ -9,15 +9,17 @@ STAMP  := $(VENV)/.installed
 demo: $(STAMP)
 	$(BIN)/amends demo $(ARGS)
 
-# First what needs no server, on two cores at once; then, by itself, what starts brokers and waits for them with deadlines.
-ALONE := $(wildcard $(addprefix tests/,contract integration security upgrades chaos killing containers))
+# First what needs no server and keeps both cores busy; then what starts servers and mostly waits for them, two files at
+# once, each process with servers of its own. Servers that are named (tests/conftest.py) are used by one process.
+AT_ONCE ?= $(if $(AMENDS_TEST_KAFKA)$(AMENDS_TEST_REDIS)$(AMENDS_TEST_SERVERS),0,2)
+WITH_SERVERS := $(wildcard $(addprefix tests/,contract integration security upgrades chaos killing containers))
 ifdef ARGS
 test: $(STAMP)
 	$(BIN)/python -m pytest $(ARGS)
 else
 test: $(STAMP)
-	$(BIN)/python -m pytest -q -n 2 $(addprefix --ignore=,$(ALONE))
-	$(BIN)/python -m pytest -q $(ALONE)
+	$(BIN)/python -m pytest -q -n 2 $(addprefix --ignore=,$(WITH_SERVERS))
+	$(BIN)/python -m pytest -q -n $(AT_ONCE) --dist loadfile $(WITH_SERVERS)
 endif
 
 # The image, the compose file and every scene in containers, for real; where no Docker answers, root has one meanwhile.

@@ -532,7 +532,7 @@ def test_records_and_offsets_of_a_checkpoint_appear_together(settings: KafkaSett
             offsets = {place: last.offset - 1 + step}
             checkpointer.commit(records, offsets, consumer.group_metadata())
             assert consumer.committed([place]) == offsets
-    assert read_all(settings, changelog) == [b"state"] * 6
+    eventually(lambda: read_all(settings, changelog) == [b"state"] * 6)  # a commit returns before its mark is written
 
 
 def test_a_replaced_owner_of_a_checkpoint_is_refused(settings: KafkaSettings) -> None:

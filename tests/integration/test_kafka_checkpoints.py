@@ -55,6 +55,7 @@ except CheckpointFenced:
 
 
 def visible(settings: KafkaSettings, topic: str) -> list[bytes | None]:
+    """A commit returns before its mark is written: it shows a little later, or behind the next `initialise`."""
     with PartitionReader(settings) as reader:
         ends = reader.ends(topic, [0])
         return [r.value for batch in reader.read(dict.fromkeys(ends, HEAD), ends) for r in batch]
@@ -76,11 +77,11 @@ def test_a_frozen_owner_is_replaced_at_once_and_refused_when_it_wakes(kafka: Kaf
             owner.initialise()
             owner.commit([Outgoing(changelog, b"k", b"owner", partition=0)], {}, consumer.group_metadata())
             assert time.monotonic() - began_at < 6
-            assert visible(settings, changelog) == [b"owner"]
+            eventually(lambda: visible(settings, changelog) == [b"owner"])
             frozen.send_signal(signal.SIGCONT)
             assert frozen.wait(30) == 7
             owner.commit([Outgoing(changelog, b"k", b"owner again", partition=0)], {}, consumer.group_metadata())
-        assert visible(settings, changelog) == [b"owner", b"owner again"]
+        eventually(lambda: visible(settings, changelog) == [b"owner", b"owner again"])
     finally:
         frozen.kill()
         frozen.wait()
@@ -105,7 +106,7 @@ def test_a_checkpoint_that_cannot_be_written_leaves_nothing_and_can_be_tried_aga
         assert consumer.committed([place]) == {}
         _insist(lambda: checkpointer.commit([good], {place: 5}, consumer.group_metadata()))
         assert consumer.committed([place]) == {place: 5}
-    assert visible(settings, changelog) == [b"good"]
+    eventually(lambda: visible(settings, changelog) == [b"good"])
 
 
 def test_a_member_the_group_replaced_cannot_move_its_offsets(kafka: KafkaServer, topic_prefix: str) -> None:
