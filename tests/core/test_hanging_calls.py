@@ -117,3 +117,15 @@ def test_a_parent_whose_children_all_hang_is_silent_too(scope: Scope, another_ge
     at_ms = begun(child)
     assert beats(scope, at_ms + CALL_MAX_MS - 1) == ["agent"]
     assert beats(scope, at_ms + 2 * CALL_MAX_MS) == (["agent"] if another_gets_on else [])
+
+
+def test_a_parent_that_works_on_beside_a_child_that_hangs_is_alive(
+    scope: Scope, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    child = running()
+    scope.adopt(child)
+    later_ms = begun(child) + 2 * CALL_MAX_MS
+    monkeypatch.setattr(clock, "elapsed_ms", lambda: later_ms)
+    begun(scope)
+    scope._open.clear()
+    assert beats(scope, later_ms + CALL_MAX_MS - 1) == ["agent"]

@@ -97,10 +97,12 @@ def test_it_is_undone_to_a_savepoint_in_any_epoch_and_the_rest_later(
         wf.savepoint("saved")
         wf.undo_to("saved")
         fleet.do(2)
+    fleet.ask([fleet.on_the_ledger()], Request("ann", "a slip of the pen", "svaed"))
     fleet.ask([fleet.on_the_ledger() if is_forgotten else subject_of(fleet.rows()[0])], BACK)
     whole.work(10)
     assert fleet.undone == [2]
-    assert "only be undone as a whole" in in_vain(fleet.on_the_ledger(), BACK)
+    for subject in (fleet.on_the_ledger(), subject_of(fleet.rows()[0])):
+        assert "only be undone as a whole" in in_vain(subject, BACK)
     assert (fleet.contain("bad"), fleet.contain("bad")) == (["w"], [])
     whole.work(10)
     assert fleet.undone == [2, 1]

@@ -12,6 +12,7 @@ import pytest
 from tests.core.whole import Whole
 
 from amends.console.rulings import Refused
+from amends.processors.records import decode_step, encode_step
 from amends.processors.turning import TURNS_MAX
 from amends.producers import workflow
 from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, WorkflowStatus
@@ -236,3 +237,38 @@ def test_an_agent_that_was_superseded_does_not_cut_short_the_wait_of_its_success
         wf.leave_open("30s")
     whole.work(300)
     assert whole.end() == ["RUNNING"]
+
+
+@pytest.mark.parametrize("probed_s", [2, 60])
+@pytest.mark.parametrize("savepoint", [None, "shipped"])
+def test_what_is_undone_by_hand_while_it_is_probed_anew_is_not_undone_again(
+    whole: Whole, savepoint: str | None, probed_s: int
+) -> None:
+    answers: list[object] = [Unknown("down")]
+    shop = Shop(whole, probe=lambda: answers[-1])
+    with suppress(TimeoutError), workflow("w", policy=FINISH, lease="1h") as wf:
+        shop.ship()
+        wf.savepoint("shipped")
+        shop.charge()
+    whole.work(60)
+    whole.add(replace(ROLLBACK, savepoint=savepoint))
+    seen = dict(whole.incidents)
+    whole.work(probed_s)
+    whole.incidents = seen
+    whole.rule("unknown", Decision.MARK_UNDONE)
+    answers.append(Present("ch_1"))
+    whole.work(60)
+    assert (shop.refunds, "unknown" in whole.end()) == ([], False)
+
+
+def test_a_renewed_budget_of_probes_outlasts_a_restart_and_ends_with_a_new_send(whole: Whole) -> None:
+    shop = Shop(whole, losing=9, probe=lambda: Unknown("down"), idempotency="natural")
+    with workflow("w"), suppress(TimeoutError):
+        shop.charge()
+    whole.work(60)
+    whole.add(ROLLBACK)
+    held = whole.partition.workflow("w")
+    assert held is not None
+    assert decode_step(encode_step(held.steps[0])).probes_before == held.steps[0].probes > 0
+    whole.work(60)
+    assert (shop.charges > 1, held.steps[0].probes_before) == (True, 0)

@@ -298,7 +298,7 @@ _DIGESTS = {script: sha1(script.encode(), usedforsecurity=False).hexdigest() for
 
 
 def _claim_answer(answer: Sequence[Any]) -> ClaimAnswer:
-    """Raises ValueError, TypeError, KeyError for an entry that this version didn't write."""
+    """Raises whatever reading JSON does for an entry that this version didn't write."""
     match text_of(answer[0]):
         case "go":
             return Go(int(answer[1]))

@@ -86,8 +86,9 @@ def forgotten(workflow_id: str, placed: Sequence[Placed]) -> Subject | None:
 def _last_epoch(told: Sequence[WorkflowEvent]) -> int | None:
     """Return the epoch in which success was claimed; None if it wasn't, or if undoing was asked for in it."""
     epoch = max((fact.epoch for fact in told if fact.status is WorkflowStatus.SUCCEEDED), default=None)
-    was_asked = any(fact.status is WorkflowStatus.ROLLBACK_REQUESTED and fact.epoch == epoch for fact in told)
-    return None if was_asked else epoch
+    known = {None, *(fact.savepoint for fact in told if fact.status is WorkflowStatus.SAVEPOINT)}
+    asked = (fact for fact in told if fact.status is WorkflowStatus.ROLLBACK_REQUESTED and fact.savepoint in known)
+    return None if any(fact.epoch == epoch for fact in asked) else epoch
 
 
 def contained(rows: Sequence[WorkflowEcho], wanted: WorkflowFilter, request: Request) -> list[Subject]:
@@ -128,7 +129,11 @@ def in_vain(subject: Subject, request: Request) -> str:
     if _stands(subject):
         if request.savepoint is not None and subject.epoch is None:
             return "it is forgotten, and did not simply succeed: it can only be undone as a whole"
-        return f"is undone with {subject.undone_with}" if subject.undone_with else ""
+        if request.savepoint is not None and subject.phase not in (None, *UNDOABLE):
+            return "it was undone to a savepoint already: the rest can only be undone as a whole"
+        return (
+            f"is left to {subject.undone_with}, and waits where that waits for a person" if subject.undone_with else ""
+        )
     if subject.phase is Phase.TURNED:
         return "it is being undone already"
     if subject.phase is Phase.NONE:

@@ -43,7 +43,7 @@ def list_workflows(
         list[Phase] | None,
         typer.Option("--phase", case_sensitive=False, metavar="PHASE", help=f"{', '.join(Phase)}. May be repeated."),
     ] = None,
-    agent: Annotated[str | None, typer.Option("--agent", help="Of this agent.")] = None,
+    agent: Annotated[str | None, typer.Option("--agent", help="Begun or resumed by this agent.")] = None,
     open_only: Annotated[bool, typer.Option("--open", help="Only those that are not closed.")] = False,
     with_incidents: Annotated[bool, typer.Option("--with-incidents", help="Only those a person must look at.")] = False,
     vacant: Annotated[

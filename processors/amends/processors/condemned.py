@@ -1,7 +1,7 @@
 """What becomes of one condemned step: brought on as far as each fact allows, in any phase of its workflow.
 
 A present one gets an undo that is due, or an incident where no machine may undo it; an unknown one climbs the ladder.
-A step that nobody condemned is left alone, save that a claim of success asks what became of it.
+A step that nobody condemned is left alone, save that a claim of success, or a vacancy, asks what became of it.
 """
 
 from __future__ import annotations

@@ -38,8 +38,9 @@ class Told(NamedTuple):
 
     state: IncidentState
     version: int
+    named: int  # while it is open, the version that a ruling has to name
     waits_from: int  # where a ruling stands that is to be confirmed
-    is_owed: bool  # it is open, about an unknown call, and that has an undo to rule on
+    is_owed: bool  # it is open, about an unknown call, and that is to be undone
 
 
 @dataclass(slots=True)
@@ -80,7 +81,7 @@ class Outbox:
             sent.asks = {ask.announced: ask for ask in family.asks}
         for step, trouble in _troubles(workflow):
             sent.incidents[trouble.kind, _subject(step)] = _told(
-                step, trouble, seconding.waiting_on(workflow, step, trouble)
+                workflow, step, trouble, seconding.waiting_on(workflow, step, trouble)
             )
             if step is not None and trouble.kind in GIVEN_UP and step.undo is not None:
                 sent.dead.add((step.step_id, trouble.version))
@@ -130,7 +131,7 @@ class Outbox:
         header = workflow.header
         for step, trouble in _troubles(workflow):
             kind, subject = trouble.kind, _subject(step)
-            told = _told(step, trouble, seconding.waiting_on(workflow, step, trouble))
+            told = _told(workflow, step, trouble, seconding.waiting_on(workflow, step, trouble))
             if sent.incidents.get((kind, subject)) == told:
                 continue
             sent.incidents[kind, subject] = told
@@ -141,16 +142,16 @@ class Outbox:
 
     def _incident(self, workflow: Workflow, step: Step | None, trouble: Trouble, name: str, now_ms: int) -> None:
         header, waiting = workflow.header, seconding.waiting_on(workflow, step, trouble)
-        state, _, waits_from, is_owed = _told(step, trouble, waiting)
+        told = _told(workflow, step, trouble, waiting)
         detail = story.incident_detail(workflow, step, trouble, name)
         asked = approving.attributes_of(step) if step is not None and trouble.kind == TROUBLE else {}
-        if is_owed:
+        if told.is_owed:
             asked = {OWED: "true"}
         contract = workflow.contract_of(step) if step is not None else None
         incident = Incident(
             incident_id=name,
             kind=trouble.kind,
-            state=state,
+            state=told.state,
             version=version_of(step, trouble),
             summary=story.incident_summary(header, step, trouble),
             detail=detail if waiting is None else f"{detail}\n{seconding.in_short(waiting)}",
@@ -167,7 +168,7 @@ class Outbox:
             closed_by=trouble.closed_by,
             attributes={**asked, **seconding.attributes_of(waiting)},
         )
-        event_id = f"{name}-{trouble.version}-{state}-{waits_from}{'-owed' if is_owed else ''}"
+        event_id = "-".join(map(str, (name, *told)))
         self._send(self.terms.topics.incidents, incident, name, now_ms, event_id, None)
 
     def _dead_letter(
@@ -418,10 +419,13 @@ def _subject(step: Step | None) -> str:
     return "" if step is None else step.step_id
 
 
-def _told(step: Step | None, trouble: Trouble, waiting: Unconfirmed | None) -> Told:
-    state = IncidentState.OPEN if trouble.closed_at_ms is None else IncidentState.CLOSED
-    is_owed = trouble.kind == "unknown" and state is IncidentState.OPEN and step is not None and step.undo is not None
-    return Told(state, trouble.version, NOWHERE if waiting is None else waiting.offset, is_owed)
+def _told(workflow: Workflow, step: Step | None, trouble: Trouble, waiting: Unconfirmed | None) -> Told:
+    waits_from = NOWHERE if waiting is None else waiting.offset
+    if trouble.closed_at_ms is not None:
+        return Told(IncidentState.CLOSED, trouble.version, 0, waits_from, is_owed=False)
+    is_condemned = step is not None and step.number in workflow.condemned and not workflow.header.observe
+    is_owed = is_condemned and trouble.kind == "unknown"
+    return Told(IncidentState.OPEN, trouble.version, version_of(step, trouble), waits_from, is_owed)
 
 
 def _troubles(workflow: Workflow) -> list[tuple[Step | None, Trouble]]:

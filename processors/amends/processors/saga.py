@@ -205,7 +205,7 @@ def _belongs(workflow: Workflow, fact: Fact, offset: int, at_ms: int) -> bool:
 
 def _renews(workflow: Workflow, fact: Fact) -> bool:
     """Any fact of the owner renews its heartbeat. Who is refused the id of a workflow is not its owner; who has not
-    heard yet of the epoch it is in (the fold was down, or late) still is."""
+    heard yet of the epoch it is in (the fold was down, or late) still is. Who was superseded counts too (0022)."""
     header = workflow.header
     if header.phase is not RUNNING or not isinstance(fact, (StepEvent, WorkflowEvent)):
         return False
@@ -261,9 +261,9 @@ def _fold_start(workflow: Workflow, fact: WorkflowEvent, offset: int, at_ms: int
 
 
 def _note_resumption(workflow: Workflow, fact: WorkflowEvent, at_ms: int) -> None:
-    """Keep who resumes the workflow: containment looks for it. A repeated STARTED resumes nothing."""
+    """Keep who resumes the workflow: containment looks for it. The repeat of its first STARTED is none."""
     header, agent_id = workflow.header, in_words(fact.agent_id)
-    if diagnosis.is_of_another(header, fact):
+    if agent_id != header.agent_id or diagnosis.is_of_another(header, fact):
         others = (each for each in header.resumptions if each[0] != agent_id)
         workflow.put_header(replace(header, resumptions=(*others, (agent_id, at_ms))[-RESUMPTIONS_MAX:]))
 
@@ -493,6 +493,8 @@ def _fold_resolution(workflow: Workflow, fact: Resolution, offset: int, at_ms: i
         after = approving.after_ruling(workflow, step, fact, at_ms)
     elif fact.decision is Decision.EDIT_ARGS:
         after = editing.fold_edit(step, fact, workflow.contract_of(step), offset, at_ms)
+    elif step.undo is None and step.number not in workflow.condemned:
+        return
     else:
         after = undos.fold_ruling(step, fact, workflow.contract_of(step), offset, at_ms)
     put(workflow, after, offset, at_ms)

@@ -48,6 +48,7 @@ from amends.processors.state import (
     arguments_of,
     in_words,
     is_key_remembered,
+    open_trouble,
     replace,
 )
 from amends.processors.windows import is_closed, warning
@@ -148,7 +149,8 @@ def with_undo_due(step: Step, at_ms: int) -> Step:
 def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) -> Step:
     """Return the step with an undo that no machine may do: an incident from the start."""
     undo = step.undo or Undo()
-    dead = replace(undo, state=UndoState.DEAD, version=undo.version + 1, last_error=reason)
+    is_news = kind != "unknown" or open_trouble(step.troubles, kind) is None  # else a ruling under way still fits
+    dead = replace(undo, state=UndoState.DEAD, version=undo.version + is_news, last_error=reason)
     return with_trouble(replace(step, undo=dead), kind, reason, offset, at_ms)
 
 
@@ -169,8 +171,9 @@ def fold_ruling(step: Step, fact: Resolution, contract: Contract | None, offset:
 
 
 def undo_ruled_on(step: Step) -> Undo | None:
-    """Return the undo that a person's ruling is about. He is warned of a window before one is due, too."""
-    warned = warning(step) if step.undo is None else None
+    """Return the undo that a person's ruling is about. Before one is due he may be warned of a window, or have been
+    told that the call is unknown before it was condemned."""
+    warned = (warning(step) or open_trouble(step.troubles, "unknown")) if step.undo is None and step.troubles else None
     return step.undo if warned is None else replace(BLANK_UNDO, version=warned.version)
 
 

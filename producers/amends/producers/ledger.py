@@ -18,6 +18,7 @@ History = tuple[tuple[int, Fact], ...]
 class HistoryGone(LedgerUnavailable):
     """The ledger no longer holds what was asked for, and never will."""
 
+    retry_safe = False
     what_to_do = "Trying again does not help; nothing was done."
 
 

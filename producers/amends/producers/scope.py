@@ -120,7 +120,8 @@ class Scope:
         self._acknowledged_to = -1
         self._others = Others(opening.instance, opening.terms.lease_ms, -1)
         self._announced: Place | None = None  # on its parent's partition
-        self._children: set[Scope] = set()  # begun inside of it, and not left
+        self._children: set[Scope] = set()  # begun inside of it, and not idle
+        self._calls_until_ms = 0  # when the last call that it began would hang
         self._parent: Scope | None = None
         self._early: list[WorkflowEcho] = []
         self._known_epoch: int | None = None  # the agent has been told of it
@@ -326,7 +327,7 @@ class Scope:
             with self._lock:
                 if fact.status is StepStatus.STARTED:
                     lease_ms = fact.lease_ms or self.terms.lease_ms
-                    until_ms = now_ms + max(lease_ms, self.terms.call_max_ms)
+                    until_ms = self._calls_until_ms = now_ms + max(lease_ms, self.terms.call_max_ms)
                     self._open[fact.attempt] = OpenAttempt(fact, lease_ms, now_ms, until_ms)
                     if fact.captured is not None:
                         self._book.started(fact)
@@ -456,7 +457,8 @@ class Scope:
         """Return the heartbeats that are due. Called from the heart's thread.
 
         A call that hangs has none, and while one does the agent has none either: it may be waiting for it for ever.
-        What else its workflow writes, other calls under way among it, still says that it is alive.
+        What else its workflow writes, other calls under way among it, still says that it is alive. So it is where
+        its children hang, and it has called nothing itself for as long.
         """
         hangs = self._children_hang(now_ms)
         with self._lock:
@@ -474,10 +476,10 @@ class Scope:
             return due
 
     def _children_hang(self, now_ms: int) -> bool:
-        """Whether children are under way inside of this scope, and none of them gets on."""
+        """Whether children are under way inside of this scope, and neither it nor one of them gets on."""
         with self._lock:
             children = [child for child in self._children if child.alive]
-        return bool(children) and all(child._hangs(now_ms) for child in children)
+        return bool(children) and now_ms >= self._calls_until_ms and all(child._hangs(now_ms) for child in children)
 
     def _hangs(self, now_ms: int) -> bool:
         """Whether it has written nothing for a lease, for a call hangs in it or below it."""

@@ -21,7 +21,7 @@ class Present:
 
     def __post_init__(self) -> None:
         """An id that is None is not known: it would reach the undo as the text "None"."""
-        given = cast("Mapping[str, str | None]", self.external_resource_ids)
+        given = cast("Mapping[str, str | None]", self.external_resource_ids or {})
         object.__setattr__(self, "external_resource_ids", {name: id for name, id in given.items() if id is not None})
 
 
