@@ -49,6 +49,7 @@ PURE = (
     "amends.processors.faust_changelog",
     "amends.processors.folding",
     "amends.processors.gates",
+    "amends.processors.inquiries",
     "amends.processors.ladder",
     "amends.processors.memory",
     "amends.processors.outbox",

@@ -13,11 +13,13 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from amends.processors import breakers, records
 from amends.processors.breakers import Breaker
-from amends.processors.gates import Gate, Rate, Turn
+from amends.processors.gates import Gate, Turn
+from amends.processors.inquiries import Inquiries
 from amends.processors.slots import Slot
 from amends.processors.state import CLOSED_UNDO, Step, Undo, UndoState
 from amends.processors.terms import Terms
@@ -56,6 +58,7 @@ class Admission:
         """Tools whose breaker is to be written."""
         self._watched: dict[Gate, None] = {}
         """Tools of which people are to be told something, sooner or later."""
+        self.inquiries = Inquiries(terms, self._gates_of, partial(self._passes, mine=None, has_place=False))
 
     # --- breakers ---------------------------------------------------------------------------------------------------
 
@@ -179,6 +182,7 @@ class Admission:
 
     def drop(self, slot: Slot) -> None:
         """A workflow is held no longer."""
+        self.inquiries.drop(slot)
         for run in self._held.pop(slot, ()):
             for place in run:
                 self._give_back(slot, place, took=False)
@@ -344,6 +348,11 @@ class Admission:
 
     # --- gates ------------------------------------------------------------------------------------------------------
 
+    def _gates_of(self, workflow: Workflow, step: Step) -> tuple[Gate, Gate]:
+        contract = workflow.contract_of(step)
+        assert contract is not None
+        return self._lane(lane_of(contract)), self._tool(step.tool_name, contract)
+
     def _lane(self, name: str) -> Gate:
         gate = self._lanes.get(name)
         if gate is None:
@@ -375,11 +384,7 @@ class Admission:
 
     def _limit(self, gate: Gate, per_minute: int | None) -> None:
         """Give a gate this partition's share of a rate."""
-        per_s = None if per_minute is None else per_minute / 60 / self._terms.partitions
-        if per_s is None:
-            gate.rate = None
-        elif gate.rate is None or gate.rate.per_s != per_s:
-            gate.rate = Rate(per_s)
+        gate.limit(None if per_minute is None else per_minute / 60 / self._terms.partitions)
 
 
 def _goes_on(gate: Gate, begun: int, now_ms: int) -> bool:

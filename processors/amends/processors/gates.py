@@ -123,6 +123,13 @@ class Gate:
     """The undo of these that waits itself: it was to be commanded again, and the breaker had opened anew."""
     _grown: int = 0
 
+    def limit(self, per_s: float | None) -> None:
+        """Have this rate from now on, or none."""
+        if per_s is None:
+            self.rate = None
+        elif self.rate is None or self.rate.per_s != per_s:
+            self.rate = Rate(per_s)
+
     def lets_through(self, now_ms: int, mine: tuple[Slot, int] | None, *, has_place: bool) -> bool:
         """Whether an undo may be commanded now.
 

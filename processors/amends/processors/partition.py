@@ -23,7 +23,7 @@ from amends.processors.emission import Emission, LedgerRecord
 from amends.processors.folding import Folding
 from amends.processors.outbox import Outbox, Sent, dead_record
 from amends.processors.placing import Place, closed_at_ms, is_forgotten, is_parked
-from amends.processors.plan import plan
+from amends.processors.plan import Plan, plan
 from amends.processors.refolding import Refolding
 from amends.processors.refolds import Refolds
 from amends.processors.slots import Slot, Slots, is_settled, may_unwind
@@ -225,6 +225,12 @@ class Partition:
             self._admission.give_up_waiting(slot, workflow)
         if made is not None and made.commands:
             made.commands = self._admission.admit(slot, workflow, made.commands, sent.commands, now_ms)
+        inquiries = self._admission.inquiries
+        if inquiries.concern(slot, workflow):
+            made = made or Plan([], self.folded_to)
+            made.commands = inquiries.admit(slot, workflow, made.commands, sent.commands, now_ms)
+            if (again_ms := inquiries.next_ms(slot)) is not None:
+                made.wake(again_ms)
         self._wakes.set(slot, self._outbox.fill(workflow, sent, made, now_ms))
         self._leases.set(slot, soonest_ms(workflow, self._silences, now_ms, sent.proposed))
         self._arm_carry(slot, workflow.header)
