@@ -40,8 +40,7 @@ bench: $(STAMP)
 
 # Seeded runs of the whole pipeline in virtual time, on all cores; a failing seed is made short and told.
 N ?= 10000
-# Lower seeds draw only the layers of their time (tests/simulation/run.py).
-SEED ?= 100000000
+# Without a SEED it begins with the first that draws from all layers (tests/simulation/run.py).
 simulate: $(STAMP)
 	$(BIN)/python -m tests.simulation $(SEED) --runs $(N) $(ARGS)
 
@@ -57,7 +56,7 @@ proof: $(STAMP)
 MINUTES ?= 5
 BROKERS ?= 3
 chaos: $(STAMP)
-	$(BIN)/python -m tests.chaos --minutes $(MINUTES) --brokers $(BROKERS) $(if $(filter-out transactions,$(ENGINE)),--engine $(ENGINE)) $(if $(filter-out file,$(origin SEED)),--seed $(SEED)) $(ARGS)
+	$(BIN)/python -m tests.chaos --minutes $(MINUTES) --brokers $(BROKERS) $(if $(filter-out transactions,$(ENGINE)),--engine $(ENGINE)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 # The last release's parts beside today's, rolled out and back under load, processors first and compensators first.
 upgrades: $(STAMP)

@@ -91,11 +91,11 @@ LAYERS |= {"folding anew": 0.1, "editing": 0.1, "retention": 0.1, "unread": 0.1}
 LAYERS |= {"policies": 0.25, "covering": 0.15, "taking back": 0.15, "hurried undos": 0.1, "entangled": 0.7}
 LAYERS |= {"slow lanes": 0.05, "meeting again": 0.8, "unaware": 0.5}
 """What may come on top of a family of disturbances, and how often: each is drawn from a stream of its own."""
-ALL_LAYERS_FROM = 100_000_000
 SINCE = {"editing": 2_000_000, "retention": 3_000_000, "unread": 7_000_000}
 SINCE |= dict.fromkeys(("policies", "covering", "taking back", "hurried undos"), 20_000_000)
-SINCE |= dict.fromkeys(("entangled", "slow lanes"), ALL_LAYERS_FROM)
+SINCE |= dict.fromkeys(("entangled", "slow lanes"), 100_000_000)
 SINCE |= dict.fromkeys(("meeting again", "unaware"), 100_700_000)
+ALL_LAYERS_FROM = max(SINCE.values())
 """From which seed on a layer may be drawn: a new one begins behind those that are kept, which stay what they were."""
 LOOKS_MS = 1_000
 """How often the ledger looks what is to go."""
@@ -192,7 +192,7 @@ def drawn(
     mix.children_tell = "meeting again" in layers
     if "slow lanes" in layers:
         mix.budgets["lane_undos_per_minute"] = 40
-    if seed >= ALL_LAYERS_FROM:  # earlier ones stay what they were
+    if seed >= SINCE["slow lanes"]:  # earlier ones stay what they were
         mix.held_longer_ms = 2 * mix.jitter_ms
     return Scenario(tuple(scripts), mix, RandomFaults(mix, chance), chance.choice((0.0, 0.5, 1.0))), chance
 

@@ -14,8 +14,8 @@ What no run shows, or one of a thousand, a test shows fact by fact (`BY_FACTS`),
 - open attempts that do not block the undo: the late effect is undone in the end.
 - a claim that overtakes what is owed: FINISHING sends nothing again, so it can do nothing the agent was told was not
   done.
-One has no test here: DONE that is not written again (H20), for a registry says DONE only after the outcome is
-acknowledged on the ledger.
+One has no test here: DONE that is not written again (H20), for there is no such rule to take away. A registry's DONE is
+not believed: the read back decides (decision 0017).
 """
 
 from __future__ import annotations
