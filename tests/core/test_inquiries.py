@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from typing import Any
+
 import pytest
 from tests.core.ledger import Ledger, contract_of
 from tests.core.test_budgets import ledger_of, turned
@@ -17,11 +20,7 @@ NAMES = [f"w{number}" for number in range(20)]
 def behind_an_outage(contract: Contract, **terms: int) -> Ledger:
     ledger = ledger_of(**terms)
     for name in NAMES:
-        ledger.workflow_id = name
-        ledger.start()
-        ledger.started(name, contract)
-        ledger.ended(name, StepStatus.UNKNOWN)
-        ledger.said(WorkflowStatus.FAILED)
+        fails_with_unknown(ledger, name, contract)
     ledger.wait(20_000, until=lambda: bool(asked(ledger)))
     ledger.workflow_id = "w0"
     return ledger
@@ -83,3 +82,42 @@ def test_undos_do_not_wait_for_them() -> None:
     ledger = behind_an_outage(PROBED, tool_undos_max=1, lane_undos_max=1)
     turned(ledger, "sure", PROBED)
     assert ledger.commanded() == [[("sure.pay", 0, 0)]]
+
+
+def bounded(tool: str, **bounds: Any) -> Contract:
+    """Of a tool that is probed again at once, and for long."""
+    made = contract_of(tool, probe=True)
+    assert made.undo is not None
+    assert made.probe is not None
+    probe = replace(made.probe, attempts_max=100, backoff_ms=100, backoff_cap_ms=100)
+    return replace(made, undo=replace(made.undo, **bounds), probe=probe)
+
+
+def fails_with_unknown(ledger: Ledger, name: str, *contracts: Contract) -> None:
+    ledger.workflow_id = name
+    ledger.start()
+    for number, contract in enumerate(contracts):
+        step = f"{name}{number or ''}"
+        ledger.started(step, contract)
+        ledger.ended(step, StepStatus.UNKNOWN)
+    ledger.said(WorkflowStatus.FAILED)
+
+
+def test_two_versions_of_a_tool_with_other_bounds_both_go_on() -> None:
+    ledger = ledger_of()
+    fails_with_unknown(ledger, "a", bounded("pay", undos_per_minute=60), bounded("pay", undos_per_minute=120))
+    ledger.wait(10_000)
+    assert sorted(asked(ledger)) == ["a", "a1"]
+
+
+def test_who_polls_starves_neither_its_own_workflow_nor_another() -> None:
+    ledger, full, slow = ledger_of(), bounded("book", undos_max=1), bounded("pay", undos_per_minute=60)
+    fails_with_unknown(ledger, "a", full, full, slow, slow)
+    fails_with_unknown(ledger, "b", slow)
+    for _ in range(15):
+        seen = len(ledger.probes())
+        ledger.wait(1_000)
+        for probe in (each for each in ledger.probes()[seen:] if each.tool_name == "pay"):
+            ledger.workflow_id = probe.workflow_id
+            ledger.resolve(probe.step_id, Decision.UNKNOWN, "p1", probe_number=probe.number)
+    assert sorted(asked(ledger)) == ["a", "a2", "a3", "b"]

@@ -272,3 +272,13 @@ def test_a_renewed_budget_of_probes_outlasts_a_restart_and_ends_with_a_new_send(
     assert decode_step(encode_step(held.steps[0])).probes_before == held.steps[0].probes > 0
     whole.work(60)
     assert (shop.charges > 1, held.steps[0].probes_before) == (True, 0)
+
+
+def test_nobody_marks_a_call_as_undone_while_it_is_being_sent_again(whole: Whole) -> None:
+    with workflow("w"), suppress(TimeoutError):
+        Shop(whole, idempotency="natural").charge()
+    whole.work(20)
+    whole.add(ROLLBACK)
+    whole.add(replace(whole.steps("w")[0], attempt="again", writer=Party.COMPENSATOR, epoch=1))
+    with pytest.raises(Refused, match="has not ended yet"):
+        whole.rule("unknown", Decision.MARK_UNDONE)

@@ -95,8 +95,8 @@ SINCE = {"editing": 2_000_000, "retention": 3_000_000, "unread": 7_000_000}
 SINCE |= dict.fromkeys(("policies", "covering", "taking back", "hurried undos"), 20_000_000)
 SINCE |= dict.fromkeys(("entangled", "slow lanes"), 100_000_000)
 SINCE |= dict.fromkeys(("meeting again", "unaware"), 100_700_000)
-ALL_LAYERS_FROM = max(SINCE.values())
 """From which seed on a layer may be drawn: a new one begins behind those that are kept, which stay what they were."""
+ALL_LAYERS_FROM = max(SINCE.values())
 LOOKS_MS = 1_000
 """How often the ledger looks what is to go."""
 

@@ -85,7 +85,7 @@ def _facts(
         return [_resolution(incident, ruling, now_ms, unread_offset=o) for o in _to_rule_on(incident, unread, placed)]
     if ruling.decision in EVIDENCE:
         return [_resolution(incident, ruling, now_ms, attempts=_attempts(incident, ruling, placed))]
-    if incident.kind == "window_closing" and _is_called(incident, placed):
+    if incident.kind in ("window_closing", "unknown") and _is_called(incident, placed):
         raise Refused("the call has not ended yet, and what it does from now on would be undone: decide when it has")
     if incident.kind == "unknown" and phase in (Phase.RUNNING, Phase.FINISHING) and OWED not in incident.attributes:
         raise Refused(

@@ -58,7 +58,7 @@ class Admission:
         """Tools whose breaker is to be written."""
         self._watched: dict[Gate, None] = {}
         """Tools of which people are to be told something, sooner or later."""
-        self.inquiries = Inquiries(terms, self._gates_of, partial(self._passes, mine=None, has_place=False))
+        self.inquiries = Inquiries(terms, partial(self._passes, mine=None, has_place=False))
 
     # --- breakers ---------------------------------------------------------------------------------------------------
 
@@ -348,16 +348,11 @@ class Admission:
 
     # --- gates ------------------------------------------------------------------------------------------------------
 
-    def _gates_of(self, workflow: Workflow, step: Step) -> tuple[Gate, Gate]:
-        contract = workflow.contract_of(step)
-        assert contract is not None
-        return self._lane(lane_of(contract)), self._tool(step.tool_name, contract)
-
     def _lane(self, name: str) -> Gate:
         gate = self._lanes.get(name)
         if gate is None:
-            gate = self._lanes[name] = Gate(name, self._terms.share(self._terms.lane_undos_max))
-            self._limit(gate, self._terms.lane_undos_per_minute)
+            gate = self._lanes[name] = Gate(name, 0)
+            gate.bound(self._terms.of_lane())
         return gate
 
     def _tool(self, name: str, contract: Contract | None) -> Gate:
@@ -375,16 +370,11 @@ class Admission:
         terms = self._terms
         own = undo or _NO_TERMS
         gate.terms, gate.lane = undo, own.lane
-        gate.places = terms.share(terms.tool_undos_max if own.undos_max is None else own.undos_max)
+        gate.bound(terms.of_tool(undo))
         gate.breaker_terms = terms.breaker
         if own.breaker_failures is not None:
             gate.breaker_terms = dataclasses.replace(terms.breaker, failures=own.breaker_failures)
         gate.grows = gate.breaker_terms.failures > 0
-        self._limit(gate, terms.tool_undos_per_minute if own.undos_per_minute is None else own.undos_per_minute)
-
-    def _limit(self, gate: Gate, per_minute: int | None) -> None:
-        """Give a gate this partition's share of a rate."""
-        gate.limit(None if per_minute is None else per_minute / 60 / self._terms.partitions)
 
 
 def _goes_on(gate: Gate, begun: int, now_ms: int) -> bool:

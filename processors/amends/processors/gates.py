@@ -16,6 +16,7 @@ from itertools import count
 
 from amends.processors.breakers import CLOSED, Breaker, BreakerTerms
 from amends.processors.slots import Slot
+from amends.processors.terms import Share
 from amends.schemas.contract import UndoTerms
 
 FIRST_PLACES = 16
@@ -123,12 +124,15 @@ class Gate:
     """The undo of these that waits itself: it was to be commanded again, and the breaker had opened anew."""
     _grown: int = 0
 
-    def limit(self, per_s: float | None) -> None:
-        """Have this rate from now on, or none."""
-        if per_s is None:
+    def bound(self, share: Share) -> None:
+        """Have these bounds from now on. What was earned under another rate is kept: two versions may take turns."""
+        self.places = share.places
+        if share.per_s is None:
             self.rate = None
-        elif self.rate is None or self.rate.per_s != per_s:
-            self.rate = Rate(per_s)
+        elif self.rate is None:
+            self.rate = Rate(share.per_s)
+        else:
+            self.rate.per_s = share.per_s
 
     def lets_through(self, now_ms: int, mine: tuple[Slot, int] | None, *, has_place: bool) -> bool:
         """Whether an undo may be commanded now.

@@ -7,6 +7,8 @@ Rules
   unknown, so neither may hold the places of the other. No breaker holds them back.
 - One has its place from its command until its answer, or until nobody repeats the command.
 - Who has waited longest goes first. By the time of their turns, those that poll a remote would starve the others.
+- Versions of a tool with other bounds have other gates: one that changed between calling a workflow and letting it
+  through would call it for ever.
 """
 
 from __future__ import annotations
@@ -18,9 +20,10 @@ from amends.processors.gates import Gate, Turn
 from amends.processors.outbox import command_name
 from amends.processors.slots import Slot
 from amends.processors.state import Step
-from amends.processors.terms import Terms
+from amends.processors.terms import Share, Terms
 from amends.processors.workflow import Workflow
 from amends.schemas.commands import Command, UndoCommand
+from amends.schemas.contract import lane_of
 
 EXAMINED_MAX = 8
 """So many places that a workflow keeps are examined for a fact. One behind them is given back when its time is over."""
@@ -36,22 +39,15 @@ class Inquiries:
     """Of one partition. Nothing of it is kept: a new owner commands again what is not answered.
 
     Args:
-        gates_of: returns the gates that the undo of a step passes.
         passes: whether a workflow may go through a gate in its turn, now; if not, it waits there.
     """
 
-    def __init__(
-        self,
-        terms: Terms,
-        gates_of: Callable[[Workflow, Step], tuple[Gate, ...]],
-        passes: Callable[[Gate, Slot, Turn, int], bool],
-    ) -> None:
+    def __init__(self, terms: Terms, passes: Callable[[Gate, Slot, Turn, int], bool]) -> None:
         self._terms = terms
-        self._gates_of = gates_of
         self._passes = passes
-        self._gates: dict[Gate, Gate] = {}  # by that of undos
+        self._gates: dict[tuple[object, ...], Gate] = {}
         self._held: dict[Slot, dict[int, _Place]] = {}  # by the number of the step; whose time is over soonest, first
-        self._waits_since_ms: dict[Slot, int] = {}
+        self._waits_since_ms: dict[Slot, dict[Gate, int]] = {}
 
     def concern(self, slot: Slot, workflow: Workflow) -> bool:
         """Whether a workflow may have any, or has had: most never do."""
@@ -79,20 +75,27 @@ class Inquiries:
             if fresh.get(command_name(command), 0) <= now_ms and not _repeat(held, step, until_ms):
                 new[index] = step
         _give_back_ended(held, workflow, now_ms, until_ms)
-        since_ms = self._waits_since_ms.pop(slot, now_ms)
-        waiting: set[int] = set()
-        for index, step in new.items():
-            gates = tuple(map(self._beside, self._gates_of(workflow, step)))
-            if all(self._passes(gate, slot, (since_ms, workflow.header.started_offset), now_ms) for gate in gates):
-                held[step.number], since_ms = _Place(_known(step), until_ms, gates), since_ms if waiting else now_ms
-                for gate in gates:
-                    gate.take()
-            else:
-                waiting.add(index)
-                self._waits_since_ms[slot] = since_ms
+        waiting = self._take_places(slot, workflow, new, now_ms)
         if not held:
             del self._held[slot]
         return [command for index, command in enumerate(commands) if index not in waiting]
+
+    def _take_places(self, slot: Slot, workflow: Workflow, new: Mapping[int, Step], now_ms: int) -> set[int]:
+        """Give places to those of `new` whose turn it is, and return the keys of the others."""
+        since_ms, started = self._waits_since_ms.pop(slot, {}), workflow.header.started_offset
+        waiting: dict[int, tuple[Gate, ...]] = {}
+        for index, step in sorted(new.items(), key=lambda each: each[1].probed_at_ms):
+            gates = self._gates_of(workflow, step)
+            if all(self._passes(gate, slot, (since_ms.get(gate, now_ms), started), now_ms) for gate in gates):
+                self._held[slot][step.number] = _Place(_known(step), now_ms + self._terms.command_repeat_ms, gates)
+                for gate in gates:
+                    gate.take()
+                    since_ms.pop(gate, None)
+            else:
+                waiting[index] = gates
+        if waiting:
+            self._waits_since_ms[slot] = {g: since_ms.get(g, now_ms) for gates in waiting.values() for g in gates}
+        return set(waiting)
 
     def next_ms(self, slot: Slot) -> int | None:
         """Return when a workflow is to be looked at for the places it has; None if it has none."""
@@ -105,13 +108,17 @@ class Inquiries:
         for place in self._held.pop(slot, {}).values():
             _give_back(place)
 
-    def _beside(self, of_undos: Gate) -> Gate:
-        """Return the gate with the same bounds."""
-        if of_undos not in self._gates:
-            self._gates[of_undos] = Gate(of_undos.name, of_undos.places)
-        gate = self._gates[of_undos]
-        gate.places = of_undos.places
-        gate.limit(None if of_undos.rate is None else of_undos.rate.per_s)
+    def _gates_of(self, workflow: Workflow, step: Step) -> tuple[Gate, Gate]:
+        contract = workflow.contract_of(step)
+        assert contract is not None
+        lane, terms = lane_of(contract), self._terms
+        return self._gate(lane, "", terms.of_lane()), self._gate(lane, step.tool_name, terms.of_tool(contract.undo))
+
+    def _gate(self, lane: str, tool: str, share: Share) -> Gate:
+        gate = self._gates.get((lane, tool, share))
+        if gate is None:
+            gate = self._gates[lane, tool, share] = Gate(tool or lane, 0)
+            gate.bound(share)
         return gate
 
 

@@ -3,9 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from amends.processors.breakers import BreakerTerms
+from amends.schemas.contract import UndoTerms
 from amends.schemas.topics import Topics
+
+
+class Share(NamedTuple):
+    """What one partition may have of the bounds of a lane, or of a tool."""
+
+    places: int
+    per_s: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,3 +46,16 @@ class Terms:
     def share(self, whole: int) -> int:
         """What one partition may have of a bound over all of them: at least one."""
         return max(1, whole // self.partitions)
+
+    def of_lane(self) -> Share:
+        return self._shared(self.lane_undos_max, self.lane_undos_per_minute)
+
+    def of_tool(self, own: UndoTerms | None) -> Share:
+        """By the bounds of a contract, and where it has none by these."""
+        return self._shared(
+            self.tool_undos_max if own is None or own.undos_max is None else own.undos_max,
+            self.tool_undos_per_minute if own is None or own.undos_per_minute is None else own.undos_per_minute,
+        )
+
+    def _shared(self, places: int, per_minute: int | None) -> Share:
+        return Share(self.share(places), None if per_minute is None else per_minute / 60 / self.partitions)
