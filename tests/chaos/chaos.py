@@ -49,6 +49,7 @@ PATIENCE = {
     "AMENDS_PRODUCER__CONFIRM_WITHIN_MS": "20000",
     "AMENDS_COMPENSATOR__PROCESSES": "1",
     "AMENDS_PROCESSOR__STALL_MS": "45000",
+    "AMENDS_PROCESSOR__GRACE_MS": "300000",  # the least there is: a run is to see workflows forgotten
 }
 
 
