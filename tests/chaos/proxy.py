@@ -71,6 +71,7 @@ class Link:
         self.pipes: set[Pipe] = set()
         self._loop = loop
         self._server: asyncio.Server | None = None
+        self._changing = asyncio.Lock()
         loop.run(self._apply())
 
     def treat_all(self, mode: Mode) -> None:
@@ -103,7 +104,7 @@ class Link:
     def _isolated_ports(self) -> set[int]:
         return set() if self.isolated is None or self.mode is not Mode.OPEN else self.isolated()
 
-    async def _apply(self) -> None:
+    async def _listen_or_not(self) -> None:
         served = self.mode is not Mode.REFUSED and not self.upstream_gone
         if served and self._server is None:
             running = asyncio.get_running_loop()
@@ -111,6 +112,10 @@ class Link:
         elif not served and self._server is not None:
             self._server.close()
             self._server = None
+
+    async def _apply(self) -> None:
+        async with self._changing:  # two faults that end at once would both open the port
+            await self._listen_or_not()
         ports = self._isolated_ports()
         for pipe in list(self.pipes):
             pipe.follow(self.isolated_mode if pipe.port in ports else self.mode)

@@ -1,6 +1,7 @@
 """The schedule of faults, and the proxy that carries out those of the network."""
 
 from __future__ import annotations
+import asyncio
 
 import socket
 import threading
@@ -120,3 +121,14 @@ def _served(connection: socket.socket) -> bool:
         return answered(connection)
     except OSError:
         return False
+
+
+def test_a_link_that_two_faults_give_back_at_once_is_opened_once(link: Link) -> None:
+    async def both() -> None:
+        await asyncio.gather(link._apply(), link._apply())
+
+    link.treat_all(Mode.REFUSED)
+    link.mode = Mode.OPEN
+    link._loop.run(both())
+    with call(link) as connection:
+        assert answered(connection)
