@@ -22,7 +22,7 @@ SEEN_FOR_S = 60.0
 STEADY_MB = 1.0
 KEPT_KB = 5.0
 """A part may grow by so much a minute, and by so much for each workflow that is begun in the run. A processor keeps
-what has closed for its grace, as bytes: 2 to 3 kB each. One in ten workflows here waits for a person and is kept decoded,
+what closed for its grace, as bytes: 2 to 3 kB each. One in ten workflows here waits for a person and is kept decoded,
 at 25 kB. A processor folds half of all: that makes 3 kB. One that kept all of them decoded held 12 kB for each, and is
 found; it did until 2026-12-24."""
 

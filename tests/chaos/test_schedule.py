@@ -1,8 +1,8 @@
 """The schedule of faults, and the proxy that carries out those of the network."""
 
 from __future__ import annotations
-import asyncio
 
+import asyncio
 import socket
 import threading
 from collections.abc import Iterator

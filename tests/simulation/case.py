@@ -191,7 +191,9 @@ class Case:
             self.undo_started[fact.step_id].append((offset, fact.owner, fact.generation))
             if self._is_dead(fact.step_id):
                 self.begun_dead.add((fact.step_id, fact.owner))
-        if attempt in self._ended or attempt[:2] in self._undone or fact.owner not in self._reached:
+        if attempt not in self._under_way and fact.owner not in self._reached:
+            self._ended.add(attempt)  # it is his, though who comes later may reach a remote for another of its run
+        if attempt in self._ended or attempt[:2] in self._undone:
             return  # nothing is under way where no remote was asked: places are what a remote bears (decision 0027)
         self._under_way.setdefault(attempt, (fact.tool_name, fact.owner))  # who comes later does nothing
         at_once = set(self._under_way.values())  # a run does one after another, though all may be STARTED

@@ -28,6 +28,7 @@ def unknowable(case: Case, owner: Partition, terms: Terms, workflow_ids: Iterabl
         slots = owner._slots
         held = [slots.hot(slot) for slot in slots.of(workflow_id.encode()) if slot.parked is None]
         begun = [w.header for w in held if w.header.phase is not Phase.NONE]
+        begun += [w.header for w in told if w.header.started_offset not in case.begun]  # it may be forgotten by now
         lost = {
             w.header.started_offset
             for w in held

@@ -13,6 +13,10 @@ from amends.processors import slots
 SEEDS = 1_000
 BATCH = 50
 MENDED = {
+    101023045: "what a repeated STARTED began behind the retention was forgotten again (the judge's fault)",
+    101036071: "the head of a run lost its place when later members timed out, and was run beside who got it",
+    101044156: "what went with a loss that its agent took back after all was undone again",
+    101051824: "a late ruling on an unknown call counted for the incident of its next send, which had the same version",
     100982781: "a covered step whose window had closed stood in a circle: no order keeps both (the judge's fault)",
     100834675: "a person was asked, behind the success, about a call heard behind its undo (the judge's fault)",
     100886085: "a loss that was accepted became COMPENSATED when a stale re-send came to nothing",

@@ -149,7 +149,7 @@ class Admission:
             self._found_open(slot, workflow, kept)
 
     def _left(self, slot: Slot, workflow: Workflow, run: list[Place]) -> list[Place]:
-        """Give back the places of what ended; those of a whole run that stopped, but for what has begun."""
+        """Give back the places of what ended, and of what has not begun behind where a run stopped."""
         left: list[Place] = []
         stopped = False
         for place in run:
@@ -159,14 +159,11 @@ class Admission:
             elif (undo.generation, undo.attempt) != place[1:3] or undo.state is UndoState.DEAD:
                 self._give_back(slot, place, took=False)
                 stopped = True
+            elif stopped and place.number not in workflow.undoing:
+                self._give_back(slot, place, took=False)
             else:
                 left.append(place)
-        if not stopped:
-            return left
-        for place in left:
-            if place.number not in workflow.undoing:
-                self._give_back(slot, place, took=False)
-        return [place for place in left if place.number in workflow.undoing]
+        return left
 
     def _found_open(self, slot: Slot, workflow: Workflow, held: list[list[Place]]) -> None:
         """Undos that are open have their place, whoever commanded them."""

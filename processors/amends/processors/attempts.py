@@ -88,9 +88,7 @@ def fold_step_event(step: Step, fact: StepEvent, contract: Contract | None, offs
         if attempt is None:
             if _is_known(step, contract):
                 started = replace(started, repeats=True)
-            changes["probes"] = changes["probes_before"] = (
-                0  # a new send: what probes said before says nothing about it
-            )
+            changes["probes"] = changes["probes_before"] = 0  # what probes said says nothing about a new send
             if fact.writer is _COMPENSATOR:
                 changes["resends"] = step.resends + 1
         if step.flow is not None and "flow" not in changes and fact.writer is not _COMPENSATOR:

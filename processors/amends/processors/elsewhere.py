@@ -372,12 +372,18 @@ def _undoings(workflow: Workflow, step: Step, *, surely: bool = True) -> Iterato
             yield coverer, _Span(NOWHERE, _NO_END)  # nothing is surely gone with it, and anything may be
 
 
+def _is_kept(workflow: Workflow, step: Step) -> bool:
+    """Whether a step stays as far as amends goes: nobody condemned it, or a person has accepted that."""
+    is_lost = step.undo is not None and step.undo.state is UndoState.LOSS and not step.undo.by_agent_at_ms
+    return is_lost or step.number not in workflow.condemned
+
+
 def _kept_above(workflow: Workflow, step: Step, *, surely: bool) -> Iterator[Step]:
-    """Yield what nobody condemned and covers a step, itself or through others."""
+    """Yield what is kept and covers a step, itself or through others."""
     below, seen = [step], set[int]()
     while below:
         for coverer in _coverers(workflow, below.pop(), surely=surely):
-            if coverer.number not in workflow.condemned and coverer.number not in seen:
+            if _is_kept(workflow, coverer) and coverer.number not in seen:
                 seen.add(coverer.number)
                 below.append(coverer)
                 yield coverer

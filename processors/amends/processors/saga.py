@@ -493,8 +493,8 @@ def _fold_resolution(workflow: Workflow, fact: Resolution, offset: int, at_ms: i
         after = approving.after_ruling(workflow, step, fact, at_ms)
     elif fact.decision is Decision.EDIT_ARGS:
         after = editing.fold_edit(step, fact, workflow.contract_of(step), offset, at_ms)
-    elif step.undo is None and step.number not in workflow.condemned:
-        return
+    elif step.undo is None and (step.number not in workflow.condemned or step.number in workflow.live):
+        return  # nothing is to be undone, or it is being sent again, which he has not seen
     else:
         after = undos.fold_ruling(step, fact, workflow.contract_of(step), offset, at_ms)
     put(workflow, after, offset, at_ms)

@@ -131,7 +131,7 @@ def with_undo_due(step: Step, at_ms: int) -> Step:
     """Return the step with an undo that is owed: a first one, or the next generation after a new effect."""
     undo = step.undo
     if undo is None:
-        return replace(step, undo=replace(undo_ruled_on(step) or BLANK_UNDO, not_before_ms=at_ms))
+        return replace(step, undo=replace(undo_ruled_on(step) or _first_undo(step), not_before_ms=at_ms))
     if undo.state not in CLOSED_UNDO:
         return step
     generation = undo.generation + 1
@@ -144,6 +144,12 @@ def with_undo_due(step: Step, at_ms: int) -> Step:
         was_lost=undo.state is UndoState.LOSS,
     )
     return replace(step, present=False, undo=due)  # evidence so far spoke of what is undone
+
+
+def _first_undo(step: Step) -> Undo:
+    """Its version is behind that of an incident that is over: a ruling on that may still be on its way."""
+    over = [trouble.version for trouble in step.troubles if trouble.kind == "unknown"] if step.troubles else None
+    return replace(BLANK_UNDO, version=max(over) + 1) if over else BLANK_UNDO
 
 
 def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) -> Step:
