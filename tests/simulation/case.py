@@ -92,6 +92,7 @@ class Case:
         self.placed: dict[str, int] = {}  # step -> its last STARTED that named other things, before it was present
         self.undo_started: dict[str, list[tuple[int, str, int]]] = defaultdict(list)  # step -> (offset, owner, number)
         self.dead: dict[int, list[tuple[int, list[str]]]] = defaultdict(list)  # instance -> (offset, dead steps)
+        self._lost: dict[str, int] = {}  # step -> where a person first accepted its loss
         self.told: dict[str, frozenset[str]] = {}  # step -> steps it says it was built on
         self.absent: dict[str, int] = {}  # attempt -> when it was proven absent
         self.contained: list[tuple[str, int]] = []  # instances that a person asked to be undone
@@ -274,6 +275,10 @@ class Case:
                 self.turns[header.started_offset].append((header.turns[-1], offset))
         if not header.turns and header.started_offset not in self.dead:
             return  # nothing is to be undone
+        if isinstance(fact, Resolution) and fact.decision is Decision.ACCEPT_LOSS:
+            ruled = workflow.find(fact.step_id or "")
+            if ruled is not None and ruled.undo is not None and ruled.undo.state is UndoState.LOSS:
+                self._lost.setdefault(ruled.step_id, offset)
         dead = [step.step_id for step in workflow.steps if step.undo is not None and step.undo.state is _DEAD]
         kept = self.dead[header.started_offset]
         if not kept or kept[-1][1] != dead:
@@ -326,8 +331,8 @@ class Case:
         return frozenset(next((dead for at, dead in reversed(self.dead[instance]) if at <= offset), ()))
 
     def given_up_at(self, instance: int, offset: int) -> frozenset[str]:
-        """Return the steps that were incidents at some time up to there: they do not block."""
-        found: set[str] = set()
+        """Return the steps that were incidents, or accepted as lost, at some time up to there: they do not block."""
+        found = {step_id for step_id, at in self._lost.items() if at <= offset}
         for at, dead in self.dead[instance]:
             if at <= offset:
                 found.update(dead)

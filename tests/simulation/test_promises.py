@@ -265,5 +265,9 @@ def test_where_a1_fails_what_does_not_rest_on_it_still_holds(first: int) -> None
         assert play(seed, keeps_a1=False).broken == [], f"python -m tests.simulation {seed} --without-a1"
 
 
+def test_a_loss_that_is_accepted_before_any_machine_gave_up_holds_nothing() -> None:
+    assert play(102005448, layers=frozenset({"budgets", "slow tools", "policies", "odd tools"})).broken == []
+
+
 def test_a_seed_is_one_story() -> None:
     assert play(7, tell=True).story == play(7, tell=True).story
