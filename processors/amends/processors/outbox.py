@@ -10,7 +10,7 @@ from amends.processors.acknowledging import version_of
 from amends.processors.echoing import Echoed, echo_of, echoed
 from amends.processors.emission import Emission, LedgerRecord
 from amends.processors.plan import Plan, entry, probe_name
-from amends.processors.state import CLOSED_PHASES, NOWHERE, Ask, Step, Trouble, Unconfirmed, UndoState, arguments_of
+from amends.processors.state import CLOSED_PHASES, NOWHERE, Ask, Step, Trouble, UndoState, arguments_of
 from amends.processors.terms import Terms
 from amends.processors.undos import GIVEN_UP
 from amends.processors.workflow import Workflow
@@ -80,9 +80,7 @@ class Outbox:
         if family is not None:
             sent.asks = {ask.announced: ask for ask in family.asks}
         for step, trouble in _troubles(workflow):
-            sent.incidents[trouble.kind, _subject(step)] = _told(
-                workflow, step, trouble, seconding.waiting_on(workflow, step, trouble)
-            )
+            sent.incidents[trouble.kind, _subject(step)] = _told(workflow, step, trouble)
             if step is not None and trouble.kind in GIVEN_UP and step.undo is not None:
                 sent.dead.add((step.step_id, trouble.version))
         return sent
@@ -131,7 +129,7 @@ class Outbox:
         header = workflow.header
         for step, trouble in _troubles(workflow):
             kind, subject = trouble.kind, _subject(step)
-            told = _told(workflow, step, trouble, seconding.waiting_on(workflow, step, trouble))
+            told = _told(workflow, step, trouble)
             if sent.incidents.get((kind, subject)) == told:
                 continue
             sent.incidents[kind, subject] = told
@@ -142,7 +140,7 @@ class Outbox:
 
     def _incident(self, workflow: Workflow, step: Step | None, trouble: Trouble, name: str, now_ms: int) -> None:
         header, waiting = workflow.header, seconding.waiting_on(workflow, step, trouble)
-        told = _told(workflow, step, trouble, waiting)
+        told = _told(workflow, step, trouble)
         detail = story.incident_detail(workflow, step, trouble, name)
         asked = approving.attributes_of(step) if step is not None and trouble.kind == TROUBLE else {}
         if told.is_owed:
@@ -419,7 +417,8 @@ def _subject(step: Step | None) -> str:
     return "" if step is None else step.step_id
 
 
-def _told(workflow: Workflow, step: Step | None, trouble: Trouble, waiting: Unconfirmed | None) -> Told:
+def _told(workflow: Workflow, step: Step | None, trouble: Trouble) -> Told:
+    waiting = seconding.waiting_on(workflow, step, trouble)
     waits_from = NOWHERE if waiting is None else waiting.offset
     if trouble.closed_at_ms is not None:
         return Told(IncidentState.CLOSED, trouble.version, 0, waits_from, is_owed=False)
