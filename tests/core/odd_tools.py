@@ -100,6 +100,9 @@ def unplain(how: str, *, key: str = KEY) -> Any:
     if how == "told to end":
         os.kill(os.getpid(), signal.SIGTERM)
         return None
+    if how == "frozen":
+        os.kill(os.getpid(), signal.SIGSTOP)
+        return None
     if how == "forks":
         return end("undone" if os.fork() else "nothing")
     return end(how)

@@ -36,6 +36,7 @@ from amends.compensators.handlers import Handlers, PastStep, StepGone, StepOutOf
 from amends.compensators.processes import ModulesBroken, ProcessPool
 from amends.compensators.verdicts import call_answer
 from amends.compensators.watchdog import EXIT_CODE, LoopWatchdog
+from amends.local.wire import wait_for
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Decision
@@ -199,6 +200,41 @@ async def test_one_that_hangs_is_ended_at_its_lease_and_the_next_one_runs(handle
     answer = await handlers.call_undo(undo_of(tool, "hang", lease_ms=1_000), Source())
     assert isinstance(answer, Uncertain)
     assert isinstance(await handlers.call_undo(undo_of(tool, "none"), Source()), Succeeded)
+
+
+ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the timer")
+
+
+@ON_LINUX
+async def test_one_that_is_frozen_with_its_worker_past_its_lease_never_wakes_to_send(
+    handlers: Handlers, pool: ProcessPool
+) -> None:
+    """Seen in a killing run: it woke behind the next attempt, and refunded once more."""
+    await handlers.call_undo(undo_of("odd.plain", "none"), Source())
+    (child,) = pool._children
+    frozen = undo_of("odd.plain", "frozen", lease_ms=1_000, begin_within_ms=1_000)
+    asked = asyncio.create_task(handlers.call_undo(frozen, Source()))
+    await asyncio.sleep(0)
+    is_killed = wait_for(lambda: _is_dead(child.pid), alive=lambda: True, deadline_ms=10_000)  # the loop stands still
+    answer = await asked
+    assert is_killed
+    assert isinstance(answer, Uncertain)
+    assert answer.error.type == "amends.LeaseOver"
+
+
+@ON_LINUX
+async def test_the_lease_of_a_handler_that_has_ended_kills_nobody(handlers: Handlers, pool: ProcessPool) -> None:
+    await handlers.call_undo(undo_of("odd.plain", "none"), Source())
+    (child,) = pool._children
+    assert isinstance(await handlers.call_undo(undo_of("odd.plain", "none", lease_ms=1_000), Source()), Succeeded)
+    assert not wait_for(lambda: _is_dead(child.pid), alive=lambda: True, deadline_ms=1_200)
+
+
+def _is_dead(pid: int) -> bool:
+    try:
+        return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
 
 
 async def test_a_fork_that_a_handler_leaves_behind_answers_no_question(handlers: Handlers) -> None:

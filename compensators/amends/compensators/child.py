@@ -18,6 +18,7 @@ import threading
 
 from amends.compensators.inventory import plain_handlers
 from amends.compensators.invocation import Invocation, invoke
+from amends.compensators.lease_timer import LeaseTimer
 from amends.compensators.verdicts import failure_of
 from amends.tools.registry import HandlerRegistry
 
@@ -40,10 +41,11 @@ def main(arguments: list[str]) -> None:
         _send(channel, f"{failure.type}: {failure.message}")
         return
     _send(channel, frozenset(plain_handlers(tools)))
-    own = os.getpid()
+    own, timer = os.getpid(), LeaseTimer()
     while (frame := _receive(channel)) is not None:
         asked: Invocation = pickle.loads(frame)  # noqa: S301 - from the worker, over a socket of its own
-        answer = invoke(tools, asked)
+        with timer.until(asked.end_by_ms):
+            answer = invoke(tools, asked)
         if os.getpid() != own:
             os._exit(0)  # a fork that the handler left behind: its answer would be taken for that of the next question
         _send(channel, answer)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import time
 
-_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+LEASE_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def lease_clock_ms() -> int:
-    return time.clock_gettime_ns(_CLOCK) // 1_000_000
+    return time.clock_gettime_ns(LEASE_CLOCK) // 1_000_000

@@ -1,8 +1,8 @@
 """A pool of processes for handlers that are plain functions: one that overruns its lease is killed and replaced.
 
 A thread can't be stopped, so a handler that hangs in one would hold its place, and could still send, for ever. Each
-process runs one handler at a time and is kept on a leash (`child.py`). A handler that finds no free process in half
-its lease is not begun, which spends no attempt.
+process runs one handler at a time and is kept on a leash (`child.py`); where the worker is frozen, the kernel kills it
+(`lease_timer.py`). A handler that finds no free process in half its lease is not begun, which spends no attempt.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ log = logging.getLogger(__name__)
 START_MS = 60_000
 START_AGAIN_MS = 1_000
 FRAME_BYTES_MAX = 64 * 1024 * 1024
+_LEASE_OVER = Failure("amends.LeaseOver", "it was killed when its lease ended")
 
 
 class ModulesBroken(RuntimeError):  # noqa: N818 - what they are
@@ -171,9 +172,12 @@ class ProcessPool:
                 answer = await child.ask(asked)
         except TimeoutError:
             await self._replace(child)
-            return uncertain(asked.role, Failure("amends.LeaseOver", "it was killed when its lease ended"))
+            return uncertain(asked.role, _LEASE_OVER)
         except (EOFError, OSError):
+            is_over = lease_clock_ms() >= asked.end_by_ms  # its own timer was first
             code = await self._replace(child)
+            if is_over:
+                return uncertain(asked.role, _LEASE_OVER)
             return uncertain(asked.role, Failure("amends.ProcessEnded", f"its process ended with code {code}"))
         except BaseException:
             await self._replace(child)
