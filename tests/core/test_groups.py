@@ -1,15 +1,22 @@
-"""Forgetting a group's offsets: what passes is waited for."""
+"""Questions about a group: what passes is waited for, and none ends the process that asks."""
 
 from __future__ import annotations
 
+import re
+import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
+import psutil
 import pytest
+from tests.architecture.parts import PARTS, portion
 
+from amends.kafka.coordinator import SCRIPT
 from amends.kafka.errors import ReadTimedOut
-from amends.kafka.groups import forget_group
+from amends.kafka.groups import forget_group, group_seen
 from amends.kafka.settings import KafkaSettings
 from amends.local.children import free_port
+from amends.local.wire import wait_for
 
 
 def test_brokers_that_are_away_are_asked_until_the_end_and_nobody_is_said_to_have_refused() -> None:
@@ -18,3 +25,34 @@ def test_brokers_that_are_away_are_asked_until_the_end_and_nobody_is_said_to_hav
     with pytest.raises(ReadTimedOut, match=r"group amends-processor can't be (deleted|forgotten)"):
         forget_group(settings, "amends-processor", within_s=1.2)
     assert time.monotonic() - began_at >= 1.0
+
+
+def test_a_client_that_aborts_under_a_question_leaves_it_unanswered_and_shows_no_secret(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    login = {"sasl.mechanism": "PLAIN", "sasl.username": "amends", "sasl.password": "hunter2"}
+    options = {"security.protocol": "SASL_PLAINTEXT", **login}
+    settings = KafkaSettings(bootstrap_servers=f"127.0.0.1:{free_port()}", options=options)
+    with ThreadPoolExecutor(1) as thread:
+        seen = thread.submit(group_seen, settings, "amends-processor", 30)
+        assert wait_for(lambda: bool(_asking()), alive=lambda: not seen.done(), deadline_ms=20_000)
+        (asking,) = _asking()
+        shown = f"{asking.cmdline()} {asking.environ()}"
+        asking.send_signal(signal.SIGKILL)  # an abort that leaves no core file
+        with pytest.raises(ReadTimedOut, match="can't be looked at"):
+            seen.result(20)
+    assert "has no answer" in caplog.text
+    assert "hunter2" not in shown + caplog.text
+
+
+def _asking() -> list[psutil.Process]:
+    own = psutil.Process().pid
+    found = psutil.process_iter(["ppid", "cmdline"])
+    return [each for each in found if each.info["ppid"] == own and str(SCRIPT) in (each.info["cmdline"] or ())]
+
+
+def test_nobody_asks_a_coordinator_by_an_admin_client_in_a_process_that_is_to_live() -> None:
+    """librdkafka#4605: a connection that breaks under such a question aborts the process."""
+    question = re.compile(r"\.((describe|delete)_consumer_groups|(list|alter)_consumer_group_offsets)\(")
+    paths = (path for part in PARTS for path in portion(part).rglob("*.py"))
+    assert [path for path in paths if question.search(path.read_text("utf-8"))] == [SCRIPT]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException
 
+from amends.kafka.coordinator import ask_coordinator
 from amends.kafka.handles import AdminClient
 from amends.kafka.options import common_options
 from amends.kafka.options import logger as client_logger
@@ -29,7 +30,7 @@ def delete_topics(settings: KafkaSettings, *, deadline_ms: int = 10_000) -> list
     """
     names = [topic.name for topic in wanted_topics(settings, FAUST)]  # whichever engines ran
     admin, end = _admin(settings), time.monotonic() + deadline_ms / 1000
-    return _refused(names, lambda left: admin.delete_topics(left, operation_timeout=REQUEST_S), end)
+    return _refused(admin.delete_topics(names, operation_timeout=REQUEST_S), end)
 
 
 def delete_groups(settings: KafkaSettings, beginning: str, *, deadline_ms: int = 10_000) -> list[str]:
@@ -47,19 +48,29 @@ def delete_groups(settings: KafkaSettings, beginning: str, *, deadline_ms: int =
         return [f"{beginning}*"]
     left = [group.group_id for group in listed.valid if group.group_id.startswith(beginning)]
     while True:
-        left = _refused(left, lambda groups: admin.delete_consumer_groups(groups, request_timeout=REQUEST_S), end)
+        left = [group for group in left if not _is_deleted(settings, group, end)]
         if not left or time.monotonic() >= end:
             return sorted(left)
         time.sleep(LOOK_AGAIN_S)
+
+
+def _is_deleted(settings: KafkaSettings, group: str, end_s: float) -> bool:
+    try:
+        ask_coordinator(settings, "delete", group, max(LOOK_AGAIN_S, end_s - time.monotonic()))
+    except KafkaException as error:
+        return error.args[0].code() in _GONE
+    except TimeoutError:
+        return False
+    return True
 
 
 def _admin(settings: KafkaSettings) -> AdminClient:
     return AdminClient(common_options(settings), logger=client_logger)
 
 
-def _refused(names: list[str], delete: Callable[[list[str]], Mapping[str, Future[Any]]], end_s: float) -> list[str]:
+def _refused(asked: Mapping[str, Future[Any]], end_s: float) -> list[str]:
     refused: list[str] = []
-    for name, future in (delete(names) if names else {}).items():
+    for name, future in asked.items():
         try:
             future.result(max(0.0, end_s - time.monotonic()))
         except KafkaException as error:

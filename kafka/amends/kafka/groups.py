@@ -7,12 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from confluent_kafka import KafkaError, KafkaException
-from confluent_kafka.admin._acl import AclOperation
 
+from amends.kafka.coordinator import ask_coordinator
 from amends.kafka.errors import AccessRefused, KafkaFault, ReadTimedOut
-from amends.kafka.handles import AdminClient
-from amends.kafka.options import common_options
-from amends.kafka.options import logger as client_logger
 from amends.kafka.owned import PASSING
 from amends.kafka.permission import HOW, HOW_TO_CHANGE_ENGINE, NO_RIGHT, no_right
 from amends.kafka.rights import Operation
@@ -49,33 +46,24 @@ def group_seen(settings: KafkaSettings, group: str, deadline_s: float = SEEN_WIT
         KafkaFault: it doesn't tell.
     """
     failed = f"group {group} can't be looked at"
-    admin = AdminClient(common_options(settings), logger=client_logger)
     try:
-        asked = admin.describe_consumer_groups([group], request_timeout=deadline_s)
-        found = asked[group].result(deadline_s)
+        found = ask_coordinator(settings, "members", group, deadline_s)
     except TimeoutError as late:
         raise ReadTimedOut(f"{failed}: no answer within {deadline_s:g} s") from late
     except KafkaException as error:
         cause = error.args[0]
         away = cause.retriable() or cause.code() in PASSING
         raise (ReadTimedOut if away else KafkaFault)(f"{failed}: {cause.str()}") from error
-    named = {member.group_instance_id: member.member_id for member in found.members if member.group_instance_id}
-    topics = frozenset(place.topic for member in found.members for place in member.assignment.topic_partitions)
-    return GroupSeen(len(found.members), found.partition_assignor if found.members else "", named, topics)
+    return GroupSeen(found["members"], found["assignor"], found["named"], frozenset(found["topics"]))
 
 
 def member_named(settings: KafkaSettings, group: str, instance_id: str) -> str | None:
-    """Return the id of the member that a group has under an instance id; None if there is none, or nobody tells.
-
-    Brokers that are away are not asked: a connection that breaks under this question ends the process (librdkafka#4605,
-    a use after free of admin clients that ask a group's coordinator).
-    """
+    """Return the id of the member that a group has under an instance id; None if there is none, or nobody tells."""
     if settings.embedded:
         return None
     try:
-        AdminClient(common_options(settings), logger=client_logger).list_topics(settings.topics.ledger, SEEN_WITHIN_S)
         return group_seen(settings, group).named.get(instance_id)
-    except (KafkaException, KafkaFault):
+    except KafkaFault:
         return None
 
 
@@ -84,10 +72,8 @@ def require_membership(settings: KafkaSettings, group: str, deadline_s: float = 
 
     Raises AccessRefused.
     """
-    admin = AdminClient(common_options(settings), logger=client_logger)
     try:
-        asked = admin.describe_consumer_groups([group], request_timeout=deadline_s, include_authorized_operations=True)
-        told = asked[group].result(deadline_s).authorized_operations
+        told = ask_coordinator(settings, "rights", group, deadline_s)["operations"]
     except TimeoutError:
         return
     except KafkaException as error:
@@ -95,7 +81,7 @@ def require_membership(settings: KafkaSettings, group: str, deadline_s: float = 
         if cause.code() in NO_RIGHT:
             raise no_right(f"group {group}: {Operation.READ}", cause) from error
         return
-    if told and AclOperation.READ not in told:
+    if told and "READ" not in told:
         raise AccessRefused(f"group {group}: {Operation.READ}: this client has not the right. {HOW}")
 
 
@@ -108,15 +94,15 @@ def forget_group(settings: KafkaSettings, group: str, within_s: float = EMPTY_WI
         AccessRefused: this client may not delete it.
         KafkaFault: it still has members.
     """
-    admin = AdminClient(common_options(settings), logger=client_logger)
     end = time.monotonic() + within_s
     while True:
         left_s = max(0.1, end - time.monotonic())
         try:
-            admin.delete_consumer_groups([group], request_timeout=min(left_s, REQUEST_S))[group].result(left_s)
+            ask_coordinator(settings, "delete", group, min(left_s, REQUEST_S))
             return
         except TimeoutError as late:
-            raise ReadTimedOut(f"group {group} can't be deleted: no answer within {within_s:g} s") from late
+            if time.monotonic() >= end:
+                raise ReadTimedOut(f"group {group} can't be deleted: no answer within {within_s:g} s") from late
         except KafkaException as error:
             cause = error.args[0]
             if cause.code() == KafkaError.GROUP_ID_NOT_FOUND:

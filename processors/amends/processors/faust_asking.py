@@ -93,8 +93,7 @@ class Asking:
     async def require_membership(self) -> None:
         """Return unless the group takes no member like this one: Faust's client would wait, and say nothing.
 
-        Brokers that are away are not asked: a connection that breaks under this question ends the process
-        (librdkafka#4605, a use after free of admin clients that ask a group's coordinator).
+        Brokers that are away are not asked: the questions would be waited for until the next ones are due.
 
         Raises:
             AccessRefused: this client may not be a member.

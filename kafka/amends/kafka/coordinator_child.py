@@ -1,0 +1,51 @@
+"""Run as a script by `coordinator.py`: one question as JSON on the standard input, its answer on the standard output.
+
+It imports nothing of amends, and so starts in a tenth of a second.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from typing import Any
+
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import AdminClient
+
+
+def answer(admin: AdminClient, question: str, group: str, deadline_s: float) -> dict[str, Any]:
+    """Raises KafkaException, TimeoutError."""
+    if question == "delete":
+        admin.delete_consumer_groups([group], request_timeout=deadline_s)[group].result(deadline_s)
+        return {}
+    rights = question == "rights"
+    asked = admin.describe_consumer_groups([group], request_timeout=deadline_s, include_authorized_operations=rights)
+    found = asked[group].result(deadline_s)
+    if rights:
+        return {"operations": [operation.name for operation in found.authorized_operations or ()]}
+    return {
+        "members": len(found.members),
+        "assignor": found.partition_assignor if found.members else "",
+        "named": {member.group_instance_id: member.member_id for member in found.members if member.group_instance_id},
+        "topics": [place.topic for member in found.members for place in member.assignment.topic_partitions],
+    }
+
+
+def main() -> None:
+    options, question, group, deadline_s = json.load(sys.stdin)
+    said: dict[str, Any]
+    try:
+        admin = AdminClient(options)
+        said = {"answer": answer(admin, question, group, deadline_s)}
+    except KafkaException as error:
+        cause = error.args[0]
+        said = {"code": cause.code(), "words": cause.str(), "retriable": cause.retriable()}
+    except TimeoutError:
+        said = {}
+    print(json.dumps(said), flush=True)
+    os._exit(0)  # ending the client would wait for brokers that are away
+
+
+if __name__ == "__main__":
+    main()
