@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 import pytest
 from tests.core.ledger import Ledger, contract_of
@@ -566,6 +567,28 @@ def test_what_is_left_of_a_run_is_not_commanded_on_the_place_of_what_has_begun_o
     ledger.wait(6_000)
     assert ledger.commanded()[-1] == [("pay", 0, 0)]
     assert ledger.partition.undos_waiting() == 0
+
+
+@pytest.mark.parametrize("again", ["cut", "parted"])
+def test_a_run_that_is_commanded_again_and_shorter_keeps_the_places_that_its_first_command_may_use(again: str) -> None:
+    """Seen by the simulation (seed 101070536): the first command was only late, and ran on beside another workflow."""
+    ledger = ledger_of(lane_undos_max=1, **({"tool_undos_max": 1} if again == "cut" else {}))
+    ledger.start(lease_ms=10_000_000)
+    for contract in (TOOL, OTHER):
+        named: dict[str, Any] = {"data_flow": RULES} if again == "parted" else {}
+        ledger.started(contract.tool_name, contract, uses=(id_digest(contract.tool_name),), **named)
+        ledger.ended(contract.tool_name, StepStatus.SUCCEEDED, **named)
+    ledger.did("ship", contract_of("ship"))
+    ledger.said(WorkflowStatus.FAILED)
+    ledger.undo("ship", UndoStatus.STARTED)
+    ledger.undo("ship", UndoStatus.UNDONE)
+    ledger.wait(6_000)
+    assert ledger.commanded()[-1] == [("book", 0, 0)]
+    assert ledger.partition.undos_under_way("pay") == 1
+    ledger.undo("book", UndoStatus.STARTED)
+    ledger.undo("book", UndoStatus.UNDONE)
+    ledger.wait(6_000)
+    assert ledger.commanded()[-1] == [("pay", 0, 0)]
 
 
 def test_the_budget_of_attempts_survives_restarts_and_forward_attempts_do_not_eat_it() -> None:

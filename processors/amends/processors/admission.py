@@ -214,15 +214,15 @@ class Admission:
             fresh: until when what was commanded need not be again, by step, generation and attempt.
         """
         admitted: list[Command] = []
-        looked = False
+        heads: set[int] = set()
         for command in commands:
             if isinstance(command, UndoCommand) and command.lane in self._terms.lanes:
                 head = command.entries[0]
                 if fresh.get((head.step_id, head.generation, head.attempt), 0) <= now_ms:
-                    if not looked:
+                    if not heads:
                         self.give_up_waiting(slot, workflow, commands)
-                    looked = True
-                    places = self._places_for(slot, workflow, command, now_ms)
+                        heads = _heads(workflow, commands)
+                    places = self._places_for(slot, workflow, command, heads, now_ms)
                     if not places:
                         continue
                     if len(places) < len(command.entries):
@@ -232,15 +232,22 @@ class Admission:
             admitted.append(command)
         return admitted
 
-    def _places_for(self, slot: Slot, workflow: Workflow, command: UndoCommand, now_ms: int) -> list[Place]:
-        """Take a place for each undo of a run that may be commanded now; none: the workflow waits at a gate."""
-        before = self._before(slot, workflow.by_id[command.entries[0].step_id])
-        asked = {workflow.by_id[member.step_id] for member in command.entries}
-        begun_of_run = [p for p in before or () if p.number in workflow.undoing and p.number not in asked]
+    def _places_for(
+        self, slot: Slot, workflow: Workflow, command: UndoCommand, heads: set[int], now_ms: int
+    ) -> list[Place]:
+        """Take a place for each undo of a run that may be commanded now; none: the workflow waits at a gate.
+
+        Args:
+            heads: the steps with which runs of this workflow begin now.
+        """
+        head = workflow.by_id[command.entries[0].step_id]
+        before = self._before(slot, head) or []
+        first = next((place.number for place in before if place.number in heads), head)
+        is_beside = first != head or any(place.number in workflow.undoing for place in before)
         header = workflow.header
         turn = (header.turns[-1].at_ms if header.turns else header.turned_at_ms, header.started_offset)
         lane = self._lane(command.lane)
-        has_place = before is not None and not begun_of_run  # one after another is what a run has its places for
+        has_place = bool(before) and not is_beside  # one after another is what a run has its places for
         if not self._passes(lane, slot, turn, now_ms, None, has_place=has_place):
             return []
         places: list[Place] = []
@@ -259,25 +266,33 @@ class Admission:
             if gate.breaker.is_open:
                 gate.probe, gate.put_off = (slot, place.number), None
                 break
-        if before is not None:
-            self._held[slot].remove(before)
-            for place in before:
-                if place not in begun_of_run:
-                    place.tool.untake()
-                    place.lane.untake()
-            if begun_of_run:
-                self._held[slot].append(begun_of_run)
         self._take(slot, places)
+        if before:
+            self._replace(slot, before, is_beside=is_beside)
         return places
+
+    def _replace(self, slot: Slot, before: list[Place], *, is_beside: bool) -> None:
+        """The newest run commands anew what was `before`, or a part of it. The rest keeps its places: the earlier
+        command may be under way, and get there."""
+        held = self._held[slot]
+        held.remove(before)
+        anew = {place.number for place in held[-1]}
+        for place in before:
+            if place.number in anew:
+                place.tool.untake()
+                place.lane.untake()
+        rest = [place for place in before if place.number not in anew]
+        if not is_beside:
+            held[-1] = [*held[-1], *rest]
+        elif rest:
+            held.append(rest)
 
     def give_up_waiting(self, slot: Slot, workflow: Workflow, commands: Sequence[Command] = ()) -> None:
         """Give back the places of a run that has not begun, and with which nothing begins any more: what must be undone
         before it since then (it was retried, it came to light, it is a child) would wait for them, and they for it."""
         if slot not in self._held:
             return
-        begins = {
-            workflow.by_id[c.entries[0].step_id] for c in commands if isinstance(c, UndoCommand)
-        } | workflow.undoing
+        begins = _heads(workflow, commands) | workflow.undoing
         kept: list[list[Place]] = []
         for run in self._held.pop(slot):
             if begins.isdisjoint(place.number for place in run):
@@ -372,6 +387,10 @@ class Admission:
         if own.breaker_failures is not None:
             gate.breaker_terms = dataclasses.replace(terms.breaker, failures=own.breaker_failures)
         gate.grows = gate.breaker_terms.failures > 0
+
+
+def _heads(workflow: Workflow, commands: Sequence[Command]) -> set[int]:
+    return {workflow.by_id[c.entries[0].step_id] for c in commands if isinstance(c, UndoCommand)}
 
 
 def _goes_on(gate: Gate, begun: int, now_ms: int) -> bool:
