@@ -18,6 +18,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from amends.processors.state import (
+    ABSENT,
     ATTEMPT_OPEN,
     ATTEMPT_SUCCEEDED,
     ATTEMPT_UNKNOWN,
@@ -146,6 +147,15 @@ def fold_evidence(step: Step, fact: Resolution, offset: int, at_ms: int) -> Step
                 step, "contradiction", f"{fact.by} says absent of a call that reported success", offset, at_ms
             )
     return step
+
+
+def unless_known_absent(before: Step, after: Step, fact: Resolution, offset: int, at_ms: int) -> Step:
+    """Return the step after evidence, an incident if a remote says that it happened and it was known not to have: its
+    agent may have gone by that, and made the call again."""
+    if fact.writer is Party.PERSON or not after.present or standing(before) is not ABSENT:
+        return after
+    reason = f"{fact.by} says present of a call that was known not to have happened"
+    return with_trouble(after, "contradiction", reason, offset, at_ms)
 
 
 def _is_known_better(step: Step, present: Resolution) -> bool:

@@ -6,7 +6,7 @@ A step that nobody condemned is left alone, save that a claim of success, or a v
 
 from __future__ import annotations
 
-from amends.processors import attempts, children, covered_order, elsewhere, undos, windows
+from amends.processors import attempts, children, covered_order, elsewhere, made_again, undos, windows
 from amends.processors.ladder import Rung, climb
 from amends.processors.state import (
     ABSENT,
@@ -50,6 +50,9 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
         _tell_covered(workflow, changed, offset, at_ms)
     elif number in workflow.condemned:
         bring_on(workflow, number, offset, at_ms)
+    if workflow.owing and number not in workflow.condemned:
+        for earlier in made_again.owed_at_aim_of(workflow, step):
+            put(workflow, workflow.steps[earlier], offset, at_ms)
 
 
 def renew_probes(workflow: Workflow) -> None:
@@ -139,6 +142,8 @@ def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
         if workflow.coverage.is_used:
             step = covered_order.with_way(workflow, step, at_ms)
             step = elsewhere.with_doubt(workflow, step, offset, at_ms)
+    if workflow.kept_by_aim and not elsewhere.is_covered_by_another(workflow, step):
+        step = made_again.unless_made_again(workflow, step, offset, at_ms)
     if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
     workflow.put(step)

@@ -19,8 +19,9 @@ close. What they were built on beside is kept in order by `covered_order`.
 *Perhaps.* A call that was under way at the same time as the undo that covers it may be gone with that, or not. So may
 one that only some sends name, its own or those of the agent's undo, and one that was sent again while its own undo ran.
 So may one of whose undo's target the agent's call names only a part, unless that call is surely about
-another step. Its undo is in doubt, and no key helps, for the two undos have two: it runs where a repeat does nothing,
-asks first where the remote can be asked, and is a person's otherwise.
+another step, and one that went with an agent's undo which is undone in turn. Its undo is in doubt, and no key helps,
+for the two undos have two: it runs where a repeat does nothing, asks first where the remote can be asked, and is a
+person's otherwise.
 """
 
 from __future__ import annotations
@@ -366,10 +367,17 @@ def _undoings(workflow: Workflow, step: Step, *, surely: bool = True) -> Iterato
             state = UndoState.UNDONE if _has_taken(undo) else UndoState.LOSS
             yield coverer, _Span(_taken_from(undo), undo.over_offset, undo.by_agent_at_ms, state)
     for coverer, canceller in _kept_and_cancelled(workflow, step, surely=surely):
-        if standing(canceller) is Standing.PRESENT:
+        if standing(canceller) is Standing.PRESENT and not _is_taken_back(workflow, canceller):
             yield coverer, _span_of(canceller)
         elif not _is_being_found_out(workflow, canceller, step):
             yield coverer, _Span(NOWHERE, _NO_END)  # nothing is surely gone with it, and anything may be
+
+
+def _is_taken_back(workflow: Workflow, canceller: Step) -> bool:
+    """Whether an agent's own undo is undone in turn, or is to be. What went with it may come back then."""
+    contract = workflow.contract_of(canceller)
+    has_undo = contract is not None and contract.undo is not None and canceller.effect is not Effect.IRREVERSIBLE
+    return has_undo and not _is_kept(workflow, canceller)
 
 
 def _is_kept(workflow: Workflow, step: Step) -> bool:

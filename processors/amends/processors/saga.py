@@ -489,6 +489,8 @@ def _fold_resolution(workflow: Workflow, fact: Resolution, offset: int, at_ms: i
         return
     if fact.decision in (Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN, Decision.MARK_ABSENT):
         after = _unless_absent(attempts.fold_evidence(step, fact, offset, at_ms), at_ms)
+        if step.number not in workflow.condemned:  # else it is undone
+            after = attempts.unless_known_absent(step, after, fact, offset, at_ms)
     elif fact.decision in (Decision.APPROVE, Decision.REJECT):
         after = approving.after_ruling(workflow, step, fact, at_ms)
     elif fact.decision is Decision.EDIT_ARGS:

@@ -160,6 +160,7 @@ class Undo:
     done_from_attempt: int = NOWHERE  # the first whose request may have undone it, and that its remote has not denied
     doubted_for: int = 0  # how many other steps may have undone it, when that was last taken into account
     was_lost: bool = False  # what was sent before this generation was accepted as a loss
+    made_again_by: int = NOWHERE  # the last step that it would take back, too, and of which a person was told
 
 
 @dataclass(frozen=True)

@@ -16,6 +16,7 @@ from amends.processors.chain import STEPS_MAX, Chain
 from amends.processors.covered_order import KeptBack
 from amends.processors.dependencies import WINDOW_OPEN, Dependencies
 from amends.processors.elsewhere import Coverage, is_covered_by_another, may_have_undone, waits_for_covering_undo
+from amends.processors.made_again import Aim, aim_of
 from amends.processors.policies import policy_of
 from amends.processors.state import (
     ABSENT,
@@ -93,6 +94,7 @@ class Workflow:
     _moved: set[int] = field(default_factory=set)  # steps that changed since the order was last asked for
     _names_data: bool = False  # whether any step says what it names: then what was built on what is no chain
     coverage: Coverage = field(default_factory=Coverage)  # who may undo whom beside its own undo
+    kept_by_aim: dict[Aim, set[int]] = field(default_factory=dict)  # what turns left standing; some is condemned since
     order: list[tuple[int, int]] = field(default_factory=list)  # (first offset, number), ascending
     changed: set[int | None] = field(default_factory=set)
 
@@ -215,6 +217,8 @@ class Workflow:
         more = (_CONDEMNED if condemned else 0) | (_OWING if owing else 0)
         if not condemned and is_spared(step, self.header.turns):
             more |= _SPARED
+        if not condemned and (aim := aim_of(step, contract)) is not None:
+            self.kept_by_aim.setdefault(aim, set()).add(number)
         covered = False
         if owing and self.coverage.is_used:
             self._mark(number, marks | more)  # who is covered by whom is asked of the sets

@@ -17,7 +17,10 @@ of a tool that was declared repeatable, and that of an absent step with a before
 A model that plans again gives the same call another id. So a call with a model's id is also met by what it asks: an
 equal one that is PRESENT, OPEN or UNKNOWN is its step, or it is refused, as its tool declares (`duplicates`). Not so if
 the step was taken back by the agent's own undo since; if nobody can tell whether that was about it, it is pending. A
-step of which a person was asked and that was never sent is met by what it asks, too.
+step of which a person was asked and that was never sent is met by what it asks, too. Some frameworks use a model's id
+again: see `ModelIds`.
+
+An earlier instance may have tried a counted call several times. The try that stands is the call, whatever its count.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ from amends.producers.effects import (
 )
 from amends.producers.family import KnownChildren
 from amends.producers.known_steps import WITHOUT_EFFECT, KnownStep, answer_to, is_forgotten
+from amends.producers.model_ids import ModelIds
 from amends.producers.savepoints import IN_FLIGHT, Named, Place, Savepoints, is_condemned
 from amends.schemas.codec import UnreadableRecord, decode_as
 from amends.schemas.commands import Phase
@@ -62,6 +66,8 @@ from amends.schemas.payload import is_cut
 
 _MAY_BE_UNDONE = "the same call was made before, and nobody knows whether a later call of its agent has undone it"
 _MAY_BE_ANOTHER = "an equal call on another object has an unknown outcome, and nobody knows whether the two are one"
+TRIES_MAX = 256
+"""Tries of one call in a row that had no effect, behind which a resumed agent still finds the one that had."""
 _ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.NOT_EXECUTED})
 
 
@@ -76,7 +82,11 @@ class CallBook:
         self._met_as: dict[str, str] = {}  # id of a call that was planned again -> the step that answered it
         self._deciding: dict[str, frozenset[str]] = {}  # by tool that undoes earlier calls, or is covered by them
         self._undone_with: dict[str, dict[str, UndoTerms]] = {}  # by tool with which agents undo: whose undos it does
+        self._covering: dict[str, UndoTerms] = {}  # by tool whose undo covers others
         self._savepoints = Savepoints()
+        self._model_ids = ModelIds()
+        self._remembered: set[str] = set()  # digests of the calls of earlier instances
+        self.undoes_naturally = False  # some call has an undo that is idempotent by nature
         self.children = KnownChildren()
 
     def __len__(self) -> int:
@@ -88,6 +98,7 @@ class CallBook:
             if isinstance(fact, StepEvent):
                 self._declared(_contract(fact.contract) if fact.contract else None)
                 self._join(fact, here=False, kept=True)
+                self._remembered.add(fact.call_digest)
                 if fact.status is StepStatus.STARTED or fact.attempt not in self._steps[fact.step_id].places:
                     self.placed(fact, offset)  # an intent that is not seen stands before its end, if at all
             elif isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.SAVEPOINT and fact.savepoint:
@@ -133,7 +144,12 @@ class CallBook:
 
     def _declared(self, contract: Contract | None) -> None:
         """Learn with which tool an agent undoes what a tool does, and whose calls its undo covers."""
-        if contract is not None and (undo := contract.undo) is not None and (undo.agent_tool or undo.covers):
+        if contract is None or (undo := contract.undo) is None:
+            return
+        self.undoes_naturally |= undo.idempotency is Idempotency.NATURAL
+        if undo.covers:
+            self._covering[contract.tool_name] = undo
+        if undo.agent_tool or undo.covers:
             self._undone_with.setdefault(undo.agent_tool, {})[contract.tool_name] = undo
             for tool in (undo.agent_tool, *undo.covers):
                 self._deciding[tool] = self._deciding.get(tool, frozenset()) | deciding(undo.arguments)
@@ -209,7 +225,7 @@ class CallBook:
                 step.places[fact.attempt] = Place(fact.epoch, first)
                 if known is not None and known.offset == IN_FLIGHT:  # our own: it was sent behind those that had ended
                     step.ended_before(offset)
-            if step.kept or step.tool_name in self._undone_with:
+            if step.kept or self._tells_of_others(step):
                 step.uses = fact.uses
                 step.is_irreversible = fact.side_effect_classification is Effect.IRREVERSIBLE
 
@@ -240,12 +256,16 @@ class CallBook:
         """Take an outcome of one of our own attempts into account."""
         self._join(fact, here=True, kept=False)
         step = self._steps.get(fact.step_id)
-        if step is None or step.tool_name in self._undone_with:  # what it names tells which calls may be made anew
+        if step is None or self._tells_of_others(step):
             return
         if not step.kept and not step.open() and not step.unsent():
             # Its count has passed: this instance never meets it again, and a long run must not hold what it returned.
             del self._steps[fact.step_id]
             self._newest.pop(step.call_id, None)
+
+    def _tells_of_others(self, step: KnownStep) -> bool:
+        """Whether what a step names tells which calls may be made anew."""
+        return step.tool_name in self._undone_with or step.tool_name in self._covering
 
     def _told(self, after: tuple[str, ...]) -> tuple[str, ...]:
         """The steps of these calls; what no call here is named by is taken for the id of a step."""
@@ -254,7 +274,20 @@ class CallBook:
     def _counted(self, canonical: str) -> str:
         number = self._counts[canonical]
         self._counts[canonical] = number + 1
-        return digest(f"{number}\n{canonical}".encode())[:32]
+        return _count_id(canonical, number)
+
+    def _tried_again(self, call: Admit) -> KnownStep | None:
+        """Return the try of an earlier instance that may stand, behind one that had no effect, and count on from there.
+        What it did behind its next savepoint is another call."""
+        first, ahead = self._counts[call.canonical], self._savepoints.ahead(call.standing.turns)
+        for number in range(first, first + TRIES_MAX):
+            step = self._met(_count_id(call.canonical, number), call.standing)
+            if step is not None and step.may_stand():
+                if step.here or step.sent_at() > ahead:
+                    return None
+                self._counts[call.canonical] = number + 1
+                return step
+        return None
 
     def _named(self, call: Admit) -> tuple[str, KnownStep | None]:
         """Return the id of a call, and its step if it is met again."""
@@ -268,19 +301,33 @@ class CallBook:
         else:
             identity = self._counted(call.canonical)
             step = self._met(identity, call.standing)
+            is_met_before = call.call_digest in self._remembered and not call.repeatable
+            if is_met_before and not (step and step.may_stand()) and (later := self._tried_again(call)):
+                identity, step = later.call_id, later
+        if call.tool_call_id is None:
+            self._model_ids.came(call)
         if call.repeatable and step is not None and not step.unsent():
             step = None
         return identity, step
 
     def _planned(self, call: Admit, tool_call_id: str, asked: KnownStep | None) -> tuple[str, KnownStep | None]:
         """A model's call: by its id, if that names an equal call, else by what it asks."""
-        identity, step = tool_call_id, self._met(tool_call_id, call.standing)
-        if step is not None and step.call_digest != call.call_digest:  # ids are used again, by some for each message
-            identity = f"{tool_call_id}/{call.call_digest}"
-            step = self._met(identity, call.standing)
+        plans_before = self._model_ids.plans_before(call)
+        identity, step = self._of_plan(call, tool_call_id, plans_before)
+        if step is not None and step.present and self._model_ids.is_planned_anew(call):
+            plans_before += 1
+            identity, step = self._of_plan(call, tool_call_id, plans_before)
+        self._model_ids.came(call, plans_before)
         if step is None and not call.repeatable and call.contract.duplicates != ALLOW:
             step = self._equal(call)
         return identity, step or asked
+
+    def _of_plan(self, call: Admit, tool_call_id: str, plans_before: int) -> tuple[str, KnownStep | None]:
+        step = self._met(tool_call_id, call.standing)
+        if not plans_before and (step is None or step.call_digest == call.call_digest):
+            return tool_call_id, step
+        identity = f"{tool_call_id}/{call.call_digest}" + (f"/{plans_before}" if plans_before else "")
+        return identity, self._met(identity, call.standing)
 
     def _equal(self, call: Admit) -> KnownStep | None:
         """Return the newest equal call that has an effect that stands; if none has, the newest that may have one.
@@ -302,30 +349,48 @@ class CallBook:
     def _taken_back(self, step: KnownStep, call: Admit) -> bool:
         """Whether the agent has undone `step` by itself, with the tool that does the same as its undo; or `step` is
         such an undoing, and the agent has done anew what it undid."""
-        undo, undoes = call.contract.undo, self._undone_with.get(step.tool_name, {})
+        undoes = self._undone_with.get(step.tool_name, {})
         anew = (_target(s, undoes[s.tool_name]) for s in self._behind(step, undoes) if not s.condemned(call.standing))
         if any(target.is_named_by(step.uses) for target in anew):
             return True
-        if undo is None or not undo.agent_tool:
-            return False
-        calls = (c for c in self._behind(step, {undo.agent_tool}) if c.present)
-        standing = (c for c in calls if c.is_irreversible or not c.condemned(call.standing))
-        return any(_target(step, undo).is_named_by(c.uses) for c in standing)
+        for meant, undo in self._gone_with(step, call):
+            calls = (c for c in self._behind(step, {undo.agent_tool}) if c.present)
+            standing = (c for c in calls if c.is_irreversible or not c.condemned(call.standing))
+            if any(_target(meant, undo).is_named_by(c.uses) for c in standing):
+                return True
+        return False
 
     def _may_be_taken_back(self, step: KnownStep, call: Admit) -> bool:
         """Whether the agent has set about undoing something, and nobody can tell that this has left `step` as it
         was."""
-        undo = call.contract.undo
-        if undo is None or not undo.agent_tool or not (calls := self._behind(step, {undo.agent_tool})):
+        gone_with = self._gone_with(step, call)
+        return any(self._may_mean(self._behind(step, {undo.agent_tool}), meant, undo) for meant, undo in gone_with)
+
+    def _may_mean(self, calls: list[KnownStep], meant: KnownStep, undo: UndoTerms) -> bool:
+        if not calls:
             return False
-        target = _target(step, undo)
-        others = [_target(other, undo) for other in self._steps.values() if other.tool_name == step.tool_name]
+        target = _target(meant, undo)
+        others = [_target(other, undo) for other in self._steps.values() if other.tool_name == meant.tool_name]
         vague = (
             c
             for c in calls
             if target.may_be_meant_by(c.uses) and not any(other.is_named_by(c.uses) for other in others)
         )
         return any(target.is_named_by(c.uses) for c in calls) or any(vague)
+
+    def _gone_with(self, step: KnownStep, call: Admit) -> list[tuple[KnownStep, UndoTerms]]:
+        """Return what an agent can undo, and `step` with it: itself, and what covers it, or covers that in turn."""
+        found = [] if call.contract.undo is None else [(step, call.contract.undo)]
+        covering = self._covering
+        earlier = [s for s in self._steps.values() if s.present and s.tool_name in covering] if covering else []
+        below = [step]
+        for other in sorted(earlier, key=KnownStep.sent_at, reverse=True):
+            undo = covering[other.tool_name]
+            later = (s for s in below if s.tool_name in undo.covers and s.sent_at() > other.sent_at())
+            if any(_target(other, undo).is_named_by(s.uses) for s in later):
+                below.append(other)
+                found.append((other, undo))
+        return [(meant, undo) for meant, undo in found if undo.agent_tool]
 
     def _behind(self, step: KnownStep, tools: Collection[str]) -> list[KnownStep]:
         """Return the calls of these tools that were made, or may have been, behind a step that was."""
@@ -392,6 +457,10 @@ def _contract(data: bytes) -> Contract | None:
         return decode_as(Contract, data)
     except UnreadableRecord:
         return None
+
+
+def _count_id(canonical: str, number: int) -> str:
+    return digest(f"{number}\n{canonical}".encode())[:32]
 
 
 def _target(step: KnownStep, undo: UndoTerms) -> Target:

@@ -193,6 +193,7 @@ class AwaitPlan:
     epoch: int
     offset: int | None
     within_ms: int
+    whole: bool = False  # the plan is waited for where nobody goes on, too
 
 
 @quick

@@ -122,7 +122,8 @@ def resumed_while_unwinding(workflow_id: str, waited_ms: int) -> AmendsError:
 def finished(workflow_id: str, standing: Standing) -> AmendsError:
     return Rejected(
         f"workflow {workflow_id!r} is {standing.phase}: its agent has claimed success, and a finished workflow makes "
-        "no new calls. Begin a new workflow under another id."
+        "no new calls. Begin a new workflow under another id; a scope that resumes sees that it has finished by "
+        "`status()`."
     )
 
 

@@ -85,6 +85,13 @@ class Savepoints:
         same[number].counts, same[number].is_met = Counter(counts), True
         return True
 
+    def ahead(self, turns: tuple[EndedEpoch, ...]) -> int:
+        """Return where the next savepoint stands that an earlier instance took, behind the last that this one has
+        passed; IN_FLIGHT if there is none."""
+        standing = self._standing(turns)
+        passed = max((s.place.offset for s in standing if s.counts is not None), default=-1)
+        return min((s.place.offset for s in standing if s.place.offset > passed), default=IN_FLIGHT)
+
     def kept(self, name: str, place: Place, counts: Counter[str]) -> None:
         """A savepoint was written."""
         self._taken.append(_Savepoint(name, place, Counter(counts)))

@@ -125,6 +125,7 @@ class Scope:
         self._parent: Scope | None = None
         self._early: list[WorkflowEcho] = []
         self._known_epoch: int | None = None  # the agent has been told of it
+        self._gone_on_in = -1  # the last epoch that it went back for
         self._unfollow: Callable[[], None] | None = None
 
     # --- effects ----------------------------------------------------------------------------------------------------
@@ -274,7 +275,8 @@ class Scope:
         epoch = effect.epoch
         if isinstance(effect, AwaitPlan):
             as_of = self._acknowledged_to if effect.offset is None else effect.offset
-            return (lambda: self._plan_closed(epoch, as_of)), effect.within_ms
+            closed = self._unwound if effect.whole else self._plan_closed
+            return (lambda: closed(epoch, as_of)), effect.within_ms
         return (lambda: self._end(epoch)), self.terms.confirm_within_ms
 
     def _plan_closed(self, epoch: int, as_of: int) -> Standing | None:
@@ -283,8 +285,14 @@ class Scope:
             return standing
         return None if standing is None or standing.epoch <= epoch or standing.open_undos else standing
 
+    def _unwound(self, epoch: int, as_of: int) -> Standing | None:
+        standing = self._plan_closed(epoch, as_of)
+        return None if standing is not None and standing.phase is Phase.TURNED and standing.open_undos else standing
+
     def _go_on(self, standing: Standing) -> None:
-        self._known_epoch = standing.epoch
+        if standing.epoch <= self._gone_on_in:  # another task was first, and may have called since
+            return
+        self._known_epoch = self._gone_on_in = standing.epoch
         self._book.go_on(standing)
         if self.standing is not None:
             self.standing = replace(self.standing, known=self.standing.epoch == standing.epoch)
@@ -437,6 +445,10 @@ class Scope:
             child._parent = self
             self._children.add(child)
 
+    def may_undo_anothers(self) -> bool:
+        """Whether an undo of it, or of a child inside of it, can't tell whose effect it meets."""
+        return self._book.undoes_naturally
+
     def _below_parent(self, standing: Standing) -> Standing:
         above = None if self._parent is None else self._parent.standing
         return standing if above is None or self._announced is None else stopped_by(above, self._announced, standing)
@@ -523,6 +535,8 @@ class Scope:
         """The scope is left: no more heartbeats of the workflow, nothing more is listened for."""
         if self.standing is not None and self.standing.stopped:
             self.leave(STOPPED_LEASE_MS)
+        if self._parent is not None and self._book.undoes_naturally:
+            self._parent._book.undoes_naturally = True
         self.alive = False
 
     def forget(self) -> None:

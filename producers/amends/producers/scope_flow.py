@@ -7,6 +7,7 @@ open    Follow -> (announced to a parent: `family`) -> WriteFact(STARTED); to re
 claim   AwaitStanding -> AwaitOwed -> (a child tells its parent) -> WriteFact(SUCCEEDED) -> AwaitEnd
         The agent is told what the fold decided, or "not confirmed": never what it thinks of itself.
 fail    AwaitStanding -> WriteFact(FAILED), and in the background if that fails: the error passes on either way.
+        A child then waits for its undoing (AwaitPlan), where that could take back what its parent does next.
 leave   WriteFact(HEARTBEAT) with the lease that the workflow is left with.
 """
 
@@ -208,6 +209,16 @@ def fail_flow(terms: ScopeTerms, error: BaseException, secrets: Collection[str] 
     if standing.superseded:
         return LeftOpen(f"{SUPERSEDED}: nothing is undone for this {type(error).__name__}")
     return Failed(f"{type(error).__name__}: {why.message}"[:500])
+
+
+def unwound_flow(terms: ScopeTerms, ending: EndFlow) -> EndFlow:
+    """End a scope; if it is a child and does not succeed, wait for its undoing, within `confirm_within_ms`. Its parent
+    goes on, and may do at once what the undo is about to take back."""
+    outcome = yield from ending
+    standing: Standing | None = yield LookAtEcho()
+    if isinstance(outcome, Failed | Turned) and standing is not None and standing.parent_id and not standing.stopped:
+        yield AwaitPlan(standing.epoch, UNKNOWN_OFFSET, terms.confirm_within_ms, whole=True)
+    return outcome
 
 
 def leave_flow(terms: ScopeTerms, lease_ms: int, reason: str) -> EndFlow:

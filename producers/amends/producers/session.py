@@ -42,6 +42,7 @@ from amends.producers.scope_flow import (
     leave_flow,
     observed_end_flow,
     open_flow,
+    unwound_flow,
 )
 from amends.schemas.policy import Policy, encode_policy
 from amends.tools.durations import Duration, duration_ms
@@ -292,7 +293,8 @@ class Session:
             scope.standing_within_ms = min(scope.standing_within_ms, FAILING_WAITS_MS)
         if self.leave_lease_ms is not None:
             return leave_flow(scope.terms, self.leave_lease_ms, "left open")
-        return claim_flow(scope.terms) if error is None else fail_flow(scope.terms, error, scope.secrets)
+        ending = claim_flow(scope.terms) if error is None else fail_flow(scope.terms, error, scope.secrets)
+        return unwound_flow(scope.terms, ending) if scope.may_undo_anothers() else ending
 
     def _left(self, reason: str) -> None:
         """Cancelled, told to end, or watched and left open: no failure, and no waiting. The lease finds out."""
