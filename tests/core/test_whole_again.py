@@ -19,6 +19,7 @@ from amends.tools import (
     Absent,
     Present,
     Rejected,
+    Step,
     StillThere,
     Undone,
     compensable,
@@ -139,6 +140,18 @@ def test_what_was_called_behind_a_savepoint_is_no_other_try_of_what_was_refused_
             scope.leave_open("3d")
 
 
+def test_a_call_that_was_refused_and_made_at_a_later_place_is_met_there(whole: Whole) -> None:
+    hotel = Hotel(whole, declining=1)
+    for _ in range(2):
+        with resumed() as scope:
+            with suppress(DeclinedError):
+                hotel.book("101")
+            hotel.book("102")
+            hotel.book("101")
+            scope.leave_open("3d")
+    assert list(hotel.rooms.values()) == ["102", "101"]
+
+
 def test_alternatives_under_one_call_id_are_one_call_to_a_resumed_agent(whole: Whole) -> None:
     hotel = Hotel(whole, declining=1, idempotency="neither")
     for _ in range(2):
@@ -201,13 +214,15 @@ def test_a_booking_that_was_cancelled_is_made_anew_under_the_id_that_it_had(whol
     assert hotel.rooms == {"bk_200": "101", "bk_300": "102"}
 
 
-def test_a_message_that_is_run_again_doubles_no_call_that_allows_duplicates(whole: Whole) -> None:
-    hotel = Hotel(whole, duplicates="allow")
+@pytest.mark.parametrize("duplicates", ["allow", "refuse", "result"])
+@pytest.mark.parametrize("second", ["call_1", "call_0"], ids=["one message", "two messages"])
+def test_a_task_that_is_run_again_is_answered_from_the_record(whole: Whole, duplicates: str, second: str) -> None:
+    hotel = Hotel(whole, duplicates=duplicates)
     with workflow("w"):
         hotel.book.options(tool_call_id="call_0")("100")
         for _ in range(2):
             hotel.book.options(tool_call_id="call_0")("101")
-            hotel.book.options(tool_call_id="call_1")("102")
+            hotel.book.options(tool_call_id=second)("102")
     assert list(hotel.rooms.values()) == ["100", "101", "102"]
 
 
@@ -284,6 +299,41 @@ def test_an_undo_that_was_halted_takes_back_no_call_that_was_made_since(
     whole.rule("irreversible", Decision.ACCEPT_LOSS)
     whole.work(60)
     assert (train.held, whole.end()) == ({again}, end)
+
+
+@pytest.mark.parametrize("later", ["refused", "undone", "for another seat"])
+def test_an_undo_that_looks_at_its_step_waits_for_no_later_call_that_does_not_stand_at_its_aim(
+    whole: Whole, later: str
+) -> None:
+    held: set[str] = set()
+
+    @compensable("shop.hold", refused_by=(DeclinedError,))
+    def hold(seat: str) -> None:
+        if seat in held and later == "refused":
+            raise DeclinedError
+        held.add(seat)
+
+    @hold.undo(idempotency="natural", commutes=True)
+    def release(step: Step) -> None:
+        held.discard(step.input["seat"])
+
+    @irreversible("shop.mail", around_waiting="halt")
+    def mail(seat: str) -> None: ...
+
+    whole.tools.add(hold)
+    with suppress(TimeoutError), resumed() as scope:
+        scope.savepoint("s")
+        hold(SEAT)
+        mail(SEAT)
+        scope.undo_to("s")
+        with suppress(DeclinedError):
+            hold("seat_14C" if later == "for another seat" else SEAT)
+        if later == "undone":
+            raise TimeoutError
+    whole.rule("irreversible", Decision.ACCEPT_LOSS)
+    whole.work(60)
+    assert SEAT not in held
+    assert whole.end() == ["CLOSED_WITH_LOSS" if later == "undone" else "SUCCEEDED"]
 
 
 def test_a_call_that_comes_to_light_takes_back_none_that_was_made_since(whole: Whole) -> None:

@@ -142,7 +142,7 @@ def bring_on(workflow: Workflow, number: int, offset: int, at_ms: int) -> None:
         if workflow.coverage.is_used:
             step = covered_order.with_way(workflow, step, at_ms)
             step = elsewhere.with_doubt(workflow, step, offset, at_ms)
-    if workflow.kept_by_aim and not elsewhere.is_covered_by_another(workflow, step):
+    if not (workflow.coverage.is_used and elsewhere.is_covered_by_another(workflow, step)):
         step = made_again.unless_made_again(workflow, step, offset, at_ms)
     if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)

@@ -3,7 +3,8 @@
 Behind a turn to a savepoint an agent goes on while undos may wait: for a person, or for word of a call that is unknown.
 It may hold the same seat again. An undo that is idempotent by nature can't tell whose effect it meets: with the same
 arguments it is the undo of the later call, too, and one that compares takes an equal call's write for its own. So
-where such an undo is due, it is a person's. He is told once for each later call; then his `retry` holds.
+where such an undo is due, it is a person's. He is told once for each later call; then his `retry` holds. Where
+the later call comes to nothing, or is condemned, the undo is due again.
 
 An attempt that has begun is not called back.
 """
@@ -12,8 +13,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from amends.processors import undos
-from amends.processors.state import ABSENT, UNDO_DUE, Step, arguments_of, replace, standing
+from amends.processors import attempts, undos
+from amends.processors.state import ABSENT, NOWHERE, UNDO_DEAD, UNDO_DUE, Step, Undo, arguments_of, replace, standing
 from amends.schemas.contract import COMPARE, Contract, Idempotency
 
 if TYPE_CHECKING:
@@ -27,7 +28,8 @@ def aim_of(step: Step, contract: Contract | None) -> Aim | None:
     """Return None where an undo meets its own effect only, or nobody knows yet what it is aimed at."""
     if contract is None or contract.undo is None or contract.undo.idempotency is not Idempotency.NATURAL:
         return None
-    goes_by = step.call_digest if contract.restores == COMPARE else arguments_of(step)
+    by_call = contract.restores == COMPARE or not contract.undo.arguments  # without any it looks at the whole step
+    goes_by = step.call_digest if by_call else arguments_of(step)
     return (step.tool_name, goes_by) if goes_by else None
 
 
@@ -38,19 +40,38 @@ def owed_at_aim_of(workflow: Workflow, kept: Step) -> list[int]:
 
 
 def unless_made_again(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
-    """Return the step with its undo given to a person, if that is due and would take back a later call."""
-    undo, aim = step.undo, aim_of(step, workflow.contract_of(step))
-    if undo is None or undo.state is not UNDO_DUE or aim is None:
+    """Return the step with its undo given to a person, if that is due and would take back a later call; or taken from
+    him, if it no longer would."""
+    undo = step.undo
+    if undo is None or not (workflow.kept_by_aim or undo.made_again_by != NOWHERE):
         return step
-    kept = (workflow.steps[number] for number in workflow.kept_by_aim.get(aim, set()) - workflow.condemned)
-    later = (other for other in kept if other.number > max(step.number, undo.made_again_by))
-    stand = [other for other in later if standing(other) is not ABSENT and _has_aim(workflow, other, aim)]
-    if not stand:
-        return step
-    last = max(stand, key=lambda other: other.number)
-    reason = f"{step.tool_name} was made again since (step {last.step_id}), and this undo would take that back, too"
-    told = replace(step, undo=replace(undo, made_again_by=last.number))
-    return undos.with_undo_dead(told, undos.UNDO_FAILED, reason, offset, at_ms)
+    last = _last_at_its_aim(workflow, step)
+    if undo.state is UNDO_DUE and last > undo.made_again_by:
+        told = replace(step, undo=replace(undo, made_again_by=last))
+        return undos.with_undo_dead(told, undos.UNDO_FAILED, _reason(workflow.steps[last]), offset, at_ms)
+    if last == NOWHERE and _waits_for_that(workflow, undo):
+        due = replace(undo, state=UNDO_DUE, attempt=undo.attempt + 1, version=undo.version + 1, made_again_by=NOWHERE)
+        return attempts.without_trouble(replace(step, undo=due), undos.UNDO_FAILED, at_ms, "no later call stands")
+    return step
+
+
+def _last_at_its_aim(workflow: Workflow, step: Step) -> int:
+    """Return the last step behind this one that may stand, and that its undo would take back; NOWHERE if none."""
+    aim = aim_of(step, workflow.contract_of(step))
+    if aim is None:
+        return NOWHERE
+    kept = (workflow.steps[n] for n in workflow.kept_by_aim.get(aim, set()) - workflow.condemned if n > step.number)
+    return max((s.number for s in kept if standing(s) is not ABSENT and _has_aim(workflow, s, aim)), default=NOWHERE)
+
+
+def _reason(later: Step) -> str:
+    return f"{later.tool_name} was made again since (step {later.step_id}), and this undo would take that back, too"
+
+
+def _waits_for_that(workflow: Workflow, undo: Undo) -> bool:
+    if undo.state is not UNDO_DEAD or undo.made_again_by == NOWHERE:
+        return False
+    return undo.last_error == _reason(workflow.steps[undo.made_again_by])
 
 
 def _has_aim(workflow: Workflow, step: Step, aim: Aim) -> bool:

@@ -86,6 +86,7 @@ class CallBook:
         self._savepoints = Savepoints()
         self._model_ids = ModelIds()
         self._remembered: set[str] = set()  # digests of the calls of earlier instances
+        self._taken_early: dict[str, tuple[int, KnownStep]] = {}  # by canonical call: count and step of a later try
         self.undoes_naturally = False  # some call has an undo that is idempotent by nature
         self.children = KnownChildren()
 
@@ -251,6 +252,7 @@ class CallBook:
         counts = self._savepoints.undone_to(standing.turns, standing.workflow_offset, standing.savepoint)
         if counts is not None:
             self._counts = counts
+            self._taken_early.clear()
 
     def note(self, fact: StepEvent) -> None:
         """Take an outcome of one of our own attempts into account."""
@@ -286,8 +288,17 @@ class CallBook:
                 if step.here or step.sent_at() > ahead:
                     return None
                 self._counts[call.canonical] = number + 1
+                self._taken_early[call.canonical] = (number, step)
                 return step
         return None
+
+    def _give_back_tries(self, met: KnownStep) -> None:
+        """The agent goes on with what came before a try that it was given: that was a later call, which is to come."""
+        for canonical, (number, step) in list(self._taken_early.items()):
+            if met.sent_at() < step.sent_at():
+                del self._taken_early[canonical]
+                if self._counts[canonical] == number + 1:
+                    self._counts[canonical] = number
 
     def _named(self, call: Admit) -> tuple[str, KnownStep | None]:
         """Return the id of a call, and its step if it is met again."""
@@ -304,6 +315,8 @@ class CallBook:
             is_met_before = call.call_digest in self._remembered and not call.repeatable
             if is_met_before and not (step and step.may_stand()) and (later := self._tried_again(call)):
                 identity, step = later.call_id, later
+        if self._taken_early and step is not None and step.may_stand():
+            self._give_back_tries(step)
         if call.tool_call_id is None:
             self._model_ids.came(call)
         if call.repeatable and step is not None and not step.unsent():
@@ -314,13 +327,21 @@ class CallBook:
         """A model's call: by its id, if that names an equal call, else by what it asks."""
         plans_before = self._model_ids.plans_before(call)
         identity, step = self._of_plan(call, tool_call_id, plans_before)
-        if step is not None and step.present and self._model_ids.is_planned_anew(call):
+        if (
+            step is not None
+            and step.present
+            and self._model_ids.is_planned_anew(call)
+            and self._may_be_gone(step, call)
+        ):
             plans_before += 1
             identity, step = self._of_plan(call, tool_call_id, plans_before)
         self._model_ids.came(call, plans_before)
         if step is None and not call.repeatable and call.contract.duplicates != ALLOW:
             step = self._equal(call)
         return identity, step or asked
+
+    def _may_be_gone(self, step: KnownStep, call: Admit) -> bool:
+        return call.contract.duplicates == ALLOW or self._taken_back(step, call) or self._may_be_taken_back(step, call)
 
     def _of_plan(self, call: Admit, tool_call_id: str, plans_before: int) -> tuple[str, KnownStep | None]:
         step = self._met(tool_call_id, call.standing)

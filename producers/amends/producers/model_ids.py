@@ -1,13 +1,11 @@
 """When a model's id that comes again, with the same arguments, names another call.
 
 Mostly it is the same call, which its framework runs once more. But some frameworks number the calls of each message
-from 0, and then "set Elm, set Oak, set Elm" is three calls under one id. So one that is done is planned anew
+from 0, and then "set Elm, set Oak, set Elm" is three calls under one id. So once a scope has seen an id name two
+calls, one that is done and comes again behind another call is taken to be planned anew. Not where that could double an
+effect: the guard must look at it (`duplicates`), or its tool be idempotent by nature.
 
-- if its id has named another call since;
-- if any other call came since, and ids are seen to be used again. Not so where that could double an effect: the guard
-  must look at it (`duplicates`), or its tool be idempotent by nature.
-
-That follows from the order of this scope's calls, so that one that is resumed from the top counts the same.
+That follows from the order of this scope's calls: one that resumes in the middle has seen none of it.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ class ModelIds:
         if named not in self._plans or named == self._last:
             return False
         is_harmless = contract.duplicates != ALLOW or contract.call.idempotency is Idempotency.NATURAL
-        return self._digests[named[0]] != call.call_digest or (self._are_used_again and is_harmless)
+        return self._are_used_again and is_harmless
 
     def came(self, call: Admit, plans_before: int = 0) -> None:
         """Take a call, with a model's id or without, whether it is made or answered."""
