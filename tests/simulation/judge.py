@@ -316,6 +316,8 @@ def _of_order(case: Case, world: World, deed: Deed) -> list[Broken]:
             continue
         if not case.place_of(step_id) < case.place_of(later) < since or other.landed_at_ms > done.at_ms:
             continue
+        if _was_absent_at(case, later, since):
+            continue  # it was refused, and sent again behind the undo's STARTED
         covering = {case.steps[base.reference] for base in world.deeds if _covers(case, base, other)}
         is_apart = policy.parallel_undos or bool(covering)  # what is covered leaves the row, to go with the other
         if is_apart and not (_is_built_on(other, deed) or step_id in case.told[later]):
@@ -331,6 +333,13 @@ def _of_order(case: Case, world: World, deed: Deed) -> list[Broken]:
             words = f"deed {deed.number} ({deed.tool}) was undone while deed {other.number} ({other.tool}) was there"
             broken.append(Broken(3, words))
     return broken
+
+
+def _was_absent_at(case: Case, step_id: str, offset: int) -> bool:
+    """Whether each send of a step that stands before `offset` was known there to have done nothing."""
+    sends = [name for name, (of, at) in case.attempted.items() if of == step_id and at < offset]
+    is_known = bool(sends) and all(case.sure[step_id].get(name, offset) < offset for name in sends)
+    return is_known and not any(at < offset for at in case.present[step_id])
 
 
 def _is_a_circle(case: Case, world: World, deed: Deed, later: Deed) -> bool:

@@ -13,6 +13,7 @@ from amends.processors import slots
 SEEDS = 1_000
 BATCH = 50
 MENDED = {
+    103043871: "a refused call was sent again behind the STARTED of an undo: no order is promised (the judge's fault)",
     101070536: "a run that was commanded again, and shorter, gave up places that its first command still used",
     101023045: "what a repeated STARTED began behind the retention was forgotten again (the judge's fault)",
     101036071: "the head of a run lost its place when later members timed out, and was run beside who got it",
