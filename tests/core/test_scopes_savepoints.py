@@ -12,6 +12,7 @@ from tests.core.folded import Folded, folded_runtime
 
 from amends.processors.echoing import echo_of
 from amends.producers import Story, Succeeded, clock, workflow
+from amends.producers.effects import Instant
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import Policy
@@ -235,7 +236,12 @@ def test_of_two_undoings_the_wider_is_done_and_the_story_tells_all(
     assert wf.outcome == Succeeded()
 
 
-def test_a_resumed_agent_is_not_undone_to_another_savepoint_of_the_name_than_it_means(folded: Folded) -> None:
+def test_a_resumed_agent_is_not_undone_to_another_savepoint_of_the_name_than_it_means(
+    folded: Folded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now_ms = clock.wall_ms()
+    monkeypatch.setattr(clock, "wall_ms", lambda: now_ms)  # two of one millisecond are two
+    monkeypatch.setattr(clock, "now", lambda: Instant(elapsed_ms=clock.elapsed_ms(), wall_ms=now_ms))
     with workflow("w") as wf:
         for cents in (1, 2):
             wf.savepoint("item")

@@ -166,7 +166,7 @@ def probe_answer(value: object) -> ProbeAnswer:
         case Present():
             given = list(value.external_resource_ids.items())[:IDS_MAX]
             ids = {words_of(k, MESSAGE_CHARACTERS_MAX): words_of(v, MESSAGE_CHARACTERS_MAX) for k, v in given}
-            output = encode_result(value.output, ids)
+            output = value.recorded_output(ids)
             return ProbeAnswer(Decision.PRESENT, _evidence(value.evidence), output, external_resource_ids=ids)
         case Absent(evidence=evidence):
             return ProbeAnswer(Decision.ABSENT, _evidence(evidence))

@@ -163,7 +163,7 @@ def _is_known_better(step: Step, present: Resolution) -> bool:
     has succeeded, or the word is no more than "present"."""
     if present.writer is Party.PERSON:
         return False
-    is_bare = present.output_payload == b"null" and not present.external_resource_ids
+    is_bare = present.output_payload in (None, b"null") and not present.external_resource_ids
     if step.outcome_offset == NOWHERE or step.undo_arguments is None:
         return is_bare and any(a.state is ATTEMPT_OPEN and a.name in present.attempts for a in step.attempts)
     succeeded = {attempt.name for attempt in step.attempts if attempt.state is ATTEMPT_SUCCEEDED}

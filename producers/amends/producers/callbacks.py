@@ -30,6 +30,7 @@ from amends.schemas.facts import Resolution, StepEvent, StepStatus, UndoEvent
 from amends.tools.answers import Absent, NotUndone, Present, Undone
 from amends.tools.callbacks import PATH, CallbackToken, UnknownToken, read_token
 from amends.tools.errors import LedgerUnavailable
+from amends.tools.resolve import MISSING
 
 log = logging.getLogger(__name__)
 
@@ -79,7 +80,7 @@ def read_own(token: CallbackToken, body: bytes) -> CallbackAnswer:
                 raise BodyUnreadable("external_resource_ids is no object")
             if any(type(id) not in (str, int, type(None)) for id in cast("dict[str, object]", ids).values()):
                 raise BodyUnreadable("one of external_resource_ids is neither a text nor a whole number")
-            return Present(said.get("output"), cast("dict[str, str]", ids), evidence)
+            return Present(said.get("output", MISSING), cast("dict[str, str]", ids), evidence)
         case "absent":
             return Absent(evidence)
         case "undone":

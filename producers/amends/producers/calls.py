@@ -51,6 +51,8 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency, UndoTerms
 from amends.schemas.data_flow import Target, deciding, newly_made, target_of
 from amends.schemas.facts import (
+    ACCEPTED,
+    BEHIND,
     Decision,
     Fact,
     Resolution,
@@ -66,6 +68,10 @@ from amends.schemas.payload import is_cut
 
 _MAY_BE_UNDONE = "the same call was made before, and nobody knows whether a later call of its agent has undone it"
 _MAY_BE_ANOTHER = "an equal call on another object has an unknown outcome, and nobody knows whether the two are one"
+_MAY_HAVE_OTHER_OBJECTS = (
+    "a call was made before that is equal as far as can be recorded, and nobody knows whether the objects among its "
+    "arguments were these: pass ids in their place"
+)
 TRIES_MAX = 256
 """Tries of one call in a row that had no effect, behind which a resumed agent still finds the one that had."""
 _ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.NOT_EXECUTED})
@@ -103,7 +109,8 @@ class CallBook:
                 if fact.status is StepStatus.STARTED or fact.attempt not in self._steps[fact.step_id].places:
                     self.placed(fact, offset)  # an intent that is not seen stands before its end, if at all
             elif isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.SAVEPOINT and fact.savepoint:
-                self._savepoints.remembered(fact.savepoint, Place(fact.epoch, offset), fact.timestamp_ms)
+                written = (fact.timestamp_ms, fact.attributes.get(BEHIND, ""))
+                self._savepoints.remembered(fact.savepoint, Place(fact.epoch, offset), written)
             elif isinstance(fact, WorkflowEvent):
                 self.children.remember([(offset, fact)])
             elif isinstance(fact, Resolution):
@@ -159,6 +166,8 @@ class CallBook:
         """Return what is answered to a call that is met again; None if it is made."""
         if step.tool_name not in ("", call.contract.tool_name):
             return IdTaken(identity, step.tool_name)
+        if step.may_stand() and not call.unrecorded.has_objects_of(step.unrecorded, same_id=identity == step.call_id):
+            return Pending(step.step_id, open=step.open(), why=_MAY_HAVE_OTHER_OBJECTS)
         if identity != step.call_id:
             self._met_as[identity] = step.step_id
             if self._may_be_taken_back(step, call):
@@ -181,7 +190,7 @@ class CallBook:
         terms = call.contract.call
         keyed = terms.idempotency is not Idempotency.NEITHER
         for step in self._steps.values():
-            same = step.call_id == admitted.call_id or (by_what_it_asks and step.call_digest == call.call_digest)
+            same = step.call_id == admitted.call_id or (by_what_it_asks and _asks_the_same(step, call))
             if not same or step.condemned(call.standing) or self._taken_back(step, call):
                 continue
             own = step.step_id == admitted.step_id
@@ -358,7 +367,7 @@ class CallBook:
         """
         maybe: KnownStep | None = None
         for step in reversed(self._steps.values()):
-            if not step.kept or step.call_digest != call.call_digest or step.condemned(call.standing):
+            if not step.kept or not _asks_the_same(step, call) or step.condemned(call.standing):
                 continue
             if not step.may_stand() or self._taken_back(step, call):
                 continue
@@ -447,10 +456,12 @@ class CallBook:
         step.call_digest = step.call_digest or fact.call_digest
         step.requested = step.requested or fact.status is StepStatus.REQUESTED
         step.undo_arguments = fact.undo_arguments or step.undo_arguments
-        if fact.status is StepStatus.SUCCEEDED:
-            step.present, step.makes = True, fact.makes
+        is_taken = not step.present and fact.error is not None and fact.error.type == ACCEPTED
+        if is_taken or fact.status is StepStatus.SUCCEEDED:  # a 202 is what the call returned, if nobody tells more
             whole = fact.payload_digest is None and (step.kept or kept)
             step.payload = _unless_cut(fact.output_payload) if whole else None
+        if fact.status is StepStatus.SUCCEEDED:
+            step.present, step.makes = True, fact.makes
             step.images.clear()
         if fact.status is StepStatus.STARTED:
             step.first_wall_ms = min(step.first_wall_ms, fact.timestamp_ms or step.first_wall_ms)
@@ -466,7 +477,7 @@ class CallBook:
             return
         if fact.decision is Decision.PRESENT and StepStatus.SUCCEEDED not in step.attempts.values():
             step.present, step.makes = True, fact.makes or step.makes
-            step.payload = _unless_cut(fact.output_payload)
+            step.payload = step.payload if fact.output_payload is None else _unless_cut(fact.output_payload)
             step.undo_arguments = fact.undo_arguments or step.undo_arguments
         elif fact.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
             step.absent.update(fact.attempts)
@@ -478,6 +489,10 @@ def _contract(data: bytes) -> Contract | None:
         return decode_as(Contract, data)
     except UnreadableRecord:
         return None
+
+
+def _asks_the_same(step: KnownStep, call: Admit) -> bool:
+    return step.call_digest == call.call_digest and step.unrecorded.opaque in ((), call.unrecorded.opaque)
 
 
 def _count_id(canonical: str, number: int) -> str:

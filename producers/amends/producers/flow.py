@@ -62,8 +62,9 @@ from amends.producers.preflight import checked
 from amends.schemas.data_flow import canonical_call
 from amends.schemas.facts import FENCE, ApprovalTerms, StepEvent
 from amends.schemas.keys import digest, forward_key
-from amends.schemas.payload import decode_payload, encode_payload
+from amends.schemas.payload import decoded_form, encode_payload, opaque_in
 from amends.tools.errors import AmendsError
+from amends.tools.resolve import MISSING
 
 
 def call_flow(call: Call, terms: ScopeTerms) -> CallFlow:
@@ -82,10 +83,12 @@ def call_flow(call: Call, terms: ScopeTerms) -> CallFlow:
     asked: Instant = yield ReadClock()
     canonical = canonical_call(call.contract.tool_name, call.arguments)
     stands_ms = terms.approval_ms(call.contract)
+    if stands_ms is not None and (formless := next(opaque_in(decoded_form(_named(call))), None)) is not None:
+        raise refusals.not_approvable(subject, formless.type)
     admit = admit_of(call, canonical, standing, approval=stands_ms is not None)
     admission: Admission = yield admit
     if not isinstance(admission, Admitted):
-        return _answered(admission, subject, terms, standing)
+        return _answered(admission, call, subject, terms, standing)
     if call.preflight is not None or terms.preflight:
         yield from checked(call, admission, terms.preflight, subject)
         asked = yield ReadClock()  # a check may take long: the half lease begins before STARTED is sent
@@ -97,7 +100,7 @@ def call_flow(call: Call, terms: ScopeTerms) -> CallFlow:
             within_ms = terms.approval_within_ms if call.approval_within_ms is None else call.approval_within_ms
             made = yield from approved(request_of(started), admit, admission, standing, within_ms, subject)
             if made is not None:
-                return _answered(made, subject, terms, standing)
+                return _answered(made, call, subject, terms, standing)
         asked = yield ReadClock()
         started = replace(started, timestamp_ms=asked.wall_ms)
     captured = yield from before_image(call, admission, terms.limits, subject)
@@ -107,7 +110,7 @@ def call_flow(call: Call, terms: ScopeTerms) -> CallFlow:
         started = replace(started, captured=captured, undo_arguments=undo_arguments, timestamp_ms=asked.wall_ms)
     cleared = yield from _cleared(started, asked, admit, admission, terms, subject)
     if not isinstance(cleared, int):
-        return _answered(cleared, subject, terms, standing)
+        return _answered(cleared, call, subject, terms, standing)
     result: Result = yield Invoke(
         forward_key(started.step_id),
         started.step_id,
@@ -165,13 +168,14 @@ def _runs(terms: ScopeTerms) -> Generator[Effect, Any, Standing]:
     return standing
 
 
-def _answered(admission: NotMade, subject: str, terms: ScopeTerms, standing: Standing) -> Result:
+def _answered(admission: NotMade, call: Call, subject: str, terms: ScopeTerms, standing: Standing) -> Result:
     if isinstance(admission, Recorded):
-        if admission.payload is None:
+        if (result := call.result(admission.payload)) is MISSING:
             raise refusals.result_not_kept(subject, admission.step_id)
-        return Returned(decode_payload(admission.payload))
+        return Returned(result)
     if isinstance(admission, Repeated):
-        raise refusals.already_done(subject, admission)
+        output = None if admission.payload is None else call.result(admission.payload)
+        raise refusals.already_done(subject, admission.step_id, output)
     if isinstance(admission, IdTaken):
         raise refusals.id_taken(subject, admission)
     if isinstance(admission, Closed):

@@ -8,7 +8,7 @@ large to be recorded is cut to its digest, and what the undo needs of it is reso
 from __future__ import annotations
 
 import inspect
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Protocol
@@ -91,6 +91,7 @@ class Call:
         captured: what it overwrites, where that was read before: the before-image.
         tool_call_id: a model's or its framework's: equal calls under other such ids are one.
         approval_within_ms: how long a person is waited for; None: as the scope says.
+        rebuilder: gives a recorded result the type that the tool returns.
         secrets: texts that must not show up in a recorded error; may grow while the call is under way.
     """
 
@@ -110,6 +111,13 @@ class Call:
     preflight: Handler | None = None
     unrecorded: Unrecorded = NOTHING_UNRECORDED
     unset: str = ""
+    rebuilder: Callable[[bytes | None], object] | None = None
+
+    def result(self, payload: bytes | None) -> object:
+        """Return what its agent gets of a recorded result; MISSING if there is none to get."""
+        if self.rebuilder is not None:
+            return self.rebuilder(payload)
+        return MISSING if payload is None else decode_payload(payload)
 
     def resolved(
         self,

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from amends.producers.effects import IdTaken, Pending, Repeated, Standing, Unwritten, Write
+from amends.producers.effects import IdTaken, Pending, Standing, Unwritten, Write
 from amends.schemas.commands import Phase, ToldApproval
 from amends.schemas.facts import Failure
-from amends.schemas.payload import decode_payload
 from amends.tools.errors import (
     AlreadyDone,
     AlreadyRunning,
@@ -196,14 +195,13 @@ def id_taken(subject: str, found: IdTaken) -> AmendsError:
     )
 
 
-def already_done(subject: str, found: Repeated) -> AmendsError:
-    output = None if found.payload is None else decode_payload(found.payload)
+def already_done(subject: str, step_id: str, output: object) -> AmendsError:
     return AlreadyDone(
-        f"{subject}: an equal call was made before and succeeded (step {found.step_id}), and its tool declares "
+        f"{subject}: an equal call was made before and succeeded (step {step_id}), and its tool declares "
         'duplicates="refuse". Its result is in `.output`. For a second one, on purpose, give '
         '.options(call_id="...") or repeatable=True.',
         output,
-        step=found.step_id,
+        step=step_id,
     )
 
 
@@ -240,9 +238,18 @@ def approval_not_accepted(subject: str, step_id: str, why: str) -> AmendsError:
 
 def result_not_kept(subject: str, step_id: str) -> AmendsError:
     return Rejected(
-        f"{subject}: the call was made before and succeeded (step {step_id}), and its result was too large to be "
-        "recorded. It was not made again. Have the tool return less, or declare it repeatable.",
+        f"{subject}: the call was made before and succeeded (step {step_id}), and its result is not on the ledger: it "
+        "was too large, or the call is only known to have happened. It was not made again, and must not be. Catch this "
+        "and go on; a tool that returns nothing says so by `-> None`.",
         which="result not kept",
+    )
+
+
+def not_approvable(subject: str, kind: str) -> AmendsError:
+    return Rejected(
+        f"{subject}: it needs an approval, and a {kind} among its arguments can't be recorded, so nobody could tell "
+        "what was approved. Pass an id in its place; a client belongs to `self`, or to the module.",
+        which="approval",
     )
 
 

@@ -275,6 +275,7 @@ def call_of(bound: BoundCall, scope: Scope) -> Call:
         approval_within_ms=options.approval_within_ms,
         unrecorded=bound.unrecorded,
         unset=bound.unset,
+        rebuilder=tool.shape.result,
     )
 
 

@@ -41,7 +41,7 @@ class _Savepoint:
     name: str
     place: Place
     counts: Counter[str] | None  # None: taken by an earlier instance, and not met yet
-    written_ms: int = 0  # when its fact was made, by the clock of who made it
+    written: tuple[int, str] = (0, "")  # when its fact was made, by the clock of who made it, and behind what
     is_met: bool = False
 
 
@@ -68,12 +68,12 @@ class Savepoints:
             found[each.name] = Named(each.place.offset, not is_other)
         return found
 
-    def remembered(self, name: str, place: Place, written_ms: int) -> None:
+    def remembered(self, name: str, place: Place, written: tuple[int, str]) -> None:
         """Take over a savepoint of an earlier instance. Of one that was written more than once the first counts, as
         in the fold, but where nothing stands between."""
-        known = ((s.name, s.place.epoch, s.written_ms) for s in self._taken)
-        if (name, place.epoch, written_ms) not in known:
-            self._taken.append(_Savepoint(name, place, None, written_ms))
+        known = ((s.name, s.place.epoch, s.written) for s in self._taken)
+        if (name, place.epoch, written) not in known:
+            self._taken.append(_Savepoint(name, place, None, written))
 
     def meet(self, name: str, turns: tuple[EndedEpoch, ...], counts: Counter[str]) -> bool:
         """Whether the savepoint that is taken now was taken at this place by an earlier instance."""

@@ -21,7 +21,7 @@ from amends.schemas.facts import (
     UndoEvent,
     UndoStatus,
 )
-from amends.schemas.payload import UnreadablePayload, encode_result
+from amends.schemas.payload import UnreadablePayload
 from amends.tools.answers import (
     Absent,
     Accepted,
@@ -72,7 +72,7 @@ def fact_of(token: CallbackToken, answer: CallbackAnswer, started: StepEvent | N
 
 def _present(token: CallbackToken, answer: Present, started: StepEvent | None, by: str) -> Resolution:
     ids = {_words(name): _words(value) for name, value in list(answer.external_resource_ids.items())[:100]}
-    output = encode_result(answer.output, ids)
+    output = answer.recorded_output(ids)
     return Resolution(
         workflow_id=token.workflow_id,
         decision=Decision.PRESENT,
@@ -85,8 +85,8 @@ def _present(token: CallbackToken, answer: Present, started: StepEvent | None, b
         output_payload=output,
         undo_arguments=None if started is None else _undo_arguments(started, answer, ids),
         external_resource_ids=ids,
-        data_flow=RULES,
-        makes=ids_recorded(output, ids),
+        data_flow=0 if output is None else RULES,
+        makes=() if output is None else ids_recorded(output, ids),
     )
 
 

@@ -20,7 +20,8 @@ No id is
 - a date, a time of day, a point in time, a duration in ISO 8601, a text of white space or of one plain word;
 - what was kept from the record as secret.
 
-What was cut off for its size may have named anything.
+What was cut off for its size may have named anything. An output may have made anything where it holds an object that
+has no form, or is one text (JSON, a sentence, an address) with an id inside.
 
 A digest is the first 12 hex digits of SHA-256. At most `IDS_MAX` stand in a fact, and of a value at most `VALUES_MAX`
 parts are looked at; where there are more, `UNKNOWN_ID` stands among them: whoever orders undos takes the step for one
@@ -37,8 +38,9 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from amends.schemas.keys import digest
-from amends.schemas.payload import canonical_digest, decode_payload, decoded_form
+from amends.schemas.payload import canonical_digest, decode_payload, decoded_form, opaque_in
 from amends.schemas.payload_marks import Cut, Opaque, UnreadablePayload
+from amends.schemas.payload_values import is_plain
 
 RULES = 1
 """The version of the rules above. Digests of one version say nothing about those of another; 0: nobody looked."""
@@ -58,13 +60,17 @@ _NAME = re.compile(
     r"(?=.+[-_/@:.#~+].*\w)\w[-\w/@:.#~+]*\w/?"  # no group that repeats: `_` is a letter, too, and it would take ages
     r"|(?:[#@]|(?:~|\.{0,2})/|[A-Za-z]:\\|\w+://)\W*\w\S*"
 )
+_WORD = re.compile(r"[\w-]{3,}")
 _DIGIT = re.compile(r"\d")
 _SPACE = re.compile(r"\s")
 _NO_ID = re.compile(
-    r"[+-]?\d{1,3}(?:[.,]\d*)+%?|[+-]?\d+[.,]\d+%?|[+-]?\d+%|[+-]\d{1,5}|[+-]?\d+(?:[.,]\d+)?[eE][+-]?\d+"  # numbers
-    r"|\d{1,4}[-/.]\d{1,2}[-/.]\d{1,4}(?:T[\d:.,]+(?:Z|[+-][\d:]+)?)?"  # dates and points in time
+    r"(?!\d{1,3}(?:\.\d{1,3}){3}$)"  # an address of IPv4 is none of these
+    r"(?:[+-]?\d{1,3}(?:[.,]\d*)+%?|[+-]?\d+[.,]\d+%?|[+-]?\d+%|[+-]\d{1,5}"  # numbers
+    r"|[+-]?\d+(?:[.,]\d+[eE][+-]?|[eE][+-])\d+"  # with an exponent; without point or sign it may be hexadecimal
+    r"|(?:\d{4}[-/.](?:0?\d|1[0-2])[-/.]\d{1,2}|\d{1,2}[-/.]\d{1,2}[-/.]\d{1,4})"  # dates
+    r"(?:T[\d:.,]+(?:Z|[+-][\d:]+)?)?"  # and points in time
     r"|\d{1,2}:\d{2}(?::\d{2}(?:[.,]\d+)?)?(?:Z|[+-][\d:]+)?"  # times of day
-    r"|P(?:\d+[YMWD])*(?:T(?:\d+(?:[.,]\d+)?[HMS])+)?"  # durations
+    r"|P(?:\d+[YMWD])*(?:T(?:\d+(?:[.,]\d+)?[HMS])+)?)"  # durations
 )
 
 
@@ -94,8 +100,15 @@ def ids_made(output: object, external_resource_ids: Mapping[str, str] | None = N
     """Return the digests of what a call gave: the declared ids, and those in its output. A declared one that does not
     look like an id is not seen among arguments, so any later call may have named it."""
     declared = [str(text) for text in external_resource_ids.values()] if external_resource_ids else ()
-    unseen = () if all(map(is_id, declared)) else (UNKNOWN_ID,)
-    return bounded([*map(id_digest, declared), *_ids(decoded_form(output)), *unseen])
+    decoded = decoded_form(output)
+    unseen = (UNKNOWN_ID,) if not all(map(is_id, declared)) or _hides_ids(decoded) else ()
+    return bounded([*map(id_digest, declared), *_ids(decoded), *unseen])
+
+
+def _hides_ids(output: object) -> bool:
+    if type(output) is str:
+        return any(word[0] != output and is_id(word[0]) for word in _WORD.finditer(output))
+    return not is_plain(output) and any(opaque_in(output))
 
 
 def ids_recorded(payload: bytes, external_resource_ids: Mapping[str, str] | None = None) -> tuple[str, ...]:

@@ -7,20 +7,18 @@ Promise: `encode_payload` returns bytes for whatever comes, so that no call is m
 from __future__ import annotations
 
 import json
-import unicodedata
-from collections.abc import Callable, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from decimal import Decimal
 from hashlib import sha256
 from typing import Any, cast
 
 from pydantic_core import to_json
 
 from amends.schemas.json_text import json_writer
+from amends.schemas.payload_canonical import canonical_value, nfc
 from amends.schemas.payload_marks import Cut, NotKept, Opaque, SecretDigest, UnreadablePayload
 from amends.schemas.payload_values import (
     DEPTH_MAX,
-    FORM,
     from_json_value,
     is_plain,
     to_json_value,
@@ -45,13 +43,13 @@ __all__ = [
     "encode_payload",
     "encode_result",
     "is_cut",
+    "opaque_in",
     "snapshot",
 ]
 
 CUT_BYTES_MIN = 256
 RESULT_BYTES_MAX = 900 * 1024
 """Of what a call gave, whoever found it out: a record of the ledger takes a megabyte, and names beside it."""
-_INTEGER_DIGITS_MAX = 400  # a number with more digits is written by digits and exponent, not in full
 
 
 def encode_payload(value: object) -> bytes:
@@ -118,6 +116,15 @@ def contains_not_kept(value: object) -> bool:
     return isinstance(value, list | tuple) and any(contains_not_kept(item) for item in cast("list[object]", value))
 
 
+def opaque_in(value: object) -> Iterator[Opaque]:
+    """Yield the marks of objects that have no form, in a decoded value."""
+    if isinstance(value, Opaque):
+        yield value
+    elif isinstance(value, dict | list | tuple):
+        for item in value.items() if isinstance(value, dict) else value:
+            yield from opaque_in(item)
+
+
 # --- bounded --------------------------------------------------------------------------------------------------------
 
 
@@ -162,62 +169,11 @@ def is_cut(payload: bytes) -> bool:
 
 def canonical(value: object, *, exact_text: bool = False) -> bytes:
     """Return bytes that are equal for equal values: keys sorted, numbers by value (100 is 100.0 is Decimal("100")),
-    text in NFC unless `exact_text`. For digests and comparisons only; it can't be decoded."""
+    text in NFC unless `exact_text`, times in UTC. For digests and comparisons only; it can't be decoded."""
     plain = value if is_plain(value) else to_json_value(value)
-    return _sorted(_canonical(plain, str if exact_text else _nfc)).encode()
+    return _sorted(canonical_value(plain, str if exact_text else nfc)).encode()
 
 
 def canonical_digest(value: object) -> str:
     """Return the SHA-256 of `canonical(value)` as 64 hex digits."""
     return sha256(canonical(value)).hexdigest()
-
-
-def _nfc(text: str) -> str:
-    return text if text.isascii() else unicodedata.normalize("NFC", text)
-
-
-def _canonical(value: Any, spelt: Callable[[str], str]) -> Any:
-    kind = type(value)
-    if kind is str:
-        return spelt(value)
-    if kind is float:
-        return _number(int(value) if value.is_integer() else Decimal(repr(value)))
-    if kind is list:
-        return [_canonical(item, spelt) for item in value]
-    if kind is not dict:
-        return value
-    if FORM in value:
-        return _canonical_form(value, spelt)
-    return {spelt(key): _canonical(item, spelt) for key, item in value.items()}
-
-
-def _canonical_form(value: dict[str, Any], spelt: Callable[[str], str]) -> Any:
-    form = value[FORM]
-    if form == "items":
-        pairs = [[_canonical(key, spelt), _canonical(item, spelt)] for key, item in value["value"]]
-        return {FORM: form, "value": sorted(pairs, key=lambda pair: json.dumps(pair, sort_keys=True))}
-    if form == "int":
-        return _number(int(value["value"], 16))
-    if form == "decimal":
-        number = Decimal(value["value"])
-        return _number(number) if number.is_finite() else {FORM: "float", "value": str(number).lower()}
-    if form == "float":
-        return {FORM: "float", "value": str(Decimal(value["value"])).lower()}
-    return {key: item if key == FORM else _canonical(item, spelt) for key, item in value.items()}
-
-
-def _number(number: int | Decimal) -> Any:
-    if isinstance(number, int):
-        if number.bit_length() <= 1_000:
-            return number
-        return {FORM: "int", "value": hex(number)}
-    if not number:
-        return 0
-    if number.adjusted() <= _INTEGER_DIGITS_MAX and number == number.to_integral_value():
-        return _number(int(number))
-    sign, digits, exponent = number.as_tuple()
-    text = "".join(map(str, digits))
-    stripped = text.rstrip("0") or "0"
-    assert isinstance(exponent, int), "only finite numbers come here"
-    power = exponent + len(text) - len(stripped)
-    return {FORM: "number", "value": f"{'-' if sign else ''}{stripped.lstrip('0') or '0'}e{power}"}

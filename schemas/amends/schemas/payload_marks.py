@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+FORM = "$amends"
+"""The one reserved key of a payload: it names a form that JSON has not."""
+OPAQUE_TEXT_CHARACTERS = 1_000
+
 
 class UnreadablePayload(ValueError):  # noqa: N818 - what the payload is, not that an error occurred
     """Bytes that are no payload this version can read."""

@@ -4,7 +4,7 @@ JSON types stand for themselves. What JSON has no form for is an object with the
 names the form: `bytes decimal datetime date time timedelta uuid float int text` come back as what they were; `items`
 is a mapping whose keys JSON can't have; `opaque`, `cut` and `secret` come back as marks that say what is not there.
 Enums become their value; dataclasses, attrs classes, named tuples and pydantic models their fields; tuples and sets
-lists (a set's in the order of their bytes). A generator is never consumed, and no class named in a record is imported.
+lists (a set's in the order of equal values). A generator is never consumed, and no class named in a record is imported.
 
 Total: an object whose own code raises, refers to itself or nests deeper than `DEPTH_MAX` is recorded as opaque text.
 """
@@ -25,11 +25,18 @@ from pathlib import PurePath
 from typing import Any, cast
 from uuid import UUID
 
-from amends.schemas.payload_marks import Cut, NotKept, Opaque, SecretDigest, UnreadablePayload
+from amends.schemas.payload_canonical import canonical_value
+from amends.schemas.payload_marks import (
+    FORM,
+    OPAQUE_TEXT_CHARACTERS,
+    Cut,
+    NotKept,
+    Opaque,
+    SecretDigest,
+    UnreadablePayload,
+)
 
-FORM = "$amends"
 DEPTH_MAX = 100
-OPAQUE_TEXT_CHARACTERS = 1_000
 INTEGER_MIN, INTEGER_MAX = -(2**63), 2**63 - 1
 
 
@@ -102,7 +109,7 @@ def _container(value: object, above: tuple[int, ...]) -> Any:
     if isinstance(value, list | tuple | deque):
         return [_value(item, above) for item in cast("list[object]", value)]
     if isinstance(value, Set):
-        return sorted((_value(item, above) for item in cast("Set[object]", value)), key=_text)
+        return sorted((_value(item, above) for item in cast("Set[object]", value)), key=_order)
     for kind, scalar in _SUBCLASSES:
         if isinstance(value, kind):
             return scalar(value)
@@ -153,8 +160,9 @@ def _opaque(value: object, why: str | None) -> dict[str, Any]:
     return {FORM: "opaque", "type": name, "text": shown, "digest": sha256(raw).hexdigest()}
 
 
-def _text(value: Any) -> str:
-    return json.dumps(value, sort_keys=True)
+def _order(value: Any) -> tuple[str, str]:
+    """Equal sets are equal lists, however their members were spelt."""
+    return json.dumps(canonical_value(value), sort_keys=True), json.dumps(value, sort_keys=True)
 
 
 # --- scalars, exact types first -------------------------------------------------------------------------------------

@@ -25,6 +25,7 @@ from amends.tools.decorators import (
     unclassified,
 )
 from amends.tools.errors import (
+    AlreadyDone,
     AlreadyRunning,
     AmendsError,
     ContractError,
@@ -49,6 +50,7 @@ __all__ = [
     "KEY",
     "Absent",
     "Accepted",
+    "AlreadyDone",
     "AlreadyRunning",
     "AlreadyUndone",
     "AmendsError",

@@ -10,12 +10,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, cast
 
+from amends.schemas.payload import encode_result
+from amends.tools.resolve import MISSING
+
 
 @dataclass(frozen=True, slots=True)
 class Present:
-    """The call happened. `output` is what it returned or would have; the undo's arguments are resolved from it."""
+    """The call happened. `output` is what it returned or would have; the undo's arguments are resolved from it.
+    With neither an output nor ids nobody knows what it returned: say `Present(None)` of a call that returns nothing."""
 
-    output: Any = None
+    output: Any = MISSING
     external_resource_ids: Mapping[str, str] = field(default_factory=dict)
     evidence: str = ""
 
@@ -23,6 +27,12 @@ class Present:
         """An id that is None is not known: it would reach the undo as the text "None"."""
         given = cast("Mapping[str, str | None]", self.external_resource_ids or {})
         object.__setattr__(self, "external_resource_ids", {name: id for name, id in given.items() if id is not None})
+        if self.output is MISSING and self.external_resource_ids:
+            object.__setattr__(self, "output", None)
+
+    def recorded_output(self, external_resource_ids: Mapping[str, str]) -> bytes | None:
+        """Return the output as it is recorded beside these ids; None if it is not known."""
+        return None if self.output is MISSING else encode_result(self.output, external_resource_ids)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from typing import Any
 
 from amends.schemas.codec import encode
 from amends.schemas.contract import DECLARED, PLAIN, Contract, Effect, Idempotency, ProbeTerms, UndoTerms, VerifyTerms
-from amends.schemas.payload import SecretDigest, canonical, contains_not_kept, snapshot
+from amends.schemas.payload import SecretDigest, canonical, contains_not_kept, opaque_in, snapshot
 from amends.schemas.payload_values import is_plain
 from amends.tools import checks
 from amends.tools.errors import CannotResend, ContractError
@@ -306,4 +306,6 @@ def _unrecorded(
     if options.tool_call_id is None:  # nobody meets it by what it asks
         return NOTHING_UNRECORDED
     kinds = (type(v) for name, v in given.items() if type(recorded[name]) is dict and not isinstance(v, Mapping))
-    return Unrecorded((*own, *kinds), tuple(v for name, v in given.items() if contains_not_kept(recorded[name])))
+    formless = {name: marks for name in given if (marks := [mark.digest for mark in opaque_in(recorded[name])])}
+    opaque = tuple(digest for name in sorted(formless) for digest in formless[name])
+    return Unrecorded((*own, *kinds), tuple(given[name] for name in sorted(formless)), opaque)

@@ -51,16 +51,32 @@ class Unrecorded:
     Attributes:
         kinds: the object that a method is bound to, and the classes of arguments that are recorded as their fields.
         held: arguments that are recorded by their repr. While they live, no other has their address, which is in that.
+        opaque: the digests of these reprs, addresses included.
     """
 
     kinds: tuple[object, ...] = ()
     held: tuple[object, ...] = ()
+    opaque: tuple[str, ...] = ()
+
+    def has_objects_of(self, earlier: Unrecorded, *, same_id: bool) -> bool:
+        """Whether what has no form in an equal call is taken to be what this one has. Under one id it is, unless they
+        print otherwise; under two only if both are at hand, and equal: two customers may print alike."""
+        if not self.opaque:
+            return True
+        if same_id:
+            return earlier.opaque in ((), self.opaque)
+        return bool(earlier.opaque) and _are_equal(self.held, earlier.held)
 
     def is_like(self, other: Unrecorded) -> bool:
         """Whether nothing that is known of both tells them apart."""
-        return all(
-            mine is theirs or (mine == theirs) is True for mine, theirs in zip(self.kinds, other.kinds, strict=False)
-        )
+        return _are_equal(self.kinds, other.kinds)
+
+
+def _are_equal(ours: tuple[object, ...], others: tuple[object, ...]) -> bool:
+    try:
+        return all(mine is theirs or (mine == theirs) is True for mine, theirs in zip(ours, others, strict=False))
+    except Exception:  # their own code: a list of arrays can't be compared
+        return False
 
 
 NOTHING_UNRECORDED = Unrecorded()

@@ -18,9 +18,11 @@ from typing import Any, Final, cast
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
 from pydantic.errors import PydanticSchemaGenerationError, PydanticUndefinedAnnotation
 
-from amends.schemas.payload import decoded_form
+from amends.schemas.payload import decode_payload, decoded_form
+from amends.schemas.payload_values import is_plain
 from amends.tools.errors import ArgumentsDoNotFit, ContractError
 from amends.tools.hints import evaluated
+from amends.tools.resolve import MISSING
 from amends.tools.secrecy import holds_masked, is_secret, secret_names
 from amends.tools.step import Step
 
@@ -108,6 +110,19 @@ class Shape:
             ArgumentsDoNotFit: one is not what its parameter takes. Values are not in the message.
         """
         return {name: self._fit(name, value) for name, value in arguments.items()}
+
+    def result(self, payload: bytes | None) -> object:
+        """Return a recorded result as the annotation has it (a dict as the model it was), or as it was recorded where
+        that does not fit. Without a record: MISSING, unless the annotation says that there is no result."""
+        if payload is None:
+            return None if self.returns in (None, type(None)) else MISSING
+        value = decode_payload(payload)
+        try:
+            adapter = _adapter(self.returns)
+            rebuilt = value if adapter is None else _rebuilt(adapter, value)
+        except Exception:  # a validator may raise anything, and the call is done all the same
+            return value
+        return value if is_plain(rebuilt) else rebuilt  # a TypedDict would drop what it does not name
 
     def _fit(self, name: str, value: Any) -> Any:
         adapter = _adapter(self.hints.get(name, Any))

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from typing import Any
+from uuid import UUID
 
 from jmespath.exceptions import JMESPathError
 
@@ -35,4 +36,10 @@ def _keys(text: str, root: Mapping[str, Any]) -> Iterator[str]:
     found: list[Any] = value if isinstance(value, list) else [value]
     for item in found or [None]:
         known = item is not None and not contains_not_kept(item)
-        yield id_digest(canonical(item).decode()) if known else UNKNOWN_ID
+        yield id_digest(_spelt(item)) if known else UNKNOWN_ID
+
+
+def _spelt(key: object) -> str:
+    """A UUID or a whole number is the key that its text is: one tool takes the one, another the other."""
+    text = canonical(str(key) if isinstance(key, UUID) else key).decode()
+    return f'"{text}"' if text.isdecimal() else text
