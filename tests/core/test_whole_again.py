@@ -17,6 +17,7 @@ from amends.schemas.facts import Decision
 from amends.tools import (
     KEY,
     Absent,
+    OutcomeUnknown,
     Present,
     Rejected,
     Step,
@@ -140,16 +141,28 @@ def test_what_was_called_behind_a_savepoint_is_no_other_try_of_what_was_refused_
             scope.leave_open("3d")
 
 
-def test_a_call_that_was_refused_and_made_at_a_later_place_is_met_there(whole: Whole) -> None:
+def test_a_try_that_may_have_been_a_call_of_its_own_is_neither_handed_back_twice_nor_made_anew(whole: Whole) -> None:
     hotel = Hotel(whole, declining=1)
-    for _ in range(2):
+    for is_resumed in (False, True):
         with resumed() as scope:
             with suppress(DeclinedError):
                 hotel.book("101")
             hotel.book("102")
-            hotel.book("101")
+            with pytest.raises(OutcomeUnknown, match="call_id") if is_resumed else nullcontext():
+                hotel.book("101")
             scope.leave_open("3d")
     assert list(hotel.rooms.values()) == ["102", "101"]
+
+
+def test_the_call_for_one_object_is_not_taken_for_a_try_of_that_for_another(whole: Whole) -> None:
+    hotel = Hotel(whole, declining=1)
+    with resumed() as scope:
+        with suppress(DeclinedError):
+            hotel.book(object())
+        hotel.book(object())
+        scope.leave_open("3d")
+    with resumed(), pytest.raises(OutcomeUnknown, match="pass ids"):
+        hotel.book(object())
 
 
 def test_alternatives_under_one_call_id_are_one_call_to_a_resumed_agent(whole: Whole) -> None:
@@ -301,14 +314,14 @@ def test_an_undo_that_was_halted_takes_back_no_call_that_was_made_since(
     assert (train.held, whole.end()) == ({again}, end)
 
 
-@pytest.mark.parametrize("later", ["refused", "undone", "for another seat"])
-def test_an_undo_that_looks_at_its_step_waits_for_no_later_call_that_does_not_stand_at_its_aim(
+@pytest.mark.parametrize("later", ["refused", "undone", "stands"])
+def test_an_undo_that_looks_at_its_step_waits_for_a_person_only_while_a_later_call_stands(
     whole: Whole, later: str
 ) -> None:
     held: set[str] = set()
 
     @compensable("shop.hold", refused_by=(DeclinedError,))
-    def hold(seat: str) -> None:
+    def hold(seat: str, why: str = "") -> None:
         if seat in held and later == "refused":
             raise DeclinedError
         held.add(seat)
@@ -327,13 +340,13 @@ def test_an_undo_that_looks_at_its_step_waits_for_no_later_call_that_does_not_st
         mail(SEAT)
         scope.undo_to("s")
         with suppress(DeclinedError):
-            hold("seat_14C" if later == "for another seat" else SEAT)
+            hold(SEAT, "another plan")
         if later == "undone":
             raise TimeoutError
     whole.rule("irreversible", Decision.ACCEPT_LOSS)
     whole.work(60)
-    assert SEAT not in held
-    assert whole.end() == ["CLOSED_WITH_LOSS" if later == "undone" else "SUCCEEDED"]
+    ends = {"refused": ["SUCCEEDED"], "undone": ["CLOSED_WITH_LOSS"], "stands": ["FINISHING", "undo_failed"]}
+    assert (SEAT in held, whole.end()) == (later == "stands", ends[later])
 
 
 def test_a_call_that_comes_to_light_takes_back_none_that_was_made_since(whole: Whole) -> None:

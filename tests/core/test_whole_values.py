@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import json
 import unicodedata
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
-from typing import Any
+from ipaddress import IPv4Address
+from typing import Annotated, Any
 from uuid import UUID
 
 import pytest
-from pydantic import BaseModel
+from pydantic import AfterValidator, BaseModel, HttpUrl, SecretStr
 from tests.core.whole import Whole
 
 from amends.producers import workflow
@@ -21,6 +23,7 @@ from amends.schemas.policy import PastPivot, Policy
 from amends.tools import (
     KEY,
     AlreadyDone,
+    NotApproved,
     OutcomeUnknown,
     Present,
     Rejected,
@@ -107,6 +110,20 @@ def test_nobody_is_asked_to_approve_what_can_not_be_recorded(whole: Whole) -> No
     assert (made, whole.incidents) == ([], {})
 
 
+class Hook(BaseModel):
+    url: HttpUrl
+    source: IPv4Address
+    token: SecretStr
+
+
+def test_addresses_and_masked_secrets_can_be_approved(whole: Whole) -> None:
+    pay, _ = counting(approval="24h")
+    hook = Hook.model_validate({"url": "https://example.com/a", "source": "10.0.0.1", "token": "hunter2"})
+    with workflow("w"), pytest.raises(NotApproved):
+        pay.options(approval_within="1ms")(hook)
+    assert b'"url":"https://example.com/a","source":"10.0.0.1"' in (whole.steps("w")[0].input_payload or b"")
+
+
 @pytest.mark.parametrize(
     ("one", "other", "calls"),
     [
@@ -133,6 +150,14 @@ class Booking(BaseModel):
     id: str
 
 
+class Option(BaseModel):
+    id: str
+
+
+class Doubled(BaseModel):
+    cents: Annotated[int, AfterValidator(lambda cents: 2 * cents)]
+
+
 @dataclass
 class Stay:
     bookings: tuple[Booking, ...]
@@ -146,6 +171,10 @@ class Stay:
         (Stay | None, Stay((Booking(id="bk_1"),), NOON)),
         (dict[str, int], {"count": "5"}),
         (Booking, "what does not fit"),
+        (Booking, {"id": "bk_1", "of a subclass": 1}),
+        (Booking | Option, {"id": "bk_1"}),
+        (Doubled, {"cents": 500}),
+        (Iterable[str], ["a"]),
     ],
 )
 @pytest.mark.parametrize("duplicates", ["result", "refuse"])

@@ -21,15 +21,15 @@ if TYPE_CHECKING:
     from amends.processors.workflow import Workflow
 
 Aim = tuple[str, str | bytes]
-"""A tool, and what its undo goes by. Of two steps with one aim the undo of either undoes both."""
+"""A tool, and what its undo goes by. Of two steps with one aim the undo of either undoes both. One that declares no
+arguments may go by anything: all calls of its tool have one aim."""
 
 
 def aim_of(step: Step, contract: Contract | None) -> Aim | None:
     """Return None where an undo meets its own effect only, or nobody knows yet what it is aimed at."""
     if contract is None or contract.undo is None or contract.undo.idempotency is not Idempotency.NATURAL:
         return None
-    by_call = contract.restores == COMPARE or not contract.undo.arguments  # without any it looks at the whole step
-    goes_by = step.call_digest if by_call else arguments_of(step)
+    goes_by = step.call_digest if contract.restores == COMPARE else arguments_of(step)
     return (step.tool_name, goes_by) if goes_by else None
 
 

@@ -64,13 +64,17 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.keys import digest, step_id
-from amends.schemas.payload import is_cut
+from amends.schemas.payload import holds_opaque, is_cut
 
 _MAY_BE_UNDONE = "the same call was made before, and nobody knows whether a later call of its agent has undone it"
 _MAY_BE_ANOTHER = "an equal call on another object has an unknown outcome, and nobody knows whether the two are one"
 _MAY_HAVE_OTHER_OBJECTS = (
     "a call was made before that is equal as far as can be recorded, and nobody knows whether the objects among its "
     "arguments were these: pass ids in their place"
+)
+_MAY_BE_THAT_TRY = (
+    "an earlier run made an equal call behind one that was refused, and this run has been given its result already; "
+    "nobody knows whether this is that call or another"
 )
 TRIES_MAX = 256
 """Tries of one call in a row that had no effect, behind which a resumed agent still finds the one that had."""
@@ -91,7 +95,8 @@ class CallBook:
         self._covering: dict[str, UndoTerms] = {}  # by tool whose undo covers others
         self._savepoints = Savepoints()
         self._model_ids = ModelIds()
-        self._remembered: set[str] = set()  # digests of the calls of earlier instances
+        self._remembered: dict[str, bool] = {}  # digests of earlier instances' calls: whether they hold objects
+        self._doubts: dict[str, str] = {}  # by step: why nobody knows whether a counted call that meets it is that one
         self._taken_early: dict[str, tuple[int, KnownStep]] = {}  # by canonical call: count and step of a later try
         self.undoes_naturally = False  # some call has an undo that is idempotent by nature
         self.children = KnownChildren()
@@ -105,7 +110,8 @@ class CallBook:
             if isinstance(fact, StepEvent):
                 self._declared(_contract(fact.contract) if fact.contract else None)
                 self._join(fact, here=False, kept=True)
-                self._remembered.add(fact.call_digest)
+                if fact.status is StepStatus.STARTED:
+                    self._remembered[fact.call_digest] = holds_opaque(fact.input_payload or b"")
                 if fact.status is StepStatus.STARTED or fact.attempt not in self._steps[fact.step_id].places:
                     self.placed(fact, offset)  # an intent that is not seen stands before its end, if at all
             elif isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.SAVEPOINT and fact.savepoint:
@@ -166,6 +172,8 @@ class CallBook:
         """Return what is answered to a call that is met again; None if it is made."""
         if step.tool_name not in ("", call.contract.tool_name):
             return IdTaken(identity, step.tool_name)
+        if call.tool_call_id is None and step.step_id in self._doubts:
+            return Pending(step.step_id, open=False, why=self._doubts[step.step_id])
         if step.may_stand() and not call.unrecorded.has_objects_of(step.unrecorded, same_id=identity == step.call_id):
             return Pending(step.step_id, open=step.open(), why=_MAY_HAVE_OTHER_OBJECTS)
         if identity != step.call_id:
@@ -298,16 +306,20 @@ class CallBook:
                     return None
                 self._counts[call.canonical] = number + 1
                 self._taken_early[call.canonical] = (number, step)
+                if self._remembered[call.call_digest]:
+                    self._doubts[step.step_id] = _MAY_HAVE_OTHER_OBJECTS
                 return step
         return None
 
     def _give_back_tries(self, met: KnownStep) -> None:
-        """The agent goes on with what came before a try that it was given: that was a later call, which is to come."""
+        """The agent goes on with what came before a try that it was given. That may have been a later call, which is
+        to come; or the next equal call is a new one. Nobody can tell."""
         for canonical, (number, step) in list(self._taken_early.items()):
             if met.sent_at() < step.sent_at():
                 del self._taken_early[canonical]
                 if self._counts[canonical] == number + 1:
                     self._counts[canonical] = number
+                    self._doubts[step.step_id] = _MAY_BE_THAT_TRY
 
     def _named(self, call: Admit) -> tuple[str, KnownStep | None]:
         """Return the id of a call, and its step if it is met again."""

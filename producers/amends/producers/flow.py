@@ -83,8 +83,8 @@ def call_flow(call: Call, terms: ScopeTerms) -> CallFlow:
     asked: Instant = yield ReadClock()
     canonical = canonical_call(call.contract.tool_name, call.arguments)
     stands_ms = terms.approval_ms(call.contract)
-    if stands_ms is not None and (formless := next(opaque_in(decoded_form(_named(call))), None)) is not None:
-        raise refusals.not_approvable(subject, formless.type)
+    if stands_ms is not None:
+        _require_approvable(call, subject)
     admit = admit_of(call, canonical, standing, approval=stands_ms is not None)
     admission: Admission = yield admit
     if not isinstance(admission, Admitted):
@@ -155,6 +155,13 @@ def _recordable(call: Call, terms: ScopeTerms, subject: str) -> bytes:
     if len(payload) > terms.limits.input_bytes_max:
         raise refusals.input_too_large(subject, len(payload), terms.limits.input_bytes_max)
     return payload
+
+
+def _require_approvable(call: Call, subject: str) -> None:
+    """A grant names the digest of its arguments. A secret that masks itself is not for a person to see anyway."""
+    for formless in opaque_in(decoded_form(_named(call))):
+        if not formless.type.startswith("pydantic.types.Secret"):
+            raise refusals.not_approvable(subject, formless.type)
 
 
 def _runs(terms: ScopeTerms) -> Generator[Effect, Any, Standing]:

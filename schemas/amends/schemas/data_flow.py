@@ -21,7 +21,7 @@ No id is
 - what was kept from the record as secret.
 
 What was cut off for its size may have named anything. An output may have made anything where it holds an object that
-has no form, or is one text (JSON, a sentence, an address) with an id inside.
+has no form, or is one text (JSON, a sentence, an address) that is long or has an id inside.
 
 A digest is the first 12 hex digits of SHA-256. At most `IDS_MAX` stand in a fact, and of a value at most `VALUES_MAX`
 parts are looked at; where there are more, `UNKNOWN_ID` stands among them: whoever orders undos takes the step for one
@@ -107,7 +107,8 @@ def ids_made(output: object, external_resource_ids: Mapping[str, str] | None = N
 
 def _hides_ids(output: object) -> bool:
     if type(output) is str:
-        return any(word[0] != output and is_id(word[0]) for word in _WORD.finditer(output))
+        words = (found[0] for found in _WORD.finditer(output))
+        return len(output) > VALUES_MAX or any(word != output and is_id(word) for word in words)
     return not is_plain(output) and any(opaque_in(output))
 
 

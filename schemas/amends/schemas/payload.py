@@ -42,6 +42,7 @@ __all__ = [
     "encode_bounded",
     "encode_payload",
     "encode_result",
+    "holds_opaque",
     "is_cut",
     "opaque_in",
     "snapshot",
@@ -162,6 +163,14 @@ _CUT_BEGINS = encode_payload(Cut(0, "")).partition(b",")[0]  # as no other paylo
 def is_cut(payload: bytes) -> bool:
     """Tell whether a payload was too large to be kept, without decoding it."""
     return payload.startswith(_CUT_BEGINS)
+
+
+_OPAQUE_BEGINS = encode_payload(Opaque("", "", "")).partition(b",")[0]  # inside a text its quotes are escaped
+
+
+def holds_opaque(payload: bytes) -> bool:
+    """Tell whether a payload holds an object that has no form, without decoding it."""
+    return _OPAQUE_BEGINS in payload
 
 
 # --- canonical ------------------------------------------------------------------------------------------------------

@@ -40,6 +40,8 @@ DEPTH_MAX = 100
 INTEGER_MIN, INTEGER_MAX = -(2**63), 2**63 - 1
 
 
+_THEIR_OWN_TEXT = frozenset({"ipaddress", "zoneinfo", "pydantic.networks"})
+"""Modules of values that their text tells in full. By name: agents need not import them."""
 _LEAVES = frozenset({str, bool, type(None)})
 
 
@@ -113,7 +115,7 @@ def _container(value: object, above: tuple[int, ...]) -> Any:
     for kind, scalar in _SUBCLASSES:
         if isinstance(value, kind):
             return scalar(value)
-    return _opaque(value, None)
+    return _of_text(str(value)) if type(value).__module__ in _THEIR_OWN_TEXT else _opaque(value, None)
 
 
 def _fields(value: object) -> dict[object, object] | None:

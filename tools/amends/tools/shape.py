@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import types
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
@@ -19,7 +20,6 @@ from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
 from pydantic.errors import PydanticSchemaGenerationError, PydanticUndefinedAnnotation
 
 from amends.schemas.payload import decode_payload, decoded_form
-from amends.schemas.payload_values import is_plain
 from amends.tools.errors import ArgumentsDoNotFit, ContractError
 from amends.tools.hints import evaluated
 from amends.tools.resolve import MISSING
@@ -113,16 +113,14 @@ class Shape:
 
     def result(self, payload: bytes | None) -> object:
         """Return a recorded result as the annotation has it (a dict as the model it was), or as it was recorded where
-        that does not fit. Without a record: MISSING, unless the annotation says that there is no result."""
+        that would change it, or leaves a choice. Without a record: MISSING, unless the annotation says that there is
+        no result."""
         if payload is None:
             return None if self.returns in (None, type(None)) else MISSING
-        value = decode_payload(payload)
-        try:
-            adapter = _adapter(self.returns)
-            rebuilt = value if adapter is None else _rebuilt(adapter, value)
-        except Exception:  # a validator may raise anything, and the call is done all the same
-            return value
-        return value if is_plain(rebuilt) else rebuilt  # a TypedDict would drop what it does not name
+        value, is_union = decode_payload(payload), typing.get_origin(self.returns) in (typing.Union, types.UnionType)
+        hints = typing.get_args(self.returns) if is_union else (self.returns,)
+        fitting = [rebuilt for hint in hints if (rebuilt := _as_it_was(hint, value)) is not MISSING]
+        return fitting[0] if len(fitting) == 1 else value
 
     def _fit(self, name: str, value: Any) -> Any:
         adapter = _adapter(self.hints.get(name, Any))
@@ -136,6 +134,16 @@ class Shape:
             raise ArgumentsDoNotFit(
                 f"{self.location}: the recorded {name!r} (a {type(value).__name__}) does not fit: {why}."
             ) from None
+
+
+def _as_it_was(hint: Any, value: object) -> object:
+    """Return a recorded value as a `hint`, if that is recorded the same; else MISSING."""
+    try:
+        adapter = _adapter(hint)
+        rebuilt = value if adapter is None else _rebuilt(adapter, value)
+    except Exception:  # a validator may raise anything, and the call is done all the same
+        return MISSING
+    return rebuilt if decoded_form(rebuilt) == value else MISSING
 
 
 def _rebuilt(adapter: TypeAdapter[Any], value: object) -> Any:
