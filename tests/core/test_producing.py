@@ -11,6 +11,7 @@ from amends.kafka.producing import ENDED, Client, Places
 from amends.kafka.records import Ack
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.waiting import Blocker
+from amends.local.wire import wait_for
 
 
 def answers(*offsets: int, topic: str = "ledger", partition: int = 0, places: Places | None = None) -> list[int | None]:
@@ -56,7 +57,8 @@ def test_a_client_that_ended_has_no_threads_left_and_takes_no_record() -> None:
     its = _threads() - before
     assert len(its) > 1, "ours, and the client's own"
     client.close(50)
-    assert not its & _threads()
+    # The kernel lists a thread for a moment after it was joined.
+    assert wait_for(lambda: not its & _threads(), alive=lambda: True, deadline_ms=10_000)
     refused = client.offer("ledger", b"k", b"v", (), None, Blocker())
     assert refused is not None
     assert refused.code == ENDED
