@@ -21,6 +21,7 @@ PURE = (
     "amends.producers.known_steps",
     "amends.producers.model_ids",
     "amends.producers.outcome",
+    "amends.producers.own_undos",
     "amends.producers.preflight",
     "amends.producers.refusals",
     "amends.producers.savepoint_flow",

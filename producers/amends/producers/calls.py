@@ -26,7 +26,7 @@ An earlier instance may have tried a counted call several times. The try that st
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from functools import lru_cache
 
 from amends.producers.effects import (
@@ -45,11 +45,11 @@ from amends.producers.effects import (
 from amends.producers.family import KnownChildren
 from amends.producers.known_steps import WITHOUT_EFFECT, KnownStep, answer_to, is_forgotten
 from amends.producers.model_ids import ModelIds
+from amends.producers.own_undos import OwnUndos
 from amends.producers.savepoints import IN_FLIGHT, Named, Place, Savepoints, is_condemned
 from amends.schemas.codec import UnreadableRecord, decode_as
 from amends.schemas.commands import Phase
-from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency, UndoTerms
-from amends.schemas.data_flow import Target, deciding, newly_made, target_of
+from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency
 from amends.schemas.facts import (
     ACCEPTED,
     BEHIND,
@@ -90,9 +90,7 @@ class CallBook:
         self._steps: dict[str, KnownStep] = {}
         self._newest: dict[str, str] = {}  # call id -> step id
         self._met_as: dict[str, str] = {}  # id of a call that was planned again -> the step that answered it
-        self._deciding: dict[str, frozenset[str]] = {}  # by tool that undoes earlier calls, or is covered by them
-        self._undone_with: dict[str, dict[str, UndoTerms]] = {}  # by tool with which agents undo: whose undos it does
-        self._covering: dict[str, UndoTerms] = {}  # by tool whose undo covers others
+        self._own_undos = OwnUndos(self._steps)
         self._savepoints = Savepoints()
         self._model_ids = ModelIds()
         self._remembered: dict[str, bool] = {}  # digests of earlier instances' calls: whether they hold objects
@@ -153,20 +151,13 @@ class CallBook:
         step.here, step.call_digest, step.unrecorded = True, call.call_digest, call.unrecorded
         step.attempts[attempt] = StepStatus.STARTED
         step.places[attempt] = Place(epoch, IN_FLIGHT)
-        told, named_so = self._told(call.after), self._deciding.get(tool_name, frozenset())
+        told, named_so = self._told(call.after), self._own_undos.deciding(tool_name)
         return Admitted(step.step_id, step.call_id, attempt, told, step.captured, again, named_so)
 
     def _declared(self, contract: Contract | None) -> None:
-        """Learn with which tool an agent undoes what a tool does, and whose calls its undo covers."""
-        if contract is None or (undo := contract.undo) is None:
-            return
-        self.undoes_naturally |= undo.idempotency is Idempotency.NATURAL
-        if undo.covers:
-            self._covering[contract.tool_name] = undo
-        if undo.agent_tool or undo.covers:
-            self._undone_with.setdefault(undo.agent_tool, {})[contract.tool_name] = undo
-            for tool in (undo.agent_tool, *undo.covers):
-                self._deciding[tool] = self._deciding.get(tool, frozenset()) | deciding(undo.arguments)
+        if contract is not None and contract.undo is not None:
+            self.undoes_naturally |= contract.undo.idempotency is Idempotency.NATURAL
+            self._own_undos.declared(contract.tool_name, contract.undo)
 
     def _answer(self, call: Admit, identity: str, step: KnownStep, wall_ms: int) -> NotMade | None:
         """Return what is answered to a call that is met again; None if it is made."""
@@ -178,7 +169,7 @@ class CallBook:
             return Pending(step.step_id, open=step.open(), why=_MAY_HAVE_OTHER_OBJECTS)
         if identity != step.call_id:
             self._met_as[identity] = step.step_id
-            if self._may_be_taken_back(step, call):
+            if self._own_undos.may_have_taken_back(step, call):
                 return Pending(step.step_id, open=False, why=_MAY_BE_UNDONE)
             is_like = call.unrecorded.is_like(step.unrecorded)
             refuses = call.contract.duplicates == REFUSE or not is_like
@@ -199,7 +190,7 @@ class CallBook:
         keyed = terms.idempotency is not Idempotency.NEITHER
         for step in self._steps.values():
             same = step.call_id == admitted.call_id or (by_what_it_asks and _asks_the_same(step, call))
-            if not same or step.condemned(call.standing) or self._taken_back(step, call):
+            if not same or step.condemned(call.standing) or self._own_undos.took_back(step, call):
                 continue
             own = step.step_id == admitted.step_id
             statuses = step.statuses_before(again.offset, admitted.attempt) - WITHOUT_EFFECT
@@ -243,7 +234,7 @@ class CallBook:
                 step.places[fact.attempt] = Place(fact.epoch, first)
                 if known is not None and known.offset == IN_FLIGHT:  # our own: it was sent behind those that had ended
                     step.ended_before(offset)
-            if step.kept or self._tells_of_others(step):
+            if step.kept or self._own_undos.needs(step):
                 step.uses = fact.uses
                 step.is_irreversible = fact.side_effect_classification is Effect.IRREVERSIBLE
 
@@ -275,16 +266,12 @@ class CallBook:
         """Take an outcome of one of our own attempts into account."""
         self._join(fact, here=True, kept=False)
         step = self._steps.get(fact.step_id)
-        if step is None or self._tells_of_others(step):
+        if step is None or self._own_undos.needs(step):
             return
         if not step.kept and not step.open() and not step.unsent():
             # Its count has passed: this instance never meets it again, and a long run must not hold what it returned.
             del self._steps[fact.step_id]
             self._newest.pop(step.call_id, None)
-
-    def _tells_of_others(self, step: KnownStep) -> bool:
-        """Whether what a step names tells which calls may be made anew."""
-        return step.tool_name in self._undone_with or step.tool_name in self._covering
 
     def _told(self, after: tuple[str, ...]) -> tuple[str, ...]:
         """The steps of these calls; what no call here is named by is taken for the id of a step."""
@@ -348,12 +335,7 @@ class CallBook:
         """A model's call: by its id, if that names an equal call, else by what it asks."""
         plans_before = self._model_ids.plans_before(call)
         identity, step = self._of_plan(call, tool_call_id, plans_before)
-        if (
-            step is not None
-            and step.present
-            and self._model_ids.is_planned_anew(call)
-            and self._may_be_gone(step, call)
-        ):
+        if step is not None and self._model_ids.is_planned_anew(call) and self._may_be_gone(step, call):
             plans_before += 1
             identity, step = self._of_plan(call, tool_call_id, plans_before)
         self._model_ids.came(call, plans_before)
@@ -362,7 +344,9 @@ class CallBook:
         return identity, step or asked
 
     def _may_be_gone(self, step: KnownStep, call: Admit) -> bool:
-        return call.contract.duplicates == ALLOW or self._taken_back(step, call) or self._may_be_taken_back(step, call)
+        if not step.present or call.contract.duplicates == ALLOW:
+            return step.present
+        return self._own_undos.took_back(step, call) or self._own_undos.may_have_taken_back(step, call)
 
     def _of_plan(self, call: Admit, tool_call_id: str, plans_before: int) -> tuple[str, KnownStep | None]:
         step = self._met(tool_call_id, call.standing)
@@ -381,63 +365,12 @@ class CallBook:
         for step in reversed(self._steps.values()):
             if not step.kept or not _asks_the_same(step, call) or step.condemned(call.standing):
                 continue
-            if not step.may_stand() or self._taken_back(step, call):
+            if not step.may_stand() or self._own_undos.took_back(step, call):
                 continue
             if step.present:
                 return step
             maybe = maybe or step
         return maybe
-
-    def _taken_back(self, step: KnownStep, call: Admit) -> bool:
-        """Whether the agent has undone `step` by itself, with the tool that does the same as its undo; or `step` is
-        such an undoing, and the agent has done anew what it undid."""
-        undoes = self._undone_with.get(step.tool_name, {})
-        anew = (_target(s, undoes[s.tool_name]) for s in self._behind(step, undoes) if not s.condemned(call.standing))
-        if any(target.is_named_by(step.uses) for target in anew):
-            return True
-        for meant, undo in self._gone_with(step, call):
-            calls = (c for c in self._behind(step, {undo.agent_tool}) if c.present)
-            standing = (c for c in calls if c.is_irreversible or not c.condemned(call.standing))
-            if any(_target(meant, undo).is_named_by(c.uses) for c in standing):
-                return True
-        return False
-
-    def _may_be_taken_back(self, step: KnownStep, call: Admit) -> bool:
-        """Whether the agent has set about undoing something, and nobody can tell that this has left `step` as it
-        was."""
-        gone_with = self._gone_with(step, call)
-        return any(self._may_mean(self._behind(step, {undo.agent_tool}), meant, undo) for meant, undo in gone_with)
-
-    def _may_mean(self, calls: list[KnownStep], meant: KnownStep, undo: UndoTerms) -> bool:
-        if not calls:
-            return False
-        target = _target(meant, undo)
-        others = [_target(other, undo) for other in self._steps.values() if other.tool_name == meant.tool_name]
-        vague = (
-            c
-            for c in calls
-            if target.may_be_meant_by(c.uses) and not any(other.is_named_by(c.uses) for other in others)
-        )
-        return any(target.is_named_by(c.uses) for c in calls) or any(vague)
-
-    def _gone_with(self, step: KnownStep, call: Admit) -> list[tuple[KnownStep, UndoTerms]]:
-        """Return what an agent can undo, and `step` with it: itself, and what covers it, or covers that in turn."""
-        found = [] if call.contract.undo is None else [(step, call.contract.undo)]
-        covering = self._covering
-        earlier = [s for s in self._steps.values() if s.present and s.tool_name in covering] if covering else []
-        below = [step]
-        for other in sorted(earlier, key=KnownStep.sent_at, reverse=True):
-            undo = covering[other.tool_name]
-            later = (s for s in below if s.tool_name in undo.covers and s.sent_at() > other.sent_at())
-            if any(_target(other, undo).is_named_by(s.uses) for s in later):
-                below.append(other)
-                found.append((other, undo))
-        return [(meant, undo) for meant, undo in found if undo.agent_tool]
-
-    def _behind(self, step: KnownStep, tools: Collection[str]) -> list[KnownStep]:
-        """Return the calls of these tools that were made, or may have been, behind a step that was."""
-        calls = self._steps.values() if tools and step.present else ()
-        return [c for c in calls if c.tool_name in tools and c.may_stand() and c.sent_at() > step.sent_at()]
 
     def _asked_for(self, call: Admit) -> KnownStep | None:
         """Return an equal call of which a person was asked and that is neither made nor under way."""
@@ -509,10 +442,6 @@ def _asks_the_same(step: KnownStep, call: Admit) -> bool:
 
 def _count_id(canonical: str, number: int) -> str:
     return digest(f"{number}\n{canonical}".encode())[:32]
-
-
-def _target(step: KnownStep, undo: UndoTerms) -> Target:
-    return target_of(step.undo_arguments or b"{}", undo.arguments, newly_made(step.makes, step.uses))
 
 
 def _unless_cut(payload: bytes | None) -> bytes | None:
