@@ -470,7 +470,7 @@ def test_a_covered_call_that_is_open_holds_the_covering_undo() -> None:
 
 
 @pytest.mark.parametrize("first_end", [StepStatus.FAILED, StepStatus.UNKNOWN])
-def test_a_call_that_was_sent_before_the_covering_step_too_is_undone_alone_and_first(first_end: StepStatus) -> None:
+def test_a_call_that_was_sent_before_the_covering_step_too_is_undone_once(first_end: StepStatus) -> None:
     """Seen by the simulation (seed 28400678): the cart went first, with the item, which was undone once more."""
     on = ledger()
     on.start()
@@ -482,7 +482,12 @@ def test_a_call_that_was_sent_before_the_covering_step_too_is_undone_alone_and_f
     on.ended("i1", StepStatus.SUCCEEDED, attempt="q1", data_flow=RULES)
     fail(on)
     on.wait(20_000, until=lambda: bool(commanded(on)))
-    assert commanded(on) == [["i1", "cart"]]
+    if first_end is StepStatus.UNKNOWN:  # alone and first
+        assert commanded(on) == [["i1", "cart"]]
+        return
+    on.undo("cart", UndoStatus.STARTED)  # the only send that took effect named the cart
+    on.undo("cart", UndoStatus.UNDONE)
+    assert (commanded(on), on.phase) == ([["cart"]], "COMPENSATED")
 
 
 def test_the_covering_undo_waits_until_nothing_of_what_is_covered_can_land_any_more() -> None:
@@ -846,6 +851,25 @@ def test_a_cancellation_that_first_came_to_nothing_has_undone_what_was_booked_be
     fail(on)
     assert commanded(on) == []
     assert on.phase == "COMPENSATED"
+
+
+@pytest.mark.parametrize("refused_first", [False, True])
+def test_a_booking_is_not_closed_by_a_send_of_a_cancellation_that_came_to_nothing(*, refused_first: bool) -> None:
+    """Seen by the simulation (seed 106055790): two processes, each with a booking of its own, under one step."""
+    on = ledger()
+    on.start()
+    book(on, "b1", "bk-1")
+    book(on, "b2", "bk-2")
+    begin(on, "c1", ["bk-2"], contract=CANCEL, attempt="q1")
+    if refused_first:
+        on.ended("c1", StepStatus.FAILED, attempt="q1")
+    begin(on, "c1", ["bk-1"], contract=CANCEL)
+    on.ended("c1", StepStatus.FAILED, attempt="q1")
+    on.ended("c1", StepStatus.SUCCEEDED)
+    fail(on)
+    on.wait(20_000)
+    assert (on.phase, on.incidents()["undo_failed"]) == ("TURNED", "OPEN")
+    assert all("b1" not in run for run in commanded(on))
 
 
 @pytest.mark.parametrize("turned_first", [False, True])

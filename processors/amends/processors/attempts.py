@@ -93,7 +93,8 @@ def fold_step_event(step: Step, fact: StepEvent, contract: Contract | None, offs
             if fact.writer is _COMPENSATOR:
                 changes["resends"] = step.resends + 1
         if step.flow is not None and "flow" not in changes and fact.writer is not _COMPENSATOR:
-            flow = _with_named(step.flow, _flow(fact))
+            is_alone = attempt is None and not step.present and all(a.state in WITHOUT_EFFECT for a in step.attempts)
+            flow = _with_named(step.flow, _flow(fact), is_alone=is_alone)
             if flow != step.flow:
                 changes["flow"] = flow
                 if standing(step) is not PRESENT:
@@ -277,9 +278,13 @@ def _flow(fact: StepEvent) -> DataFlow | None:
     return DataFlow(fact.uses, fact.touches, None, fact.after)
 
 
-def _with_named(flow: DataFlow, more: DataFlow | None) -> DataFlow | None:
+def _with_named(flow: DataFlow, more: DataFlow | None, *, is_alone: bool) -> DataFlow | None:
     """What all sends of a step name: an agent that resumes may know more, and whichever send took effect was built on
-    what it named. None: nobody looked."""
+    what it named. None: nobody looked.
+
+    Args:
+        is_alone: all sends before this one are known to have done nothing.
+    """
     if more is None or (more.uses, more.touches, more.after) == (flow.uses, flow.touches, flow.after):
         return flow if more is not None else None
     after = tuple(dict.fromkeys((*flow.after, *more.after)))
@@ -287,6 +292,8 @@ def _with_named(flow: DataFlow, more: DataFlow | None) -> DataFlow | None:
         return None
     uses, touches = bounded((*flow.uses, *more.uses)), bounded((*flow.touches, *more.touches))
     varied = {*flow.varied, *({*flow.uses, *flow.touches} ^ {*more.uses, *more.touches})}
+    if is_alone:
+        varied -= {*more.uses, *more.touches}
     return DataFlow(uses, touches, flow.makes, after, tuple(name for name in (*uses, *touches) if name in varied))
 
 

@@ -195,6 +195,10 @@ class Coverage:
         """Return the steps that this one, of an agent, may have undone."""
         return self._undone_with.named_by(call)
 
+    def each_send_names(self, call: Step, step: Step) -> bool:
+        """Whether an agent's undo that names a step did so whichever of its sends took effect."""
+        return self._targets[step.number].is_named_by(_taken(call, surely=True))
+
     def kept_undone_by(self, call: Step) -> set[int]:
         """Return the steps that cover others, that nobody condemned, and that this one may have undone."""
         return self._kept.named_by(call)
@@ -367,7 +371,8 @@ def _undoings(workflow: Workflow, step: Step, *, surely: bool = True) -> Iterato
             state = UndoState.UNDONE if _has_taken(undo) else UndoState.LOSS
             yield coverer, _Span(_taken_from(undo), undo.over_offset, undo.by_agent_at_ms, state)
     for coverer, canceller in _kept_and_cancelled(workflow, step, surely=surely):
-        if standing(canceller) is Standing.PRESENT and not _is_taken_back(workflow, canceller):
+        is_sure = standing(canceller) is Standing.PRESENT and workflow.coverage.each_send_names(canceller, coverer)
+        if is_sure and not _is_taken_back(workflow, canceller):
             yield coverer, _span_of(canceller)
         elif not _is_being_found_out(workflow, canceller, step):
             yield coverer, _Span(NOWHERE, _NO_END)  # nothing is surely gone with it, and anything may be
@@ -485,7 +490,7 @@ def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_m
     closed: dict[frozenset[str], Step] = {}
     for step in sorted((workflow.steps[n] for n in numbers), key=lambda s: s.first_offset, reverse=True):
         ids = workflow.coverage.target_of(step).names
-        if step.first_offset < first_sent(canceller) and ids not in closed and _can_be_closed(workflow, step):
+        if _is_surely_about(workflow, canceller, step) and ids not in closed and _can_be_closed(workflow, step):
             closed[ids] = step
             evidence = f"undone by the agent itself with {canceller.tool_name} (step {canceller.step_id})"
             workflow.put(_closed(step, _span_of(canceller), evidence, at_ms))
@@ -493,6 +498,11 @@ def close_undone_by_agent(workflow: Workflow, canceller: Step, offset: int, at_m
         evidence = "the agent undid earlier steps with it"
         workflow.put(_closed(canceller, _Span(offset + 1, NOWHERE, state=UndoState.NOTHING), evidence, at_ms))
     return list(closed.values())
+
+
+def _is_surely_about(workflow: Workflow, canceller: Step, step: Step) -> bool:
+    """Whether each send of an agent's undo came behind a step, and named it."""
+    return step.first_offset < first_sent(canceller) and workflow.coverage.each_send_names(canceller, step)
 
 
 def _is_left_standing(canceller: Step) -> bool:
@@ -567,7 +577,7 @@ def _perhaps_undone_with(workflow: Workflow, step: Step, undo: Undo) -> Iterator
     began = min((a.started_offset for a in _made(step) if not is_covered(a, undo)), default=_NO_END)
     yield from (coverer for coverer, span in _undoings(workflow, step, surely=False) if began < span.until)
     for canceller in cancellers(workflow, step):
-        if first_sent(canceller) <= step.first_offset and not _is_being_found_out(workflow, canceller, step):
+        if not _is_surely_about(workflow, canceller, step) and not _is_being_found_out(workflow, canceller, step):
             yield canceller
     for meant in (step, *_kept_above(workflow, step, surely=False)):
         yield from cancellers(workflow, meant, vaguely=True)

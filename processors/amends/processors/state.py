@@ -183,7 +183,7 @@ class DataFlow(NamedTuple):
     touches: tuple[str, ...]  # keys its tool declares; none: it declares none
     makes: tuple[str, ...] | None = None  # in its output; None: not seen yet
     after: tuple[str, ...] = ()  # ids of the steps it was built on, as told
-    varied: tuple[str, ...] = ()  # of what it uses and touches: what some of its sends did not name
+    varied: tuple[str, ...] = ()  # of what it uses and touches: what a send that may have taken did not name
 
 
 class Child(NamedTuple):

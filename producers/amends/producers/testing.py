@@ -5,8 +5,8 @@
             charge("cus_1", 500)
     assert memory.ledger.statuses("order-1") == [...]
 
-It answers starts and claims as a processor would, undoes nothing, and has faults on demand. The whole pipeline with
-undos is `amends.testing`.
+It answers starts and claims as a processor would, undoes nothing, and has faults on demand. To see undos run, use
+`amends up`.
 """
 
 from __future__ import annotations
