@@ -12,6 +12,7 @@ from amends.processors.asking import ANNOUNCED_MAX, CLOCKS_MS
 from amends.processors.memory import StoredRecord
 from amends.processors.partition import Partition
 from amends.processors.reading import ORIGINAL_OFFSET_HEADER
+from amends.processors.state import NOWHERE, Header
 from amends.processors.terms import Terms
 from amends.schemas.codec import decode, encode
 from amends.schemas.commands import Phase, WorkflowEcho
@@ -425,3 +426,45 @@ def test_a_request_for_a_child_that_is_held_waits_for_none_that_is_looked_for(se
             held = folded(ledger, reads_at=reads_at, dies_at=dies_at).workflow("d")
             assert held is not None
             assert (held.header, held.steps) == (told.header, told.steps), (reads_at, dies_at)
+
+
+@pytest.mark.parametrize("asked_again", [False, True])
+@pytest.mark.parametrize("resumptions", [1, 2])
+def test_a_request_that_waits_is_not_overtaken_by_its_resumption(resumptions: int, asked_again: bool) -> None:
+    """Seen by the simulation (seed 108093511): it waited behind another request, the child was resumed under its
+    announcement meanwhile, and it was taken for known: the child was turned by a later repeat."""
+    made = Families(TERMS)
+    made.start("p")
+    made.child("p", "d")
+    made.did("d", "ship", SHIP)
+    begun = made.starts["d"]
+    made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
+    made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
+    later: list[int] = []
+    for _ in range(1 + resumptions):  # in the epoch that is over; under the first nobody ever comes
+        later.append(made.announce("p", "d"))
+        made.settle(only=lambda partition: partition == made.partition_of("p"))
+    assert len(made.requests("d")) == len(later)
+    for announced, step_id in zip(later[1:], ("pay", "book"), strict=False):
+        made.start("d", parent="p", announced=announced, resumes=True)
+        made.starts["d"] = begun
+        made.did("d", step_id, PAY)
+    if asked_again:
+        made.add(made.requests("d")[-1])
+    ledger = made.broker.read(TOPICS.ledger, made.partition_of("d"))
+    told = folded(ledger, reads_at=0).workflow("d")
+    assert told is not None
+    assert told.header.phase is Phase.TURNED
+    expected = whenever_asked(told.header), told.steps
+    for reads_at in range(len(ledger)):
+        for dies_at in range(-1, len(ledger)):
+            held = folded(ledger, reads_at=reads_at, dies_at=dies_at).workflow("d")
+            assert held is not None
+            assert (whenever_asked(held.header), held.steps) == expected, (reads_at, dies_at)
+
+
+def whenever_asked(header: Header) -> Header:
+    """A repeated request is heard by what stands in for the child under that announcement, if that is held."""
+    assert header.family is not None
+    asks = tuple(ask._replace(offset=NOWHERE) for ask in header.family.asks)
+    return replace(header, family=header.family._replace(asks=asks), folded_to=NOWHERE)

@@ -65,6 +65,7 @@ def _last_at_its_aim(workflow: Workflow, step: Step) -> int:
 
 
 def _reason(later: Step) -> str:
+    """These words are kept in states, and known again by `_waits_for_that`: a change of them is one of the layout."""
     return f"{later.tool_name} was made again since (step {later.step_id}), and this undo would take that back, too"
 
 

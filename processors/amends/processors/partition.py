@@ -185,10 +185,13 @@ class Partition:
                 self._outbox.start_carried(self._slots.hot(adopted[0]), self._appended_at_ms)
             for record in self._refolds.followers(gathering):
                 started = self._refolds.looked_for(gathering, record)
-                if started is None:
-                    self._fold(record)
-                else:
+                if started is not None:
                     self._touch(self._folding.fold_into(started, record))
+                elif (child := self._refolds.overtaken(gathering, record, self.folded_to)) is not None:
+                    self._quiet(child)
+                    self._touch(child)
+                else:
+                    self._fold(record)
             self._touched.update(dict.fromkeys(self._slots.of(gathering.key)))  # the grace of some may be over
 
     # --- what is sent -----------------------------------------------------------------------------------------------

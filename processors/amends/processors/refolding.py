@@ -133,7 +133,7 @@ class Gathering:
         """Take a record of this key, in order."""
         if not self.from_offset <= record.offset <= self.to_offset:
             return
-        if record.offset < self._requests_to and not _is_request(record):
+        if record.offset < self._requests_to and request_of(record) is None:
             return
         if record.offset == self.parked.since_offset:
             self.named_by = record
@@ -195,11 +195,13 @@ class Gathering:
         return self._folding.fold_into(record.offset, record)
 
 
-def _is_request(record: LedgerRecord) -> bool:
+def request_of(record: LedgerRecord) -> WorkflowEvent | None:
+    """Return what a parent's fold asks of its child by this record; None if it is anything else."""
     try:
-        return asking.is_request(read_fact(record))
+        fact = read_fact(record)
     except UnreadableRecord:
-        return False
+        return None
+    return fact if isinstance(fact, WorkflowEvent) and asking.is_request(fact) else None
 
 
 class Refolding:

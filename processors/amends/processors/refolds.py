@@ -12,7 +12,7 @@ from amends.processors.outbox import Sent
 from amends.processors.parked import Parked
 from amends.processors.placing import is_forgotten, is_parked
 from amends.processors.reading import read_fact
-from amends.processors.refolding import GATHERINGS_MAX, Gathering, Refolding
+from amends.processors.refolding import GATHERINGS_MAX, Gathering, Refolding, request_of
 from amends.processors.slots import Slot, Slots
 from amends.processors.state import NOWHERE, Header
 from amends.processors.terms import Terms
@@ -193,6 +193,27 @@ class Refolds:
             asking.asked(workflow, request, record.offset)
             saga.born_turned(workflow, unborn.header, workflow.header.folded_to, at_ms)
         return [*adopted, parked, *resumed], None
+
+    def overtaken(self, gathering: Gathering, record: LedgerRecord, folded_to: int) -> Slot | None:
+        """Return the child that was resumed under an announcement while this record, the request for its undoing,
+        waited for another instance of the id. It is parked: it turned where it was resumed. If its start is not known
+        to be on the ledger, the parent's next request turns it."""
+        request = request_of(record)
+        if request is None or gathering.is_gone or gathering.is_carried:
+            return None
+        for slot in self._slots.of(gathering.key):
+            found = gathering.slots.find(gathering.key, slot.started)
+            if slot.parked is not None or found is None:
+                continue
+            workflow = self._slots.hot(slot)
+            family = workflow.header.family
+            if family is None or family.unborn or not asking.is_asked(family, request):
+                continue
+            has_heard = workflow is found.workflow and record.offset <= gathering.parked.since_offset
+            if not has_heard and record.offset < workflow.header.folded_to:
+                self._park_again(slot, folded_to)
+                return slot
+        return None
 
     def _park_again(self, slot: Slot, folded_to: int) -> None:
         """Have one that is held folded again from its start: what it was folded to is not what the ledger says."""
