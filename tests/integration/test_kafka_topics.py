@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.admin._config import AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.admin._resource import ResourceType
-from tests.integration.kafka_parts import eventually, with_topics
+from tests.integration.kafka_parts import eventually, take, with_topics
 
 from amends.kafka import (
     GroupConsumer,
@@ -88,7 +88,7 @@ def test_what_a_run_made_is_deleted_and_nobody_elses(kafka: KafkaServer, topic_p
         publisher.publish_sync(settings.topics.ledger, key=b"k", value=b"v")
     for group in groups:
         with GroupConsumer(settings, group=group, topics=[settings.topics.ledger], session_ms=6_000) as consumer:
-            eventually(lambda member=consumer: member.poll_batch(100, 1))  # type: ignore[misc]
+            take(consumer, 1)  # so it is a member: one that is still joining can't commit
             consumer.commit({TopicPartition(settings.topics.ledger, 0): 1})
     assert delete_topics(settings) == []
     assert delete_topics(settings) == [], "what is gone already is no failure"
