@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 from tests.architecture import state_tables
 from tests.architecture.parts import PARTS, ROOT, portion
+from tests.core.key_pairs import key_pair
 from tests.security.certificates import Authority
 
 from amends.console import discovery
@@ -103,8 +104,12 @@ def filled_in(tmp_path_factory: pytest.TempPathFactory) -> FilledIn:
     folder, word = tmp_path_factory.mktemp("named"), base64.b64encode(b"a secret word of our own").decode()
     me = Authority(folder, "ca").sign("me", password=word)
     (folder / "secret").write_text(f"{word}\n")
+    for half, pem in key_pair()._asdict().items():
+        (folder / half).write_text(pem)
 
     def value_of(name: str, told: str) -> str:
+        if "CRYPTION_KEY" in name:
+            return str(folder / ("public" if "PRODUCER" in name else "private"))
         if told.startswith("/"):
             return str(folder / "secret" if name.endswith("_FILE") else me.key if "_KEY_" in name else me.certificate)
         return told.replace("…", word)

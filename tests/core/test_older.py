@@ -96,6 +96,7 @@ def test_the_contract_inside_a_fact_and_the_command_inside_a_dead_letter_are_the
         {"fence": "strict"},
         {"accepted_when": "output.status == 'accepted'"},
         {"undo": UndoTerms("undo", "lane", covers=("shop.item",))},
+        {"attributes": {"encrypted": "token"}},
     ],
     ids=lambda declared: next(iter(declared)),
 )

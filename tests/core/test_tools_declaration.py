@@ -360,9 +360,18 @@ def test_static_and_class_methods_are_declared_below_their_own_decorator() -> No
 
 
 @pytest.mark.parametrize(
-    "text", ["input.password", "input", "input.*", "[input.user, input.password]", "values(input)"]
+    "text",
+    [
+        "input.password.length",
+        "to_string(input.password)",
+        "input.user || input.password",
+        "input",
+        "input.*",
+        "[input.user, input.password]",
+        "values(input)",
+    ],
 )
-def test_an_undo_that_reads_a_secret_is_refused(text: str) -> None:
+def test_an_undo_that_reads_a_secret_other_than_as_a_whole_is_refused(text: str) -> None:
     def marked(user: str, password: str) -> None: ...
 
     def annotated(user: str, password: Annotated[str, Secret]) -> None: ...

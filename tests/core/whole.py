@@ -17,6 +17,7 @@ from tests.core.stage import Stage
 
 from amends.compensators import effects
 from amends.compensators.decide import decide
+from amends.compensators.decryption import Decrypter
 from amends.compensators.handlers import Handlers, PastStep
 from amends.compensators.invocation import Invocation, invoke
 from amends.console.rulings import Ruling, resolutions
@@ -43,6 +44,7 @@ class Whole(FoldedLedger):
         self.undoing = False
         self.now_ms = clock.wall_ms()
         self.tools = HandlerRegistry()
+        self.decrypter = Decrypter()
         self._later: list[tuple[int, Callable[[], object]]] = []
         self._owners = itertools.count()
 
@@ -105,7 +107,7 @@ class _Compensator(Stage):
     def __init__(self, whole: Whole, workflow_id: str) -> None:
         super().__init__()
         self._whole, self._workflow_id = whole, workflow_id
-        handlers = Handlers(whole.tools, cast("Any", self), cast("Any", None))
+        handlers = Handlers(whole.tools, cast("Any", self), cast("Any", None), whole.decrypter)
         self._asks: dict[type, Callable[..., Any]] = {
             effects.CallUndo: handlers.call_undo,
             effects.AskVerify: handlers.ask_verify,
@@ -134,7 +136,7 @@ class _Compensator(Stage):
     async def past_step(self, started_offset: int, outcome_offset: int, key: str) -> PastStep:
         facts = cast("list[StepEvent]", self._whole.all_facts())
         started, outcome = facts[started_offset], None if outcome_offset < 0 else facts[outcome_offset]
-        return PastStep(step_from_facts(started, outcome, key=key), started.contract)
+        return PastStep(step_from_facts(started, outcome, key=key), started.contract, started.attributes)
 
 
 def whole_pipeline(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:

@@ -121,12 +121,15 @@ def two_processors(settings: KafkaSettings) -> Iterator[list[Watched]]:
 
 
 @contextlib.contextmanager
-def compensator(settings: KafkaSettings, redis_url: str, log: Path) -> Iterator[None]:
+def compensator(
+    settings: KafkaSettings, redis_url: str, log: Path, module: str = MODULE, **told: str
+) -> Iterator[None]:
     variables = {
+        **told,
         "AMENDS_COMPENSATOR__REDIS_URL": redis_url,
         "AMENDS_COMPENSATOR__REGISTRY_PREFIX": settings.topic_prefix,
     }
-    command = (sys.executable, "-c", "from amends.compensators.command import app; app()", MODULE)
+    command = (sys.executable, "-c", "from amends.compensators.command import app; app()", module)
     with log.open("ab") as output:
         process = subprocess.Popen(
             command, cwd=ROOT, env=environment(settings) | variables, stdout=output, stderr=output

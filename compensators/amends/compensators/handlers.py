@@ -7,12 +7,13 @@ facts on the ledger have it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, cast
 
 from amends.compensators.clock import lease_clock_ms
+from amends.compensators.decryption import Decrypter, NotDecrypted, discreet
 from amends.compensators.effects import (
     AskProbe,
     AskVerify,
@@ -32,14 +33,16 @@ from amends.compensators.threads import NotingExecutor, noting, wait_for_threads
 from amends.compensators.verdicts import Answer, failure_of, not_begun, not_deployed
 from amends.compensators.watchdog import LoopWatchdog
 from amends.schemas.commands import UndoCommand, UndoEntry
+from amends.schemas.encrypted import Purpose
 from amends.schemas.facts import Failure
 from amends.schemas.keys import forward_key
-from amends.schemas.payload import UnreadablePayload
+from amends.schemas.payload import SecretDigest, UnreadablePayload
 from amends.schemas.slots import quick
 from amends.tools.errors import NoHandler
 from amends.tools.handlers import Role
 from amends.tools.registry import HandlerRegistry
 from amends.tools.runner import RunningStep
+from amends.tools.secrecy import texts_of
 from amends.tools.step import Step
 
 PYTHON = "python"
@@ -59,10 +62,11 @@ class StepOutOfReach(Exception):  # noqa: N818 - what it is
 @quick
 @dataclass(frozen=True, slots=True)
 class PastStep:
-    """A step as the ledger has it, with the contract it was made under."""
+    """A step as the ledger has it, with the contract it was made under and the attributes of its STARTED."""
 
     step: Step
     contract: bytes | None
+    attributes: Mapping[str, str] = field(default_factory=dict)
 
 
 class StepSource(Protocol):
@@ -92,9 +96,17 @@ class Handlers:
 
     Args:
         pool: None where no plain function is to be run here; such a handler then counts as not deployed.
+        decrypter: None where there are no keys; a handler that reads a secret then counts so, too.
     """
 
-    def __init__(self, tools: HandlerRegistry, pool: ProcessPool | None, watchdog: LoopWatchdog) -> None:
+    def __init__(
+        self,
+        tools: HandlerRegistry,
+        pool: ProcessPool | None,
+        watchdog: LoopWatchdog,
+        decrypter: Decrypter | None = None,
+    ) -> None:
+        self._decrypter = decrypter or Decrypter()
         self._tools = tools
         self._pool = pool
         self._watchdog = watchdog
@@ -157,15 +169,31 @@ class Handlers:
     async def _ask(self, asked: _Question, source: StepSource) -> Answer:
         try:
             invocation, asynchronous = await self._prepared(asked, source)
-        except (NoHandler, StepGone, UnreadablePayload, ValueError) as error:
+            opened = await self._opened(asked, invocation.arguments, source)
+        except (NoHandler, StepGone, NotDecrypted, UnreadablePayload, ValueError) as error:
             return not_deployed(asked.role, failure_of(error))
         except StepOutOfReach as error:
             return not_begun(asked.role, str(error))
+        if not opened:
+            return await self._run(invocation, asynchronous=asynchronous)
+        invocation = replace(invocation, arguments={**invocation.arguments, **opened})
+        return discreet(await self._run(invocation, asynchronous=asynchronous), set(texts_of(opened)))
+
+    async def _run(self, asked: Invocation, *, asynchronous: bool) -> Answer:
         if asynchronous:
-            return await self._in_loop(invocation)
+            return await self._in_loop(asked)
         if self._pool is None:
             return not_deployed(asked.role, Failure("amends.NoProcesses", "this worker has no processes for handlers"))
-        return await self._pool.run(invocation)
+        return await self._pool.run(asked)
+
+    async def _opened(self, asked: _Question, arguments: Mapping[str, Any], source: StepSource) -> dict[str, Any]:
+        """Return the secrets among the arguments of an undo, of which the command has the digests."""
+        digests = {name: value.digest for name, value in arguments.items() if isinstance(value, SecretDigest)}
+        if not digests or asked.role in _OF_THE_STEP:
+            return {}
+        past = await source.past_step(asked.offsets[0], -1, asked.step_key())
+        purposes = (Purpose(asked.step_running.workflow_id, asked.name, *secret) for secret in digests.items())
+        return {purpose.parameter: self._decrypter.opened(past.attributes, purpose) for purpose in purposes}
 
     async def _prepared(self, asked: _Question, source: StepSource) -> tuple[Invocation, bool]:
         if asked.kind != PYTHON:

@@ -53,7 +53,7 @@ class Invocation:
     role: Role
     name: str  # the handler's: the tool's name
     step_running: RunningStep
-    arguments: Mapping[str, Any]  # of the undo or, for FORWARD and CAPTURE, the recorded input
+    arguments: Mapping[str, Any]  # of the undo, its secrets opened; for FORWARD and CAPTURE the recorded input
     step: Step | None
     contract: bytes | None  # as STARTED has it: the undo's arguments are resolved by what was declared then
     begin_by_ms: int  # of the lease clock: not begun after it

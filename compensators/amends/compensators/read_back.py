@@ -58,7 +58,7 @@ class WorkflowReader:
         started = _started(found[0])
         outcome = _outcome(found[1]) if len(found) > 1 else None
         try:
-            return PastStep(step_from_facts(started, outcome, key=key), started.contract)
+            return PastStep(step_from_facts(started, outcome, key=key), started.contract, started.attributes)
         except UnreadablePayload as error:
             raise StepGone(f"the step at offset {started_offset} can't be read: {error}") from error
 

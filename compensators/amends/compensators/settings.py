@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Literal
 
-from pydantic import BaseModel, ConfigDict, Field, SecretStr
+from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator
+
+from amends.compensators.decryption import Decrypter
 
 
 class CompensatorSettings(BaseModel):
@@ -52,6 +54,9 @@ class CompensatorSettings(BaseModel):
     registry_prefix: str = Field(default="amends", pattern=r"^[A-Za-z0-9._-]+$")
     """What the registry's keys begin with."""
 
+    decryption_keys: SecretStr | None = None
+    """The private keys, PEM, that open the secrets which undos read; one after another while they are rotated."""
+
     processes: int = Field(default=2, ge=0, le=256)
     """Processes for handlers that are plain functions, each runs one at a time. 0 where all are coroutines."""
 
@@ -87,6 +92,12 @@ class CompensatorSettings(BaseModel):
     health_host: str = "127.0.0.1"
     health_port: int | None = Field(default=None, ge=0, le=65_535)
     """Port of `/healthz` and `/metrics`; None: no server; 0: any free port, which is logged."""
+
+    @field_validator("decryption_keys")
+    @classmethod
+    def _are_keys(cls, keys: SecretStr | None) -> SecretStr | None:
+        Decrypter(keys)
+        return keys
 
     @property
     def of_tool_max(self) -> int:

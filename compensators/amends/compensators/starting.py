@@ -10,6 +10,7 @@ import logging
 import os
 from collections.abc import AsyncIterator, Callable
 
+from amends.compensators.decryption import SETTING
 from amends.compensators.inventory import plain_handlers
 from amends.compensators.processes import ModulesBroken, ProcessPool
 from amends.compensators.redis_address import address_of
@@ -19,6 +20,8 @@ from amends.compensators.registry import NoRegistry, Registry
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import KafkaSettings
+from amends.schemas.contract import lane_of
+from amends.schemas.encrypted import encrypted_parameters
 from amends.tools.registry import HandlerRegistry
 
 log = logging.getLogger(__name__)
@@ -63,6 +66,11 @@ def lanes_to_serve(kafka: KafkaSettings, settings: CompensatorSettings, tools: H
                 f"no loaded tool is undone on the lane {lane!r} (modules: {modules}; their lanes: "
                 f"{', '.join(tools.lanes) or 'none'}): name the modules that declare its tools"
             )
+    needing = [tool.name for tool in tools if encrypted_parameters(tool.contract) and lane_of(tool.contract) in lanes]
+    if needing and settings.decryption_keys is None:
+        raise SettingsWrong(
+            f"the undo of {', '.join(needing)} reads a secret, and there is no key to open it with: set {SETTING}"
+        )
     return lanes
 
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 
 from amends.compensators.carrying import Parts, carry_out
 from amends.compensators.clock import lease_clock_ms
+from amends.compensators.decryption import Decrypter
 from amends.compensators.dispatch import Dispatcher
 from amends.compensators.handlers import Handlers
 from amends.compensators.lane import Delivery, LaneEvents, LaneThread
@@ -88,7 +89,7 @@ class Worker:
                 Publisher(letting_through(self._kafka), deadline_ms=self._settings.publish_deadline_ms)
             )
             follower = stack.enter_context(LedgerFollower(self._kafka, self._kafka.topics.ledger))
-            handlers = Handlers(tools, self._pool, watchdog)
+            handlers = Handlers(tools, self._pool, watchdog, Decrypter(self._settings.decryption_keys))
             parts = Parts(self._kafka, publisher, follower, registry, handlers, self.metrics, self._instance)
             stack.enter_context(self._health_server())
             await self._serve(parts, stop)

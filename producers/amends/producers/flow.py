@@ -56,7 +56,7 @@ from amends.producers.effects import (
 from amends.producers.fencing import fenced, folded, yielded_to
 from amends.producers.images import before_image, with_after_image
 from amends.producers.intent import ScopeTerms as ScopeTerms
-from amends.producers.intent import admit_of, request_of, started_of
+from amends.producers.intent import admit_of, encrypted_of, request_of, started_of
 from amends.producers.outcome import SMALLER, Call, ended, not_executed, undo_arguments_known_before
 from amends.producers.preflight import checked
 from amends.schemas.data_flow import canonical_call
@@ -77,6 +77,7 @@ def call_flow(call: Call, terms: ScopeTerms) -> CallFlow:
     """
     subject = f"{call.contract.tool_name} in workflow {terms.workflow_id!r}"
     payload = _recordable(call, terms, subject)
+    encrypted = encrypted_of(call, terms, subject) if call.to_encrypt else None
     standing = yield from _runs(terms)
     if not (yield AwaitOwed()):
         raise refusals.still_owed(terms.workflow_id, terms.owed_within_ms)
@@ -93,6 +94,8 @@ def call_flow(call: Call, terms: ScopeTerms) -> CallFlow:
         yield from checked(call, admission, terms.preflight, subject)
         asked = yield ReadClock()  # a check may take long: the half lease begins before STARTED is sent
     started = started_of(call, terms, standing, admit, admission, payload, asked.wall_ms)
+    if encrypted:
+        started = replace(started, attributes={**started.attributes, **encrypted})
     if stands_ms is not None:
         by = terms.requested_by or terms.agent_id
         started = replace(started, approval=ApprovalTerms(digest(canonical.encode()), by, stands_ms))

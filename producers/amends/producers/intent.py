@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+from amends.producers import refusals
 from amends.producers.effects import Admit, Admitted, Standing
 from amends.producers.fencing import is_strict
 from amends.producers.outcome import Call, Limits, undo_arguments_known_before
@@ -11,7 +13,10 @@ from amends.producers.preflight import Preflight
 from amends.schemas.contract import STRICT, Contract, Idempotency
 from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.data_flow import RULES, bounded, call_digest, ids_in, values_in
+from amends.schemas.encrypted import Purpose
 from amends.schemas.facts import FENCE, UNSET, Failure, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.payload import contains_not_kept, encode_payload
+from amends.tools.resolve import search
 from amends.tools.touches import touches_of
 
 APPROVAL_MS = 24 * 60 * 60 * 1000
@@ -35,6 +40,7 @@ class ScopeTerms:
     approve_irreversible: bool = False  # whatever a tool declares
     preflight: tuple[Preflight, ...] = ()  # checks of all calls, whatever their tools declare
     instance: str = ""  # of the process: only the one that runs the workflow claims its success or its failure
+    encrypt: Callable[[bytes, Purpose], str] | None = None  # encrypts a secret for its undo; None: there is no key
 
     def approval_ms(self, contract: Contract) -> int | None:
         """Return for how long a call is to be asked for, None if nobody needs to approve it."""
@@ -102,6 +108,25 @@ def _attributes(call: Call, *, approved: bool) -> dict[str, str]:
     attributes = {FENCE: STRICT} if is_strict(call.contract, approved=approved) else {}
     if call.unset and call.contract.call.idempotency is not Idempotency.NEITHER:
         attributes[UNSET] = call.unset
+    return attributes
+
+
+def encrypted_of(call: Call, terms: ScopeTerms, subject: str) -> dict[str, str]:
+    """Return the attributes of STARTED that hold the secrets which the call's undo reads.
+
+    Raises:
+        Rejected: one can't be encrypted, so the call could not be undone.
+    """
+    undo, attributes = call.contract.undo, dict[str, str]()
+    for parameter, value in (call.to_encrypt or {}).items():
+        assert undo is not None
+        if terms.encrypt is None:
+            raise refusals.no_encryption_key(subject, parameter)
+        if contains_not_kept(value):
+            raise refusals.not_encryptable(subject, parameter)
+        digest = search(undo.arguments[parameter], {"input": call.arguments}).digest
+        purpose = Purpose(terms.workflow_id, undo.handler, parameter, digest)
+        attributes[purpose.attribute] = terms.encrypt(encode_payload(value), purpose)
     return attributes
 
 

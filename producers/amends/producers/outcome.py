@@ -93,6 +93,7 @@ class Call:
         approval_within_ms: how long a person is waited for; None: as the scope says.
         rebuilder: gives a recorded result the type that the tool returns.
         secrets: texts that must not show up in a recorded error; may grow while the call is under way.
+        to_encrypt: the secrets that its undo reads, by the undo's parameter, in decoded form.
     """
 
     contract: Contract
@@ -112,6 +113,7 @@ class Call:
     unrecorded: Unrecorded = NOTHING_UNRECORDED
     unset: str = ""
     rebuilder: Callable[[bytes | None], object] | None = None
+    to_encrypt: Mapping[str, Any] | None = field(default=None, repr=False)
 
     def result(self, payload: bytes | None) -> object:
         """Return what its agent gets of a recorded result; MISSING if there is none to get."""

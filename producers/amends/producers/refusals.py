@@ -261,6 +261,22 @@ def input_too_large(subject: str, size: int, limit: int) -> AmendsError:
     )
 
 
+def no_encryption_key(subject: str, parameter: str) -> AmendsError:
+    return Rejected(
+        f"{subject}: its undo reads the secret {parameter!r}, and there is no key to encrypt it to. Set "
+        "AMENDS_PRODUCER__ENCRYPTION_KEY_FILE to the public key of its compensators (docs/security.md).",
+        which="encryption",
+    )
+
+
+def not_encryptable(subject: str, parameter: str) -> AmendsError:
+    return Rejected(
+        f"{subject}: its undo reads the secret {parameter!r}, which holds an object that has no form in a record. Pass "
+        "text, bytes, or a model of such.",
+        which="encryption",
+    )
+
+
 def not_captured(subject: str, why: Failure) -> AmendsError:
     return Rejected(
         f"{subject}: what it would overwrite could not be read ({why.type}: {why.message}), so it could not be put "

@@ -276,6 +276,7 @@ def call_of(bound: BoundCall, scope: Scope) -> Call:
         unrecorded=bound.unrecorded,
         unset=bound.unset,
         rebuilder=tool.shape.result,
+        to_encrypt=bound.to_encrypt,
     )
 
 

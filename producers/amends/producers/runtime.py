@@ -10,6 +10,7 @@ import threading
 import weakref
 from collections.abc import Callable
 
+from amends.producers.encryption import Encrypter
 from amends.producers.heartbeat import Heart
 from amends.producers.ledger import Ledger
 from amends.producers.preflight import Preflight
@@ -30,6 +31,9 @@ class Runtime:
     def __init__(self, settings: ProducerSettings, ledger: Ledger | Callable[[], Ledger]) -> None:
         self.settings = settings
         self.preflight: Preflight | None = None
+        self.encrypter = (
+            None if settings.encryption_key is None else Encrypter(settings.encryption_key.get_secret_value())
+        )
         self._given = ledger
         self._begin_instance()
         _RUNTIMES.add(self)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, SecretStr, field_validator
 
+from amends.producers.encryption import Encrypter
 from amends.producers.outcome import Limits
 from amends.schemas.payload import RESULT_BYTES_MAX
 from amends.tools.durations import duration_ms
@@ -44,9 +45,11 @@ class ProducerSettings(BaseModel):
         approvals: `declared` asks a person where the tool says so, `irreversible` before every irreversible call too.
         approval_within_ms: how long a call waits for a person; he may decide later, and the call is made again then.
         outside: what an undoable tool does outside a workflow; in force once `use(default_runtime())` was called.
+        encryption_key: the public key, PEM, to which secrets are encrypted that an undo reads; without it a call
+            that has such a secret is refused.
     """
 
-    model_config = ConfigDict(extra="forbid", frozen=True)
+    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     mode: Literal["off", "observe", "enforce"] = "enforce"
     agent_id: str = ""
@@ -61,6 +64,14 @@ class ProducerSettings(BaseModel):
     approvals: Literal["declared", "irreversible"] = "declared"
     approval_within_ms: Milliseconds = 60_000
     outside: Literal["refuse", "single-step"] = "refuse"
+    encryption_key: SecretStr | None = None  # hidden, for somebody will give the other half
+
+    @field_validator("encryption_key")
+    @classmethod
+    def _is_a_key(cls, key: SecretStr | None) -> SecretStr | None:
+        if key is not None:
+            Encrypter(key.get_secret_value())
+        return key
 
     @property
     def limits(self) -> Limits:

@@ -18,16 +18,19 @@ import dataclasses
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
 from io import BytesIO
-from typing import Any
+from typing import Any, TypeVar
 
 import fastavro
 
 from amends.schemas.codec import RECORDS, UnreadableRecord, decode, fingerprint_of, schema_of
+from amends.schemas.contract import Contract
+from amends.schemas.encrypted import ENCRYPTED
 from amends.schemas.facts import TimeoutKind
 from amends.schemas.framing import framed_id
 from amends.schemas.releases import released, released_versions
 
 Older = Callable[[bytes], bytes]
+New = TypeVar("New")
 
 DECLARED = frozenset({"Contract", "CallTerms", "UndoTerms", "ProbeTerms", "VerifyTerms"})
 """What a tool declares: all of it counts."""
@@ -57,6 +60,9 @@ LEFT_OUT = frozenset({
 
 NEW_WORDS: Mapping[str, frozenset[Enum]] = {"0.1.0": frozenset({TimeoutKind.WINDOW})}
 """Values that came after a release, by release."""
+
+NEW_ATTRIBUTES: Mapping[str, frozenset[str]] = {"0.1.0": frozenset({ENCRYPTED})}
+"""Attributes of a contract that came after a release, and that it must not pass over, by release."""
 
 _SINGLE_OBJECT = b"\xc3\x01"
 _HEADER_BYTES = 10
@@ -88,7 +94,7 @@ class _Translation:
 
     def __init__(self, version: str) -> None:
         self._version = version
-        self._words = frozenset[Enum]().union(*(NEW_WORDS[v] for v in NEW_WORDS if _number(v) >= _number(version)))
+        self._words, self._attributes = _since(version, NEW_WORDS), _since(version, NEW_ATTRIBUTES)
         schemas = released(version)
         self._fields: dict[str, frozenset[str]] = {}
         for schema in schemas.values():
@@ -127,6 +133,8 @@ class _Translation:
     def _fields_said(self, record: Any, at: str) -> Iterator[tuple[str, Any]]:
         name = type(record).__name__
         known = self._fields[name]
+        if isinstance(record, Contract) and (new := self._attributes.intersection(record.attributes)):
+            raise self._newer(f"{at}.attributes.{min(new)}")
         for field in dataclasses.fields(record):
             value = getattr(record, field.name)
             if field.name in known:
@@ -134,10 +142,19 @@ class _Translation:
                     value = self(value)
                 yield field.name, self._said(value, f"{at}.{field.name}")
             elif (name in DECLARED or (name, field.name) in ASKED_FOR) and value != _default(field):
-                raise NewerThanRelease(
-                    f"{at}.{field.name} is set, of which release {self._version} knows nothing. Use it when no process "
-                    "of that release runs any more and AMENDS_KAFKA__RECORDS_OF is gone"
-                )
+                raise self._newer(f"{at}.{field.name}")
+
+    def _newer(self, what: str) -> NewerThanRelease:
+        return NewerThanRelease(
+            f"{what} is set, of which release {self._version} knows nothing. Use it when no process of that release "
+            "runs any more and AMENDS_KAFKA__RECORDS_OF is gone"
+        )
+
+
+def _since(version: str, by_release: Mapping[str, frozenset[New]]) -> frozenset[New]:
+    return frozenset(
+        new for release, came in by_release.items() if _number(release) >= _number(version) for new in came
+    )
 
 
 def _default(field: dataclasses.Field[Any]) -> Any:

@@ -33,7 +33,7 @@ class Cut:
 
 @dataclass(frozen=True, slots=True)
 class SecretDigest:
-    """An argument marked secret: a slow digest of it, bound to tool and parameter. The value is nowhere."""
+    """An argument marked secret: a slow digest of it, bound to tool and parameter. See also `encrypted`."""
 
     digest: str
 

@@ -101,7 +101,7 @@ def _value(value: object, above: tuple[int, ...]) -> Any:
 def _container(value: object, above: tuple[int, ...]) -> Any:
     if isinstance(value, Enum):
         return _value(value.value, above)
-    fields = _fields(value)
+    fields = fields_of(value)
     if fields is not None:
         return _mapping(fields, above)
     if hasattr(type(value), "__pydantic_root_model__") and getattr(type(value), "__pydantic_root_model__", False):
@@ -118,8 +118,8 @@ def _container(value: object, above: tuple[int, ...]) -> Any:
     return _of_text(str(value)) if type(value).__module__ in _THEIR_OWN_TEXT else _opaque(value, None)
 
 
-def _fields(value: object) -> dict[object, object] | None:
-    """The fields of a dataclass, attrs class, named tuple or pydantic model; None for anything else."""
+def fields_of(value: object) -> dict[object, object] | None:
+    """Return the fields of a dataclass, attrs class, named tuple or pydantic model; None for anything else."""
     kind = type(value)
     if dataclasses.is_dataclass(value):
         if isinstance(value, NotKept):

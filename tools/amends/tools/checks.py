@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any
 from jmespath.exceptions import JMESPathError
 
 from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency, UndoTerms, lane_of
+from amends.schemas.payload import SecretDigest
 from amends.tools.errors import ArgumentsDoNotFit, CannotResend, ContractError
 from amends.tools.foresight import never_fits, wrong_function_of
 from amends.tools.handlers import Handler, Role
 from amends.tools.options import is_lane
-from amends.tools.resolve import ROOTS, Resolved, Unresolved, needs_outcome_for, reads_of
+from amends.tools.resolve import ROOTS, Resolved, Unresolved, argument_named_by, needs_outcome_for, reads_of
 from amends.tools.unset import unset_again
 
 if TYPE_CHECKING:
@@ -61,11 +62,23 @@ def check_undo(tool: Tool, handler: Handler, terms: UndoTerms) -> None:
             f"{handler.location}: nothing says where {', '.join(map(repr, missing))} comes from. Add it to the undo's "
             f'arguments, such as arguments={{"{missing[0]}": "output.{missing[0]}"}}, or take the whole `step: Step`.'
         )
+    if secrets_read(tool, terms) and (terms.agent_tool or terms.covers):
+        raise ContractError(
+            f"{handler.location}: other calls are matched with an undo's arguments, and a secret among these matches "
+            "none. Have the undo get it from where the worker keeps its secrets, or name no tool of the agent's that "
+            "does the same, and none that is covered."
+        )
     if terms.idempotency is Idempotency.KEY and not (handler.takes_key or handler.needs_step):
         raise ContractError(
             f'{handler.location}: idempotency="key", but the undo takes no key. Give it a parameter '
             "`idempotency_key: str = KEY` and pass it to the remote."
         )
+
+
+def secrets_read(tool: Tool, terms: UndoTerms | None) -> dict[str, str]:
+    """Return the parameters of an undo that get a secret, each with the argument of the call that this is."""
+    named = {} if terms is None else {name: argument_named_by(text) for name, text in terms.arguments.items()}
+    return {name: argument for name, argument in named.items() if argument and argument in tool.shape.secrets}
 
 
 def _check_expression(tool: Tool, handler: Handler, name: str, text: str) -> None:
@@ -86,7 +99,7 @@ def _check_expression(tool: Tool, handler: Handler, name: str, text: str) -> Non
             raise ContractError(
                 f"{where} reads `captured`, but {tool.name} captures nothing. Declare its `.capture` above the undo."
             )
-        if path[0] == "input":
+        if path[0] == "input" and not (handler.role is Role.UNDO and argument_named_by(text) in tool.shape.secrets):
             _check_input(tool, where, path[1:])
     never = never_fits(tool.shape, handler.shape, name, text)
     if never is not None:
@@ -147,8 +160,8 @@ def _check_input(tool: Tool, where: str, path: tuple[str, ...]) -> None:
         raise ContractError(f"{where}: {tool.name} has no argument {path[0]!r}{_nearest(path[0], known)}.")
     if secrets and (not path or path[0] in secrets):
         raise ContractError(
-            f"{where} reads a secret ({', '.join(sorted(secrets))}), which is recorded as a digest. Have the undo get "
-            "it from where the worker keeps its secrets, and pass an id of it."
+            f"{where} reads a secret ({', '.join(sorted(secrets))}), which is recorded as a digest. Only an undo can "
+            f'be given one, and only as a whole, such as "input.{min(secrets)}".'
         )
 
 
@@ -245,7 +258,7 @@ def fitting(tool: Tool, found: Resolved) -> Resolved | Unresolved:
     """Return `found` if its values fit the undo's types, else why not."""
     assert tool.undo is not None, "arguments were resolved for an undo"
     try:
-        tool.undo.shape.fit(found.arguments)
+        tool.undo.shape.fit({n: v for n, v in found.arguments.items() if not isinstance(v, SecretDigest)})
     except ArgumentsDoNotFit as error:
         return Unresolved(error.message)
     return found

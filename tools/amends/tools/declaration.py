@@ -14,6 +14,7 @@ from typing import Any
 
 from amends.schemas.codec import encode
 from amends.schemas.contract import DECLARED, PLAIN, Contract, Effect, Idempotency, ProbeTerms, UndoTerms, VerifyTerms
+from amends.schemas.encrypted import ENCRYPTED
 from amends.schemas.payload import SecretDigest, canonical, contains_not_kept, opaque_in, snapshot
 from amends.schemas.payload_values import is_plain
 from amends.tools import checks
@@ -30,7 +31,7 @@ from amends.tools.runner import (
     runner_for,
     secrets_here,
 )
-from amends.tools.secrecy import revealed, texts_of
+from amends.tools.secrecy import revealed, texts_of, unmasked
 from amends.tools.shape import AnyCallable, Shape
 from amends.tools.unset import unset_of
 
@@ -131,6 +132,8 @@ class Tool:
             attributes[DECLARED] = self.effect.value
         if self.undo is not None and self.undo.needs_step:
             attributes[WHOLE_STEP] = "yes"
+        if encrypted := checks.secrets_read(self, self._undo_terms):
+            attributes[ENCRYPTED] = ",".join(encrypted)
         if self.shape.secrets:
             attributes[NO_RESEND] = "an argument is secret"
         elif self.shape.self_name is not None:
@@ -244,7 +247,9 @@ class Tool:
         secrets_here().update(texts)  # also of a call that only reads, which no runner sees
         secrets = tuple(sorted(texts, key=len, reverse=True))
         unrecorded = _unrecorded(own, shown, recorded, options)
-        return BoundCall(self, recorded, options, invoke, secrets, unrecorded, unset_of(shown))
+        read = checks.secrets_read(self, self._undo_terms).items()
+        to_encrypt = {name: snapshot(unmasked(hidden[of])) for name, of in read if hidden[of] is not None}
+        return BoundCall(self, recorded, options, invoke, secrets, unrecorded, unset_of(shown), to_encrypt)
 
     def _plainly_bound(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> dict[str, Any] | None:
         """Return what `inspect` would bind, in the order of the parameters, None where it has to: it takes three times

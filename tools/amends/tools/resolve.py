@@ -2,7 +2,8 @@
 
 Resolved when the outcome is known, by whoever knows it, and kept. An argument is never guessed: what is missing, null,
 or was not kept (too large, secret, no form) leaves the whole map unresolved, with the reason in words. A map that
-reads what only the outcome tells is not resolved before it: `output.id || input.id` would guess.
+reads what only the outcome tells is not resolved before it: `output.id || input.id` would guess. A secret that is
+encrypted stands there as its digest, and the compensator opens it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ from jmespath.exceptions import JMESPathError
 from jmespath.parser import ParsedResult
 
 from amends.schemas.contract import COMPARE, Contract
-from amends.schemas.payload import contains_not_kept, decoded_form, encode_payload
+from amends.schemas.encrypted import encrypted_parameters
+from amends.schemas.payload import SecretDigest, contains_not_kept, decoded_form, encode_payload
 from amends.schemas.slots import quick
 
 ROOTS = ("input", "output", "captured", "external_resource_ids")
@@ -69,6 +71,12 @@ def _plain_path(text: str) -> tuple[str, ...]:
     node = cast("dict[str, Any]", compile_expression(text).parsed)
     fields = node["children"] if node["type"] == "subexpression" else [node]
     return tuple(field["value"] for field in fields) if all(field["type"] == "field" for field in fields) else ()
+
+
+def argument_named_by(text: str) -> str | None:
+    """Return `name` of the expression `input.name`, None of any other."""
+    path = _plain_path(text)
+    return path[1] if len(path) == 2 and path[0] == "input" else None
 
 
 def search(text: str, root: Mapping[str, Any]) -> Any:
@@ -173,7 +181,9 @@ def resolve(
             continue
         if value is None:
             return Unresolved(f"{name} = {text} finds nothing in what was recorded")
-        if contains_not_kept(value):
+        if contains_not_kept(value) and not (
+            isinstance(value, SecretDigest) and name in encrypted_parameters(contract)
+        ):
             return Unresolved(f"{name} = {text} finds a value that was not kept (secret, cut, or without a form)")
         arguments[name] = value
     data = encode_payload(arguments)

@@ -8,7 +8,7 @@ undoable tool refuses, unless the setting says otherwise (`set_outside`), `AMEND
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, Protocol
@@ -100,6 +100,7 @@ class BoundCall:
     secrets: tuple[str, ...] = field(default=(), repr=False)
     unrecorded: Unrecorded = NOTHING_UNRECORDED
     unset: str = ""  # see `unset`
+    to_encrypt: Mapping[str, Any] | None = field(default=None, repr=False)  # secrets, by the parameter of the undo
 
     def redact(self, text: str) -> str:
         """Return `text`, such as an exception's message, without the call's secrets."""

@@ -7,11 +7,12 @@ import inspect
 import json
 import re
 import typing
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Annotated, Any, cast
 
 from pydantic import BaseModel, SecretBytes, SecretStr
 
+from amends.schemas.payload_values import DEPTH_MAX, fields_of
 from amends.tools.errors import ContractError
 from amends.tools.hints import evaluated
 
@@ -28,7 +29,7 @@ F = typing.TypeVar("F", bound=AnyCallable)
 
 
 def secret(*names: str) -> Callable[[F], F]:
-    """Mark arguments as secret, below the tool's decorator: recorded as digests, so an undo can't read them.
+    """Mark arguments as secret, below the tool's decorator: recorded as digests; what an undo reads is encrypted.
 
     Raises:
         ContractError: it stands above that decorator, which would record them as they are.
@@ -62,6 +63,27 @@ def without(secrets: Iterable[str], message: str) -> str:
     return re.sub("|".join(patterns), "(secret)", message) if found else message
 
 
+def without_cut(secrets: Collection[str], message: str) -> str:
+    """Return a message that may have been cut short inside one of these texts, without the beginning of that."""
+    for at in range(len(message) - _SHORT_MAX):
+        if any(text.startswith(message[at:]) for text in secrets):
+            return f"{message[:at]}(secret)"
+    return message
+
+
+def unmasked(value: object, depth: int = 0) -> object:
+    """Return a secret with all that pydantic masks in it revealed, and its models as their fields."""
+    value = revealed(value)
+    if depth >= DEPTH_MAX:
+        return value
+    fields = fields_of(value) or value
+    if isinstance(fields, Mapping):
+        return {name: unmasked(item, depth + 1) for name, item in cast("Mapping[object, object]", fields).items()}
+    if isinstance(value, list | tuple):
+        return [unmasked(item, depth + 1) for item in cast("Iterable[object]", value)]
+    return value
+
+
 def texts_of(value: object, within: tuple[int, ...] = (), *, whole: bool = True) -> Iterator[str]:
     """Yield the texts in a value that must not show up elsewhere, also as messages and URLs spell them: all where it is
     a secret as a `whole`, else those that pydantic masks."""
@@ -91,8 +113,9 @@ def _parts_of(value: object) -> Iterable[object] | None:
 
 def _spellings(text: str) -> set[str]:
     in_url = _RESERVED.sub(lambda found: b"%%%02X" % ord(found[0]), text.encode("utf-8", "replace")).decode()
+    in_form = in_url.replace("%20", "+")
     quoted = (repr(text)[1:-1], json.dumps(text)[1:-1])
-    return {text, text.strip(), *quoted, in_url, in_url.replace("%20", "+"), in_url.replace("%2F", "/")}
+    return {text, text.strip(), *quoted, in_url, in_form, *(url.replace("%2F", "/") for url in (in_url, in_form))}
 
 
 def is_secret(hint: Any) -> bool:

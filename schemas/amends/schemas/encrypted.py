@@ -1,0 +1,43 @@
+"""Secret arguments that an undo reads: how they stand on the ledger.
+
+In the input, in the undo's arguments, and so in states, commands and dead letters, such a secret is its digest, like
+any other. Its value stands in one place only, an attribute of the step's STARTED: a payload, encrypted to the
+compensators' public key by HPKE (RFC 9180, base mode: X25519, HKDF-SHA256, AES-256-GCM), in base64.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple
+
+from amends.schemas.contract import Contract
+
+ENCRYPTED = "encrypted"
+"""Attribute of a contract: the parameters of its undo that get a secret, with commas between."""
+
+NO_LIBRARY = "secrets are encrypted with the library `cryptography`: install amends[encryption]"
+
+
+class Purpose(NamedTuple):
+    """What a secret was encrypted for. It opens for nothing else: a copy in another intent is of no use."""
+
+    workflow_id: str
+    handler: str
+    parameter: str  # of the undo
+    digest: str  # that stands in its place among the undo's arguments
+
+    @property
+    def attribute(self) -> str:
+        """Where it stands among the attributes of STARTED."""
+        return f"{ENCRYPTED}.{self.parameter}"
+
+    @property
+    def info(self) -> bytes:
+        """HPKE's `info`."""
+        return json.dumps(["amends.encrypted.1", *self], separators=(",", ":")).encode()
+
+
+def encrypted_parameters(contract: Contract) -> tuple[str, ...]:
+    """Return the parameters of a tool's undo that get a secret."""
+    names = contract.attributes.get(ENCRYPTED)
+    return tuple(names.split(",")) if names else ()
