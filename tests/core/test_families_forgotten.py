@@ -429,8 +429,8 @@ def test_a_request_for_a_child_that_is_held_waits_for_none_that_is_looked_for(se
 
 
 @pytest.mark.parametrize("asked_again", [False, True])
-@pytest.mark.parametrize("resumptions", [1, 2])
-def test_a_request_that_waits_is_not_overtaken_by_its_resumption(resumptions: int, asked_again: bool) -> None:
+@pytest.mark.parametrize("resumed", [(1,), (2,), (3,), (1, 2), (0, 3), (3, 1)], ids=str)
+def test_a_request_that_waits_is_not_overtaken_by_its_resumption(resumed: tuple[int, ...], asked_again: bool) -> None:
     """Seen by the simulation (seed 108093511): it waited behind another request, the child was resumed under its
     announcement meanwhile, and it was taken for known: the child was turned by a later repeat."""
     made = Families(TERMS)
@@ -441,12 +441,12 @@ def test_a_request_that_waits_is_not_overtaken_by_its_resumption(resumptions: in
     made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
     made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
     later: list[int] = []
-    for _ in range(1 + resumptions):  # in the epoch that is over; under the first nobody ever comes
+    for _ in range(4):  # in the epoch that is over; under some nobody ever comes
         later.append(made.announce("p", "d"))
         made.settle(only=lambda partition: partition == made.partition_of("p"))
     assert len(made.requests("d")) == len(later)
-    for announced, step_id in zip(later[1:], ("pay", "book"), strict=False):
-        made.start("d", parent="p", announced=announced, resumes=True)
+    for number, step_id in zip(resumed, ("pay", "book"), strict=False):
+        made.start("d", parent="p", announced=later[number], resumes=True)
         made.starts["d"] = begun
         made.did("d", step_id, PAY)
     if asked_again:

@@ -214,6 +214,7 @@ class Refolding:
         self.from_offset = min(g.from_offset for g in gatherings)
         self.to_offset = max(g.to_offset for g in gatherings)
         self._by_key = {g.key: g for g in gatherings}
+        assert len(self._by_key) == len(gatherings), "a pass has one gathering of an id"
         self._silences = tuple({id(g.silences): g.silences for g in gatherings}.values())
 
     @property

@@ -91,11 +91,17 @@ class Refolds:
         return self._reading
 
     def _made(self) -> list[Gathering]:
-        """Return those that are wanted, to be read together: they share the silences of the stretch."""
+        """Return those that are wanted, to be read together: they share the silences of the stretch. Of one id only
+        the first is among them, for what is made of it decides whose the facts are that wait."""
         silences = Silences()
-        wanted, self._wanted = self._wanted[:GATHERINGS_MAX], self._wanted[GATHERINGS_MAX:]
+        wanted: dict[bytes, Wanted] = {}
+        later: list[Wanted] = []
+        for each in self._wanted[:GATHERINGS_MAX]:
+            if wanted.setdefault(each.slot.workflow_key, each) is not each:
+                later.append(each)
+        self._wanted[:GATHERINGS_MAX] = later
         made: list[Gathering] = []
-        for slot, to_offset, announced_at_ms, begins in wanted:
+        for slot, to_offset, announced_at_ms, begins in wanted.values():
             if slot.parked is not None:
                 key, parked = slot.workflow_key, slot.parked
                 gathering = Gathering(key, parked, to_offset, self._terms, silences, begins=begins)
