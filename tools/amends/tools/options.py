@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Literal, TypedDict, cast, get_args
 
 from amends.schemas.contract import (
@@ -108,12 +109,21 @@ class CaptureOptions(TypedDict, total=False):
     writes: str  # JMESPath over input, captured, output: what it reads after the call. Default: it is read again
 
 
+@dataclass(frozen=True, slots=True)
+class Written:
+    """Stands for the `Shape` of a tool or handler that is declared as data."""
+
+    location: str
+    key_name: str | None = None  # where it sends the idempotency key
+    returns: None = None
+
+
 def is_lane(name: str) -> bool:
     """Tell whether a lane may be called so: it is part of a topic's name."""
     return _LANE.fullmatch(name) is not None
 
 
-def contract_of(effect: Effect, name: str, shape: Shape, given: ToolOptions) -> Contract:
+def contract_of(effect: Effect, name: str, shape: Shape | Written, given: ToolOptions) -> Contract:
     """Return the contract as far as the decorator says it."""
     where = f"{shape.location}: {name!r}"
     _known(where, given, ToolOptions)
@@ -158,7 +168,7 @@ def contract_of(effect: Effect, name: str, shape: Shape, given: ToolOptions) -> 
     )
 
 
-def undo_terms_of(tool_name: str, shape: Shape, given: UndoOptions) -> UndoTerms:
+def undo_terms_of(tool_name: str, shape: Shape | Written, given: UndoOptions) -> UndoTerms:
     """Return the terms of an undo."""
     where = f"{shape.location}: the undo of {tool_name!r}"
     _known(where, given, UndoOptions)
@@ -212,7 +222,7 @@ def _tool_names(where: str, option: str, given: object) -> tuple[str, ...]:
     return tuple(str(name) for name in names)
 
 
-def probe_terms_of(tool_name: str, shape: Shape, given: ProbeOptions) -> tuple[ProbeTerms, int | None]:
+def probe_terms_of(tool_name: str, shape: Shape | Written, given: ProbeOptions) -> tuple[ProbeTerms, int | None]:
     """Return the terms of a probe, and the call's settle time in milliseconds if it says one."""
     where = f"{shape.location}: the probe of {tool_name!r}"
     _known(where, given, ProbeOptions)
@@ -272,7 +282,11 @@ def _plain(where: str, given: Mapping[str, Any], kinds: Mapping[str, type]) -> N
 
 
 def _known(where: str, given: Mapping[str, Any], options: type) -> None:
-    known = options.__annotations__
+    refuse_unknown(where, given, options.__annotations__)
+
+
+def refuse_unknown(where: str, given: Mapping[str, Any], known: Collection[str]) -> None:
+    """Raise a ContractError that names the nearest option, if one is given that is not known."""
     for name in given:
         if name not in known:
             near = difflib.get_close_matches(name, known, 1)
