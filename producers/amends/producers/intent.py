@@ -12,6 +12,7 @@ from amends.schemas.contract import STRICT, Contract, Idempotency
 from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.data_flow import RULES, bounded, call_digest, ids_in, values_in
 from amends.schemas.facts import FENCE, UNSET, Failure, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.tools.sources import Sources
 from amends.tools.touches import touches_of
 
 APPROVAL_MS = 24 * 60 * 60 * 1000
@@ -35,6 +36,7 @@ class ScopeTerms:
     approve_irreversible: bool = False  # whatever a tool declares
     preflight: tuple[Preflight, ...] = ()  # checks of all calls, whatever their tools declare
     instance: str = ""  # of the process: only the one that runs the workflow claims its success or its failure
+    sources: Sources = field(default_factory=Sources, compare=False)  # of contracts, beside the code
 
     def approval_ms(self, contract: Contract) -> int | None:
         """Return for how long a call is to be asked for, None if nobody needs to approve it."""

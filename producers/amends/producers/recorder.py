@@ -38,12 +38,13 @@ class RecordedStep:
         output: of a recorded step.
     """
 
-    def __init__(self, call: Call, reuse: bool) -> None:
+    def __init__(self, call: Call, reuse: bool, *, declared: bool) -> None:
         self.key = fresh_key()
         self.recorded = False
         self.output: Any = None
         self._call = call
         self._reuse = reuse
+        self._declared = declared  # its contract is the caller's word, and no mere default
         self._result: Result | None = None
         self._flow: CallFlow | None = None
         self._send: Send | None = None
@@ -106,7 +107,9 @@ class RecordedStep:
             scope = self._scope = runner.scope
             if isinstance(runner, ObservingRunner) and scope.started_offset is None:
                 return False
-            self._call = replace(self._call, secrets=scope.secrets)
+            own = self._call.contract
+            contract, contract_bytes = scope.terms.sources.of_step(own.tool_name, own if self._declared else None)
+            self._call = replace(self._call, contract=contract, contract_bytes=contract_bytes, secrets=scope.secrets)
             self._send = Send(scope, self._call, None)
             self._flow = runner.flow(self._call)
             return True
@@ -167,7 +170,8 @@ class Recorder:
         """Return a step, to be entered by `with` or `async with`.
 
         Args:
-            contract: how it is undone; without one it is UNCLASSIFIED, and a person decides.
+            contract: how it is undone; without one it is as its MCP server says, else UNCLASSIFIED, and a person
+                decides. The overlay wins over both.
             call_id: your own name of the call; by default it is named by tool, input and count.
             tool_call_id: a model's or its framework's name of the call, see `amends.tools.options`.
             captured: what the call will overwrite, as it was read just now: the before-image.
@@ -182,7 +186,7 @@ class Recorder:
         call = Call(
             terms, encode(terms), dict(input or {}), call_id, repeatable, captured=image, tool_call_id=tool_call_id
         )
-        return RecordedStep(call, reuse)
+        return RecordedStep(call, reuse, declared=contract is not None)
 
 
 recorder = Recorder()

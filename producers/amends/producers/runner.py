@@ -29,7 +29,8 @@ from amends.producers.outcome import Call, ended
 from amends.producers.scope import Scope
 from amends.schemas.commands import Phase
 from amends.schemas.facts import LATE, StepEvent, StepStatus
-from amends.tools.runner import BoundCall, KeepsSecrets, RunningStep, fresh_key, running
+from amends.tools.request import PYTHON
+from amends.tools.runner import BoundCall, KeepsSecrets, KnowsSources, RunningStep, fresh_key, running
 
 logger = logging.getLogger(__name__)
 
@@ -47,12 +48,13 @@ class BareRunner:
         return await bound.invoke(fresh_key())
 
 
-class ScopeRunner(KeepsSecrets):
+class ScopeRunner(KeepsSecrets, KnowsSources):
     """Every call is a step of the scope's workflow."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
         self.secrets = scope.secrets
+        self.sources = scope.terms.sources
 
     def call(self, bound: BoundCall) -> Any:
         """Make a call in this thread. Raises AmendsErrors if the tool was not called."""
@@ -71,12 +73,13 @@ class ScopeRunner(KeepsSecrets):
         return call_flow(call, self.scope.terms)
 
 
-class ObservingRunner(KeepsSecrets):
+class ObservingRunner(KeepsSecrets, KnowsSources):
     """`AMENDS_MODE=observe`: the tool is run whatever becomes of the record."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
         self.secrets = scope.secrets
+        self.sources = scope.terms.sources
 
     def call(self, bound: BoundCall) -> Any:
         """Make a call in this thread. Raises only what the tool raises."""
@@ -260,15 +263,16 @@ def call_of(bound: BoundCall, scope: Scope) -> Call:
     """
     tool, options = bound.tool, bound.options
     scope.secrets.update(bound.secrets)
+    contract, contract_bytes = scope.terms.sources.of_tool(tool)
     return Call(
-        contract=tool.contract,
-        contract_bytes=tool.contract_bytes,
+        contract=contract,
+        contract_bytes=contract_bytes,
         arguments=bound.arguments,
         call_id=options.call_id,
         repeatable=options.repeatable,
         after=options.after,
         secrets=scope.secrets,
-        resolver=tool.resolve,
+        resolver=tool.resolve if contract.undo is None or contract.undo.kind == PYTHON else None,
         capture=tool.capture,
         preflight=tool.preflight,
         tool_call_id=options.tool_call_id,

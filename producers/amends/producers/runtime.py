@@ -12,9 +12,11 @@ from collections.abc import Callable
 
 from amends.producers.heartbeat import Heart
 from amends.producers.ledger import Ledger
+from amends.producers.overlay_file import read_overlay
 from amends.producers.preflight import Preflight
 from amends.producers.scope import Scope
 from amends.producers.settings import ProducerSettings
+from amends.tools.sources import Sources
 
 
 class Runtime:
@@ -25,11 +27,17 @@ class Runtime:
 
     Attributes:
         preflight: is asked before each call of every workflow that begins from now on: None, or why it is not made.
+        sources: what is said of tools beside their code: by the overlay, and by MCP servers (`Sources.learn`).
+
+    Raises:
+        ContractError: the overlay can't be read, or is wrong.
     """
 
     def __init__(self, settings: ProducerSettings, ledger: Ledger | Callable[[], Ledger]) -> None:
         self.settings = settings
         self.preflight: Preflight | None = None
+        overlay_file = None if settings.mode == "off" else settings.overlay_file
+        self.sources = Sources() if overlay_file is None else Sources(read_overlay(overlay_file), str(overlay_file))
         self._given = ledger
         self._begin_instance()
         _RUNTIMES.add(self)
@@ -97,6 +105,7 @@ def default_runtime() -> Runtime:
 
     Raises:
         SettingsWrong: a setting is unknown or does not fit.
+        ContractError: the overlay is wrong.
     """
     global _default
     if _default is None:

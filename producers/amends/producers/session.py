@@ -193,6 +193,7 @@ class Session:
             approval_within_ms=settings.approval_within_ms,
             approve_irreversible=settings.approvals == "irreversible",
             preflight=tuple(check for check in (options.preflight, runtime.preflight) if check is not None),
+            sources=runtime.sources,
         )
 
     @contextmanager

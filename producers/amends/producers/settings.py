@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated, Literal
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
@@ -31,6 +32,7 @@ class ProducerSettings(BaseModel):
     Attributes:
         mode: `off` runs bare tools, `observe` records and plans but never refuses, waits or undoes, `enforce` is all.
         agent_id: the agent's name where a scope gives none.
+        overlay_file: an operator's contracts, YAML, which win over what code and servers say: docs/contracts.md.
         lease_ms: how long an agent may be silent before its workflow turns.
         call_max_ms: how long a call may be under way (its own `timeout` or lease, where longer); one that takes longer
             hangs: its heartbeats and its agent's stop, so that it counts as unknown and its workflow turns.
@@ -50,6 +52,7 @@ class ProducerSettings(BaseModel):
 
     mode: Literal["off", "observe", "enforce"] = "enforce"
     agent_id: str = ""
+    overlay_file: Path | None = None
     lease_ms: Milliseconds = 30_000
     call_max_ms: Milliseconds = 3_600_000
     confirm_within_ms: Milliseconds = 10_000

@@ -23,6 +23,7 @@ from amends.tools.secrecy import without
 
 if TYPE_CHECKING:
     from amends.tools.declaration import Tool
+    from amends.tools.sources import Sources
 
 Outside = Literal["refuse", "single-step"]
 MODES = ("off", "observe", "enforce")
@@ -122,6 +123,12 @@ class KeepsSecrets:
     """A runner whose workflow records errors, and takes `secrets` out of their words."""
 
     secrets: set[str]
+
+
+class KnowsSources:
+    """A runner whose process may have more to say of a tool than its decorator."""
+
+    sources: Sources
 
 
 @quick
@@ -256,9 +263,10 @@ def runner_for(tool: Tool) -> Runner | None:
     Raises:
         OutsideWorkflow: nobody does, and the tool would change the world.
     """
-    if _testing or tool.effect is Effect.NONE:
-        return None
     runner = active_runner.get()
+    effect = runner.sources.effect_of(tool) if isinstance(runner, KnowsSources) else tool.effect
+    if _testing or effect is Effect.NONE:
+        return None
     if runner is not None:
         return runner
     if mode() != "enforce":
