@@ -16,6 +16,7 @@ from tests.core.folded import FoldedLedger
 from tests.core.stage import Stage
 
 from amends.compensators import effects
+from amends.compensators.connections import Connection
 from amends.compensators.decide import decide
 from amends.compensators.handlers import Handlers, PastStep
 from amends.compensators.invocation import Invocation, invoke
@@ -43,6 +44,7 @@ class Whole(FoldedLedger):
         self.undoing = False
         self.now_ms = clock.wall_ms()
         self.tools = HandlerRegistry()
+        self.connections: dict[str, Connection] = {}
         self._later: list[tuple[int, Callable[[], object]]] = []
         self._owners = itertools.count()
 
@@ -105,7 +107,7 @@ class _Compensator(Stage):
     def __init__(self, whole: Whole, workflow_id: str) -> None:
         super().__init__()
         self._whole, self._workflow_id = whole, workflow_id
-        handlers = Handlers(whole.tools, cast("Any", self), cast("Any", None))
+        handlers = Handlers(whole.tools, cast("Any", self), cast("Any", None), whole.connections)
         self._asks: dict[type, Callable[..., Any]] = {
             effects.CallUndo: handlers.call_undo,
             effects.AskVerify: handlers.ask_verify,
@@ -129,6 +131,8 @@ class _Compensator(Stage):
         return effects.Written(self._whole.add(fact))
 
     async def run(self, invocation: Invocation) -> object:
+        if invocation.connection is not None:  # as in a process of the pool, no loop runs around it
+            return await asyncio.to_thread(invoke, self._whole.tools, invocation)
         return invoke(self._whole.tools, invocation)
 
     async def past_step(self, started_offset: int, outcome_offset: int, key: str) -> PastStep:

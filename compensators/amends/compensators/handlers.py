@@ -1,4 +1,4 @@
-"""Runs handlers: coroutine functions in the worker's loop, plain functions in the pool of processes.
+"""Runs handlers: coroutine functions in the worker's loop, plain functions and requests in the pool of processes.
 
 Handlers get ledger data only: the arguments that came with the command, and, where they ask for it, the step as its
 facts on the ledger have it.
@@ -7,12 +7,13 @@ facts on the ledger have it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, Protocol, cast
 
 from amends.compensators.clock import lease_clock_ms
+from amends.compensators.connections import Connection, connection_for
 from amends.compensators.effects import (
     AskProbe,
     AskVerify,
@@ -39,10 +40,9 @@ from amends.schemas.slots import quick
 from amends.tools.errors import NoHandler
 from amends.tools.handlers import Role
 from amends.tools.registry import HandlerRegistry
+from amends.tools.request import PYTHON
 from amends.tools.runner import RunningStep
 from amends.tools.step import Step
-
-PYTHON = "python"
 
 _OF_THE_INPUT = (Role.FORWARD, Role.CAPTURE)
 _OF_THE_STEP = (*_OF_THE_INPUT, Role.PROBE)
@@ -92,9 +92,17 @@ class Handlers:
 
     Args:
         pool: None where no plain function is to be run here; such a handler then counts as not deployed.
+        connections: where requests may go.
     """
 
-    def __init__(self, tools: HandlerRegistry, pool: ProcessPool | None, watchdog: LoopWatchdog) -> None:
+    def __init__(
+        self,
+        tools: HandlerRegistry,
+        pool: ProcessPool | None,
+        watchdog: LoopWatchdog,
+        connections: Mapping[str, Connection] | None = None,
+    ) -> None:
+        self._connections = connections or {}
         self._tools = tools
         self._pool = pool
         self._watchdog = watchdog
@@ -168,10 +176,11 @@ class Handlers:
         return await self._pool.run(invocation)
 
     async def _prepared(self, asked: _Question, source: StepSource) -> tuple[Invocation, bool]:
-        if asked.kind != PYTHON:
-            raise NoHandler(f"A handler of kind {asked.kind!r} is wanted for {asked.name!r}; this version has python.")
-        asynchronous = is_asynchronous(self._tools, asked.role, asked.name)
-        wants_step = asked.role in _OF_THE_STEP or self._tools.handler(asked.role, asked.name).needs_step
+        connection = connection_for(asked.name, self._connections)
+        if connection is None and asked.kind != PYTHON:
+            raise NoHandler(f"{asked.name!r} names no request that this version can make; its kind is {asked.kind!r}.")
+        asynchronous = connection is None and is_asynchronous(self._tools, asked.role, asked.name)
+        wants_step = connection or asked.role in _OF_THE_STEP or self._tools.handler(asked.role, asked.name).needs_step
         past = await source.past_step(*asked.offsets, asked.step_key()) if wants_step else None
         if asked.role in _OF_THE_INPUT and past is not None:
             arguments: dict[str, Any] = dict(past.step.input)
@@ -186,6 +195,7 @@ class Handlers:
             contract=None if past is None else past.contract,
             begin_by_ms=asked.begin_by_ms,
             end_by_ms=asked.end_by_ms,
+            connection=connection,
         )
         return invocation, asynchronous
 

@@ -1,14 +1,15 @@
 """Which handlers this process has, and which the commands ask for that it doesn't have.
 
-A record names a handler by its tool's name. What is missing is told at start, with what to change: at run time it can
-only be tried until its budget is spent.
+A record names a handler by its tool's name, and one that is a request by its connection too. What is missing is told at
+start, with what to change: at run time it can only be tried until its budget is spent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
+from amends.compensators.connections import Connection, connection_for
 from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand
 from amends.tools.errors import NoHandler
 from amends.tools.handlers import Role
@@ -77,12 +78,14 @@ def asked_by(command: Command) -> Iterator[tuple[HandlerName, str]]:
             yield HandlerName(command.tool_name, Role.FORWARD), command.step_id
 
 
-def missing_handlers(commands: Iterable[Command], tools: HandlerRegistry) -> list[MissingHandler]:
-    """Return the handlers that commands ask for and `tools` doesn't have, by name."""
+def missing_handlers(
+    commands: Iterable[Command], tools: HandlerRegistry, connections: Mapping[str, Connection] | None = None
+) -> list[MissingHandler]:
+    """Return the handlers that commands ask for and `tools` doesn't have, or whose connection is not there, by name."""
     found: dict[tuple[HandlerName, str], MissingHandler] = {}
     for command in commands:
         for name, step_id in asked_by(command):
-            why = _why_missing(name, tools)
+            why = _why_missing(name, tools, connections or {})
             if why is not None:
                 missing = found.setdefault((name, command.lane), MissingHandler(name, command.lane, why))
                 missing.steps[command.workflow_id, step_id] = None
@@ -97,9 +100,14 @@ def listed(missing: list[MissingHandler]) -> str:
     return "\n".join(lines)
 
 
-def _why_missing(name: HandlerName, tools: HandlerRegistry) -> str | None:
+def _why_missing(name: HandlerName, tools: HandlerRegistry, connections: Mapping[str, Connection]) -> str | None:
     if name.role is Role.FORWARD:
         return None if tools.forward(name.tool_name) is not None else "No loaded module declares the tool."
+    try:
+        if connection_for(name.tool_name, connections) is not None:
+            return None
+    except NoHandler as error:
+        return error.message
     try:
         tools.handler(name.role, name.tool_name)
     except NoHandler as error:

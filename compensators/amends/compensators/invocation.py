@@ -11,7 +11,9 @@ from typing import Any, cast
 
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.comparing import compared
+from amends.compensators.connections import Connection
 from amends.compensators.effects import ProbeAnswer, Succeeded, Uncertain
+from amends.compensators.requesting import requested
 from amends.compensators.verdicts import (
     Answer,
     call_answer,
@@ -58,6 +60,7 @@ class Invocation:
     contract: bytes | None  # as STARTED has it: the undo's arguments are resolved by what was declared then
     begin_by_ms: int  # of the lease clock: not begun after it
     end_by_ms: int
+    connection: Connection | None = None  # of a handler that is a request in the contract, and no code
 
     @property
     def key(self) -> str:
@@ -103,6 +106,8 @@ async def invoke_in_loop(tools: HandlerRegistry, asked: Invocation) -> Answer:
 
 
 def _call(tools: HandlerRegistry, asked: Invocation) -> Any:
+    if asked.connection is not None:
+        return requested(asked, _contract(asked), asked.connection)
     if asked.role is Role.FORWARD:
         tool = tools.forward(asked.name)
         if tool is None:
@@ -180,7 +185,7 @@ def _answer_to(tools: HandlerRegistry, asked: Invocation, error: BaseException) 
     said = asked.step_running.said_accepted
     if said is not None and asked.role in (Role.UNDO, Role.FORWARD):  # whatever went wrong since, the remote has it
         return Uncertain(taken_for_later(said))
-    if asked.role is Role.UNDO:
+    if asked.role is Role.UNDO and asked.connection is None:
         return undo_error(tools.handler(Role.UNDO, asked.name), error)
     if asked.role is Role.FORWARD:
         tool = tools.forward(asked.name)

@@ -6,6 +6,8 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr
 
+from amends.compensators.connections import Connection
+
 
 class CompensatorSettings(BaseModel):
     """What a compensator may be told. Durations in milliseconds."""
@@ -21,6 +23,9 @@ class CompensatorSettings(BaseModel):
     lanes: tuple[str, ...] = ()
     """The undo lanes this process serves; empty: those of the loaded tools. They share one follower of the ledger, so
     let lanes share a process."""
+
+    connections: dict[str, Connection] = Field(default_factory=dict)
+    """Where the requests of contracts may go, and with which credentials, by the names that contracts give them."""
 
     redis_url: SecretStr | None = SecretStr("redis://127.0.0.1:6379/0")
     """The registry's Redis or Valkey; it must not evict. Empty: no registry, the read back alone decides. Forms:

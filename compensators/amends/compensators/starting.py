@@ -6,10 +6,12 @@ Whatever is wrong is an error here, in words that say what to change, and not at
 from __future__ import annotations
 
 import contextlib
+import importlib.util
 import logging
 import os
 from collections.abc import AsyncIterator, Callable
 
+from amends.compensators.exchange import headers_of, tls_of
 from amends.compensators.inventory import plain_handlers
 from amends.compensators.processes import ModulesBroken, ProcessPool
 from amends.compensators.redis_address import address_of
@@ -19,7 +21,9 @@ from amends.compensators.registry import NoRegistry, Registry
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import KafkaSettings
+from amends.tools.errors import NoHandler
 from amends.tools.registry import HandlerRegistry
+from amends.tools.request import MCP
 
 log = logging.getLogger(__name__)
 
@@ -51,17 +55,18 @@ def lanes_to_serve(kafka: KafkaSettings, settings: CompensatorSettings, tools: H
     if not lanes:
         raise SettingsWrong(
             f"no loaded tool has an undo (modules: {modules}): name the modules that declare them, "
-            "as arguments or in AMENDS_COMPENSATOR__MODULES"
+            "as arguments or in AMENDS_COMPENSATOR__MODULES; or, for undos that are requests, their lane by --lane"
         )
     for lane in lanes:
         if lane not in kafka.lanes:
             raise SettingsWrong(
                 f"the lane {lane!r} does not exist: lanes are {', '.join(kafka.lanes)} (AMENDS_KAFKA__LANES)"
             )
-        if lane not in tools.lanes:
+        if lane not in tools.lanes and not settings.connections:  # a request may come by any lane
             raise SettingsWrong(
                 f"no loaded tool is undone on the lane {lane!r} (modules: {modules}; their lanes: "
-                f"{', '.join(tools.lanes) or 'none'}): name the modules that declare its tools"
+                f"{', '.join(tools.lanes) or 'none'}): name the modules that declare its tools, or the connections of "
+                "its requests (AMENDS_COMPENSATOR__CONNECTIONS__…)"
             )
     return lanes
 
@@ -86,19 +91,40 @@ async def opened_registry(settings: CompensatorSettings, on_away: Callable[[], N
 
 @contextlib.asynccontextmanager
 async def started_processes(settings: CompensatorSettings, tools: HandlerRegistry) -> AsyncIterator[ProcessPool | None]:
-    """Start the pool where a plain function needs it. Raises SettingsWrong, ModulesBroken."""
+    """Start the pool where a plain function or a connection needs it. Raises SettingsWrong, ModulesBroken."""
     plain = plain_handlers(tools)
-    if not plain:
+    if not plain and not settings.connections:
         yield None
         return
+    if not settings.processes and settings.connections:
+        raise SettingsWrong("requests are made in processes: set AMENDS_COMPENSATOR__PROCESSES to 1 or more")
     if not settings.processes:
         raise SettingsWrong(
             f"{next(iter(plain.values()))} is a plain function and needs a process: set "
             "AMENDS_COMPENSATOR__PROCESSES to 1 or more, or make it a coroutine"
         )
-    pool = ProcessPool(settings.modules, settings.processes, plain)
+    pool = ProcessPool((*settings.modules, *_checked_connections(settings)), settings.processes, plain)
     await pool.start()
     try:
         yield pool
     finally:
         await pool.close()
+
+
+def _checked_connections(settings: CompensatorSettings) -> tuple[str, ...]:
+    """Return what a process is to import for the connections: that takes seconds, which no lease has to spare.
+
+    Raises:
+        SettingsWrong: a connection can't be used.
+    """
+    for name, connection in settings.connections.items():
+        try:
+            headers_of(connection)
+            tls_of(connection)
+        except NoHandler as error:
+            raise SettingsWrong(f"the connection {name}: {error.message}") from None
+    if all(connection.kind != MCP for connection in settings.connections.values()):
+        return ()
+    if importlib.util.find_spec("mcp") is None:
+        raise SettingsWrong("a connection of the kind mcp needs an extra: pip install 'amends[mcp]'")
+    return ("amends.compensators.mcp_exchange",)

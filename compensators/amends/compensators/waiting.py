@@ -46,7 +46,7 @@ def require_handlers(
     Raises:
         HandlersMissing: one is not there, and `missing_handlers` is `refuse`.
     """
-    missing = missing_handlers(_looked_at(kafka, lanes, deadline_ms), tools)
+    missing = missing_handlers(_looked_at(kafka, lanes, deadline_ms), tools, settings.connections)
     if not missing:
         return
     modules = ", ".join(settings.modules) or "none"
@@ -56,8 +56,9 @@ def require_handlers(
         return
     raise HandlersMissing(
         f"{words}\n"
-        "Name the MODULE that declares them too. If a tool was renamed, declare it under its old name as well, with "
-        "its undo, until the workflows that used it are closed. Or set AMENDS_COMPENSATOR__MISSING_HANDLERS=incident "
+        "Name the MODULE that declares them too, or set their connection. If a tool was renamed, declare it under its "
+        "old name as well, with its undo, until the workflows that used it are closed. Or set "
+        "AMENDS_COMPENSATOR__MISSING_HANDLERS=incident "
         "to start all the same: these then fail until their budget is spent, a person is asked, and the others go on."
     )
 

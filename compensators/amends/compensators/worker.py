@@ -88,7 +88,7 @@ class Worker:
                 Publisher(letting_through(self._kafka), deadline_ms=self._settings.publish_deadline_ms)
             )
             follower = stack.enter_context(LedgerFollower(self._kafka, self._kafka.topics.ledger))
-            handlers = Handlers(tools, self._pool, watchdog)
+            handlers = Handlers(tools, self._pool, watchdog, self._settings.connections)
             parts = Parts(self._kafka, publisher, follower, registry, handlers, self.metrics, self._instance)
             stack.enter_context(self._health_server())
             await self._serve(parts, stop)

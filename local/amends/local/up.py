@@ -26,6 +26,7 @@ app = typer.Typer(help="Broker, registry, processor and compensator on this mach
 
 LOOK_EVERY_S = 0.5
 SERVERS = ("AMENDS_KAFKA__", "AMENDS_COMPENSATOR__REDIS_", "AMENDS_CONFIG_FILE")
+CONNECTIONS = "AMENDS_COMPENSATOR__CONNECTIONS"
 ENGINE = "AMENDS_PROCESSOR__ENGINE"
 
 
@@ -95,7 +96,7 @@ def run(
             parts = Parts({**passed, **environment(settings, both.redis.url)}, folder, where=Path.cwd())
             try:
                 started = [parts.amends("processor", "processor")]
-                if modules:
+                if modules or any(name.startswith(CONNECTIONS) for name in passed):
                     options = [argument for lane in lanes for argument in ("--lane", lane)]
                     started.append(parts.amends("compensator", "compensator", *modules, *options))
                 typer.echo(f"{both}\nLogs, while it runs: {folder}")

@@ -1,0 +1,118 @@
+"""A request with the values of its step in it. Pure.
+
+Values come from agents and remotes, so none can be more than a value: in a path it is one segment or a part of one,
+in a header it is one line. None is guessed: what is not there, or can't stand where it is to, is `Unfit`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, cast
+
+from jmespath.exceptions import JMESPathError
+from pydantic_core import to_jsonable_python
+
+from amends.schemas.payload import contains_not_kept
+from amends.tools.request import Request, only_place_of, substituted
+from amends.tools.resolve import search
+from amends.tools.step import Step
+
+_RESERVED = re.compile(rb"[^A-Za-z0-9._~-]")  # RFC 3986, 2.3
+_ESCAPE = re.compile(r"%(?:25)*([0-9A-Fa-f]{2})")
+_CLIMBS = re.compile(r"(?:^|[/\\])\s*\.[.\s]*(?:$|[/\\;?#\x00])")
+_LINE = re.compile(r"[\x20-\x7e]*")
+
+
+class Unfit(Exception):  # noqa: N818 - what it is
+    """The request can't be made of what was recorded. No value is in the message."""
+
+
+@dataclass(frozen=True, slots=True)
+class HttpMessage:
+    method: str
+    target: str  # path and query, behind the connection's own path
+    headers: Mapping[str, str]
+    body: bytes | None
+
+
+def root_of(step: Step) -> dict[str, Any]:
+    """Return what expressions read of a step."""
+    ids = dict(step.external_resource_ids)
+    return {"input": dict(step.input), "output": step.output, "captured": step.captured, "external_resource_ids": ids}
+
+
+def found_by(text: str, root: Mapping[str, Any]) -> Any:
+    """Return what an expression finds; None where that is nothing, it fails, or what it finds was not kept."""
+    try:
+        value = search(text, root)
+    except (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError):
+        return None
+    return None if contains_not_kept(value) else value
+
+
+def values_of(request: Request, known: Mapping[str, Any], root: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the value of each place, as JSON has it: the one that is `known`, else what is found. Raises Unfit."""
+    values = {text: known[text] if text in known else found_by(text, root) for text in request.places}
+    for text, value in values.items():
+        if value is None or contains_not_kept(value):
+            raise Unfit(f"{{{text}}} finds nothing in what was recorded")
+    try:
+        return cast("dict[str, Any]", to_jsonable_python(values))
+    except ValueError:
+        raise Unfit("a value that was recorded has no form in JSON") from None
+
+
+def filled(template: object, values: Mapping[str, Any]) -> Any:
+    """Return JSON with values in its texts. Raises Unfit."""
+    if isinstance(template, dict):
+        return {name: filled(part, values) for name, part in cast("dict[str, object]", template).items()}
+    if isinstance(template, list):
+        return [filled(part, values) for part in cast("list[object]", template)]
+    if not isinstance(template, str):
+        return template
+    place = only_place_of(template)
+    return substituted(template, lambda text: _text(text, values[text])) if place is None else values[place]
+
+
+def http_message(template: Mapping[str, Any], values: Mapping[str, Any]) -> HttpMessage:
+    """Return what is sent. Raises Unfit."""
+    path = substituted(template["url"], lambda text: _segment(text, values[text]))
+    # Servers and proxies unescape before they resolve, some of them twice.
+    if _CLIMBS.search(_ESCAPE.sub(lambda found: chr(int(found[1], 16)), path)):
+        raise Unfit("a value would leave the path of the URL")
+    query = _encoded(filled(template.get("query", {}), values))
+    headers = {name.lower(): _text(name, value) for name, value in filled(template.get("headers", {}), values).items()}
+    if not all(_LINE.fullmatch(value) for value in headers.values()):
+        raise Unfit("a value can't stand in a header")
+    body = None
+    if "json" in template:
+        body = json.dumps(filled(template["json"], values)).encode()
+        headers.setdefault("content-type", "application/json")
+    elif "form" in template:
+        body = _encoded(filled(template["form"], values)).encode()
+        headers.setdefault("content-type", "application/x-www-form-urlencoded")
+    return HttpMessage(template["method"], f"{path}?{query}" if query else path, headers, body)
+
+
+def _text(name: str, value: object) -> str:
+    if not isinstance(value, str | int | float):
+        raise Unfit(f"{name} is a {type(value).__name__}, where a text or a number is wanted")
+    return value if isinstance(value, str) else json.dumps(value)
+
+
+def _segment(name: str, value: object) -> str:
+    text = _text(name, value)
+    if not text.strip("/\\ "):
+        raise Unfit(f"{name} is empty: the URL would be that of all things, not of one")
+    return _escaped(text)
+
+
+def _encoded(fields: Mapping[str, object]) -> str:
+    return "&".join(f"{_escaped(name)}={_escaped(_text(name, value))}" for name, value in fields.items())
+
+
+def _escaped(text: str) -> str:
+    return _RESERVED.sub(lambda found: b"%%%02X" % ord(found[0]), text.encode("utf-8", "surrogatepass")).decode()

@@ -1,0 +1,121 @@
+"""What the reply to a request means, in the answers that handlers give. Pure.
+
+    the reply                                       to an undo      to a probe or a verify
+    is a case of one meaning of the contract        that            that
+    is a case of two, or there is none              unknown         unknown
+    nothing was sent; 401, 403, 407, 429            not undone      unknown
+    202                                             accepted        unknown
+    a plain success, and no `undone_when` is said   undone          unknown
+    anything else: 404, 3xx, 5xx, an MCP error      unknown         unknown
+
+Evidence names the status and the case, and never what a remote wrote: that may be anybody's secret.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from amends.compensators.filling import found_by
+from amends.schemas.payload import contains_not_kept
+from amends.tools.answers import Absent, Accepted, AlreadyUndone, NotUndone, Present, StillThere, Undone, Unknown
+from amends.tools.handlers import Role
+from amends.tools.request import BODY, OK, TURNED_AWAY, Case, Request
+from amends.tools.resolve import MISSING, reads_of
+from amends.tools.returned import reported_error
+
+_SUCCESSES = (200, 201, 204, OK)
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    status: int | str
+    body: Any = None  # None: there is none that can be read
+    is_page: bool = False  # for people: what a login or a proxy answers in the remote's place
+
+
+@dataclass(frozen=True, slots=True)
+class NotSent:
+    """Not a byte of the request has left."""
+
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class NoReply:
+    """The request may have arrived."""
+
+    why: str
+
+
+Exchange = Reply | NotSent | NoReply
+Said = Undone | AlreadyUndone | Accepted | NotUndone | StillThere | Present | Absent | Unknown
+
+
+def answer_to(role: Role, request: Request, exchange: Exchange, root: Mapping[str, Any]) -> Said:
+    """Return what an exchange says. `root` is what conditions read of the step."""
+    if isinstance(exchange, NotSent) and role is Role.UNDO:
+        return NotUndone(f"nothing was sent: {exchange.why}")
+    if not isinstance(exchange, Reply):
+        return Unknown(f"no reply: {exchange.why}")
+    root, seen = {**root, BODY: exchange.body}, f"the remote answered {exchange.status}"
+    meanings = [name for name, cases in request.cases.items() if any(_holds(case, exchange, root) for case in cases)]
+    if len(meanings) > 1:
+        return Unknown(f"{seen}, of which both {' and '.join(meanings)} hold")
+    if meanings:
+        return _meant(meanings[0], f"{seen}, and {meanings[0]} holds", request, root)
+    if role is Role.UNDO and exchange.status in TURNED_AWAY:
+        return NotUndone(seen)
+    if role is Role.UNDO and exchange.status == 202:
+        return Accepted(seen)
+    if role is Role.UNDO and "undone_when" not in request.cases and _is_plain_success(exchange):
+        return Undone(seen)
+    return Unknown(f"{seen}, and the contract does not say what that reply means")
+
+
+def _is_plain_success(reply: Reply) -> bool:
+    return reply.status in _SUCCESSES and not reply.is_page and reported_error(reply.body) is None
+
+
+def _holds(case: Case, reply: Reply, root: Mapping[str, Any]) -> bool:
+    if reply.status not in (_SUCCESSES if case.status is None else (case.status,)):
+        return False
+    if not case.condition:
+        return True
+    if not all(_is_there(root, path) for path in reads_of(case.condition)):
+        return False
+    found = found_by(case.condition, root)
+    return found is not None and found is not False and found not in ("", [], {})
+
+
+def _is_there(found: Any, path: tuple[str, ...]) -> bool:
+    """To JMESPath what is missing is null, and `body.state != 'open'` would hold of any reply that is about something
+    else. A null that stands there is a value."""
+    if found[path[0]] is None:
+        return False
+    for name in path:
+        if not isinstance(found, dict) or name not in found:
+            return False
+        found = found[name]
+    return not contains_not_kept(found)
+
+
+def _meant(meaning: str, evidence: str, request: Request, root: Mapping[str, Any]) -> Said:
+    match meaning:
+        case "present_when":
+            output = found_by(request.output, root) if request.output else None
+            return Present(MISSING if output is None else output, evidence=evidence)
+        case "refused_when" | "refused_for_good_when":
+            return NotUndone(evidence, retryable=meaning == "refused_when")
+        case _:
+            return _PLAINLY[meaning](evidence)
+
+
+_PLAINLY: dict[str, type[Undone | AlreadyUndone | Accepted | StillThere | Absent]] = {
+    "undone_when": Undone,
+    "already_undone_when": AlreadyUndone,
+    "accepted_when": Accepted,
+    "still_there_when": StillThere,
+    "absent_when": Absent,
+}
