@@ -1,0 +1,285 @@
+"""Contracts as data, and who has the last word on one."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, Any
+
+import pytest
+import yaml
+from tests.architecture.parts import ROOT
+
+from amends.kafka.loading import load_settings
+from amends.producers import ProducerSettings, recorder, workflow
+from amends.producers.testing import Memory, memory_runtime
+from amends.schemas.codec import decode_as, encode
+from amends.schemas.contract import ALLOW, DECLARED, RESULT, STRICT, Contract, Effect, Idempotency
+from amends.tools import KEY, ContractError, Secret, Undone, compensable, read_only
+from amends.tools.described import contract_from
+from amends.tools.sources import META_KEY, Sources, contract_from_meta
+
+DELETE = {"method": "DELETE", "url": "{base}/orders/{output.id}"}
+UNDO = {"http": DELETE, "credentials": "shop"}
+VERIFY = {"http": {**DELETE, "method": "GET"}, "undone_when": 404}
+CANCEL = {"mcp": {"tool": "cancel", "arguments": {"id": "{output.id}"}}}
+OF_SERVER = {META_KEY: {"effect": "compensable", "undo": CANCEL, "residue": "the server's"}}
+
+
+def undone_by(**undo: object) -> dict[str, Any]:
+    return {"effect": "compensable", "undo": {**UNDO, **undo}}
+
+
+def sending(**http: object) -> dict[str, Any]:
+    return undone_by(http={**DELETE, **http})
+
+
+@compensable("shop.order", idempotency="natural", lease="9s")
+def order(item: str, card: Annotated[str, Secret] = "") -> dict[str, int]:
+    return {"id": 7}
+
+
+@order.undo(arguments={"id": "output.id"}, idempotency="natural", lane="sales", window="1d")
+def cancel(id: int) -> None: ...
+
+
+@order.verify
+def is_cancelled(id: int) -> Undone:
+    return Undone()
+
+
+def overlaid(**description: object) -> Contract:
+    return Sources({"tools": {"shop.order": description}}).of_tool(order.tool)[0]
+
+
+def recorded(memory: Memory) -> list[Contract]:
+    return [decode_as(Contract, step.contract) for step in memory.ledger.steps("w") if step.contract]
+
+
+# --- one description ------------------------------------------------------------------------------------------------
+
+
+def test_data_says_what_the_decorators_say_by_the_same_words() -> None:
+    options: Any = {"key_ttl": "1d", "lease": "9s", "approval": True, "resources": ["input.item"], "version": "2"}
+    of_undo: Any = {"window": "30d", "attempts": 3, "lane": "sales", "residue": "a mail"}
+
+    @compensable("shop.order", **options)
+    def declared(item: str, *, key: str = KEY) -> None: ...
+
+    @declared.undo(arguments={"id": "output.id"}, **of_undo)
+    def undo(id: int, *, key: str = KEY) -> None: ...
+
+    request = {**DELETE, "headers": {"Idempotency-Key": "{key}"}}
+    said = contract_from("shop.order", {**undone_by(http=request, **of_undo), **options, "idempotency": "key"})
+    by_code = declared.tool.contract
+    assert said.undo is not None
+    assert (said.undo.kind, said.undo.handler) == ("http", "shop.order by http at shop")
+    assert said.undo.arguments == {"output.id": "output.id"}
+    as_code = replace(said.undo, kind="python", handler="shop.order", specification=None, arguments={"id": "output.id"})
+    assert replace(said, undo=as_code, attributes={}) == by_code
+
+
+@pytest.mark.parametrize(
+    ("description", "words"),
+    [
+        ({"efect": "none"}, r"tools\.shop\.order has no option 'efect'; did you mean 'effect'"),
+        (sending(metod="GET"), r"tools\.shop\.order\.undo\.http has no option 'metod'; did you mean 'method'"),
+        ({"effect": "harmless"}, "is none of none, reversible"),
+        ({"lease": 30}, "no duration"),
+        ({"approval": None}, "has no value"),
+        ({"refused_by": ["builtins.OSError"]}, "does not prove that nothing happened"),
+        ({"undo": UNDO}, "unclassified takes no undo"),
+        ({"effect": "compensable", "verify": VERIFY}, "there is none"),
+        ({"effect": "compensable", "undo": {"http": DELETE}}, "name of a connection"),
+        ({**undone_by(window="1d"), "window": "2d"}, "leave one"),
+        ({**undone_by(), "probe": {"http": DELETE}}, "does not say what a reply means"),
+        (undone_by(idempotency="natural"), "Add a `verify`, or say `commutes: true`"),
+        (undone_by(idempotency="key"), "sends none"),
+        (undone_by(**CANCEL), "one request"),
+        (undone_by(undone_when="status == `200`"), "must start from one of body"),
+        *((undone_by(refused_when=status), "can't prove that") for status in (500, 503, 302, 408, 202, True)),
+        *((undone_by(already_undone_when=status), "can't prove that") for status in (401, 403, 429)),
+        ({**undone_by(), "probe": {**CANCEL, "absent_when": {"status": "error"}}}, "with an `if`"),
+        (sending(url="https://example.com/orders"), "only a compensator's settings name a host"),
+        *(
+            (sending(url=f"{{base}}{rest}"), "no plain path")
+            for rest in (".evil.example/", "@evil/", ":81/", "{input.host}/", "//evil", "/../x", "/%2e%2e/x", "/a?b=c")
+        ),
+        *((sending(headers={name: "x"}), "can't set") for name in ("Host", "authorization", "X-Forwarded-Host", "a b")),
+        (sending(url="{base}/{outptu.id}"), "must start from one of input"),
+        (sending(url="{base}/{output.}"), "no JMESPath"),
+        (sending(json={"a": "{"}), "lone"),
+        (sending(json={"id": {"output.id": None}}), "in quotes"),
+        (sending(json={"a": "x" * 40_000}), "bytes, over"),
+    ],
+)
+def test_what_cannot_be_kept_is_refused_with_its_path(description: object, words: str) -> None:
+    with pytest.raises(ContractError, match=words) as raised:
+        contract_from("shop.order", description)
+    assert raised.value.message.startswith("tools.shop.order")
+
+
+ODD: list[object] = [None, True, 0, -1, 1.5, float("nan"), "", "a", "\ud800", [], [[]], [{}], [1], {}, {"a": []}, {1}]
+PATHS = [
+    *("effect", "undo", "probe", "verify", "window", "approval", "second_person", "resources"),
+    *("refused_by", "idempotency", "duplicates", "fence", "around_waiting", "accepted_when", "failed_calls_max"),
+    *(f"undo.{name}" for name in ("http", "credentials", "covers", "agent_tool", "lane", "undone_when", "undos_max")),
+    *(f"undo.http.{name}" for name in ("method", "url", "query", "headers", "json", "form")),
+]
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_whatever_stands_anywhere_is_a_contract_that_can_be_written_or_an_error_of_ours(path: str) -> None:
+    description = place = json.loads(json.dumps(undone_by()))
+    *above, last = path.split(".")
+    for name in above:
+        place = place[name]
+    for odd in ODD:
+        place[last] = odd
+        with suppress(ContractError):
+            contract = contract_from("shop.order", description)
+            assert decode_as(Contract, encode(contract)) == contract
+
+
+def test_the_overlays_of_the_documents_are_taken() -> None:
+    blocks = re.findall(r"^```yaml\n(.*?)^```", (ROOT / "docs" / "contracts.md").read_text("utf-8"), re.M | re.S)
+    assert [Sources(yaml.safe_load(block)) for block in blocks]
+
+
+def test_a_class_without_its_undo_counts_as_unclassified_until_one_is_laid_over_it() -> None:
+    bare = contract_from("shop.order", {"effect": "reversible"})
+    assert (bare.effect, bare.attributes) == (Effect.UNCLASSIFIED, {DECLARED: "reversible"})
+    assert contract_from("shop.order", {"undo": UNDO}, over=bare).effect is Effect.REVERSIBLE
+
+
+# --- the overlay ----------------------------------------------------------------------------------------------------
+
+
+def test_the_overlay_changes_what_it_says_and_nothing_else() -> None:
+    own = order.tool.contract
+    assert own.undo is not None
+    assert overlaid() == own
+    assert overlaid(approval="1h", window="2d", undo={"attempts": 2}) == replace(
+        own, approval_ms=3_600_000, fence=STRICT, undo=replace(own.undo, window_ms=172_800_000, attempts_max=2)
+    )
+
+
+def test_calls_are_no_longer_repeated_freely_once_the_overlay_says_that_a_repeat_is_an_effect() -> None:
+    assert (order.tool.contract.duplicates, overlaid(idempotency="neither").duplicates) == (ALLOW, RESULT)
+
+
+def test_an_undo_that_is_replaced_or_ruled_out_takes_its_verify_with_it() -> None:
+    replaced, ruled_out = overlaid(undo=UNDO), overlaid(effect="irreversible")
+    assert replaced.undo is not None
+    assert (replaced.undo.kind, replaced.undo.idempotency, replaced.verify) == ("http", Idempotency.NEITHER, None)
+    assert (ruled_out.undo, ruled_out.verify, ruled_out.fence) == (None, None, STRICT)
+
+
+@pytest.mark.parametrize(
+    ("description", "words"),
+    [
+        (sending(url="{base}/{input.card}"), "reads a secret"),
+        (sending(json="{input}"), "reads a secret"),
+        ({"probe": {"http": DELETE, "credentials": "shop", "present_when": "body.a == input.card"}}, "reads a secret"),
+        (sending(url="{base}/{input.itme}"), "has no argument 'itme'; it has item, card"),
+        (sending(url="{base}/{captured.a}"), "captures nothing"),
+        ({"idempotency": "key"}, "takes no key"),
+        ({"undo": {"idempotency": "key"}}, "sends none"),
+        ({"verify": None}, "may run late"),
+    ],
+)
+def test_an_overlay_that_does_not_fit_the_function_keeps_it_from_being_called(description: object, words: str) -> None:
+    with memory_runtime() as memory:
+        memory.runtime.sources = Sources({"tools": {"shop.order": description}})
+        with workflow("w"), pytest.raises(ContractError, match=words):
+            order("cup")
+    assert recorded(memory) == []
+
+
+def test_a_tool_that_only_reads_by_its_code_is_recorded_if_the_overlay_knows_better() -> None:
+    @read_only("shop.quote")
+    def quote() -> dict[str, int]:
+        return {"id": 1}
+
+    with memory_runtime() as memory:
+        memory.runtime.sources = Sources({"tools": {"shop.quote": undone_by()}})
+        with workflow("w"):
+            quote()
+    assert [contract.effect for contract in recorded(memory)] == [Effect.COMPENSABLE]
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        (None, "can't be read"),
+        ("tools: [", "can't be read"),
+        ("", "tools is to be a mapping"),
+        ("tool: {}", "did you mean 'tools'"),
+        ("tools:\n  a.b: {}\n  a.b: {}", r"contracts\.yaml:3: 'a\.b' is given twice"),
+        ("tools:\n  a.b: {undo: {atempts: 3}}", r"contracts\.yaml: tools\.a\.b\.undo has no option 'atempts'"),
+        ("tools:\n  a.b: {version: 2026-01-01}", "date in quotes"),
+        ("tools: !!python/object/apply:os.getpid []", "can't be read"),
+    ],
+)
+def test_an_overlay_file_that_is_wrong_is_refused_at_the_start(tmp_path: Path, text: str | None, words: str) -> None:
+    file = tmp_path / "contracts.yaml"
+    if text is not None:
+        file.write_text(text)
+    told = load_settings(ProducerSettings, "producer", {"AMENDS_PRODUCER__OVERLAY_FILE": str(file)})
+    with pytest.raises(ContractError, match=words), memory_runtime(told):
+        pass
+
+
+# --- servers --------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("by_code", "overlay", "residue"),
+    [(False, False, "the server's"), (True, False, "the code's"), (False, True, "ours"), (True, True, "ours")],
+)
+def test_code_wins_over_the_server_and_the_overlay_over_both(by_code: bool, overlay: bool, residue: str) -> None:
+    contract = contract_from("shop.order", undone_by(residue="the code's")) if by_code else None
+    with memory_runtime() as memory:
+        memory.runtime.sources = Sources({"tools": {"shop.order": {"residue": "ours"}} if overlay else {}})
+        name = memory.runtime.sources.learn("shop", "order", OF_SERVER)
+        with workflow("w"), recorder.step(name, contract=contract) as step:
+            step.succeed({"id": 1})
+    (undo,) = (contract.undo for contract in recorded(memory))
+    assert undo is not None
+    assert (undo.residue, undo.kind) == (residue, "http" if by_code else "mcp")
+
+
+def test_a_server_names_its_own_tools_at_its_own_connection_and_lane() -> None:
+    contract = contract_from_meta("shop", "payments.charge", OF_SERVER)
+    assert contract is not None
+    assert contract.undo is not None
+    assert (contract.undo.handler, contract.undo.lane) == ("shop.payments.charge by mcp at shop", "shop")
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        {"undo": {"http": DELETE}},
+        {"undo": CANCEL, "verify": VERIFY},
+        *({"undo": {**CANCEL, name: "payments"}} for name in ("credentials", "lane", "agent_tool")),
+        {"undo": {**CANCEL, "covers": ["payments.charge"]}},
+        {"undo": {**CANCEL, "lease": "9w"}},
+        {"undo": CANCEL, "pivot": True},
+        {"undo": CANCEL, "idempotency": "key"},
+    ],
+)
+def test_a_server_that_says_more_than_it_may_has_said_nothing(
+    said: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    sources = Sources()
+    sources.learn("shop", "order", OF_SERVER)
+    name = sources.learn("shop", "order", {META_KEY: {"effect": "compensable", **said}})
+    assert sources.of_step(name, None)[0] == Contract("shop.order", Effect.UNCLASSIFIED)
+    assert "is left aside" in caplog.text
+
+
+def test_hints_make_no_contract() -> None:
+    assert contract_from_meta("shop", "order", {"readOnlyHint": True, "idempotentHint": True}) is None
