@@ -18,6 +18,7 @@ from amends.producers import ProducerSettings, recorder, workflow
 from amends.producers.testing import Memory, memory_runtime
 from amends.schemas.codec import decode_as, encode
 from amends.schemas.contract import ALLOW, DECLARED, RESULT, STRICT, Contract, Effect, Idempotency
+from amends.schemas.encrypted import encrypted_parameters
 from amends.tools import KEY, ContractError, Secret, Undone, compensable, read_only
 from amends.tools.described import contract_from
 from amends.tools.sources import META_KEY, Sources, contract_from_meta
@@ -197,6 +198,24 @@ def test_an_overlay_that_does_not_fit_the_function_keeps_it_from_being_called(de
         with workflow("w"), pytest.raises(ContractError, match=words):
             order("cup")
     assert recorded(memory) == []
+
+
+@pytest.mark.parametrize("description", [{"undo": UNDO}, {"effect": "irreversible"}])
+def test_a_secret_is_not_encrypted_for_an_undo_that_the_overlay_has_taken_away(description: object) -> None:
+    @compensable("shop.pay")
+    def pay(card: Annotated[str, Secret]) -> dict[str, int]:
+        return {"id": 1}
+
+    @pay.undo(arguments={"card": "input.card"})
+    def refund(card: str) -> None: ...
+
+    with memory_runtime() as memory:  # which has no key
+        memory.runtime.sources = Sources({"tools": {"shop.pay": description}})
+        with workflow("w"):
+            pay("4242")
+    assert [encrypted_parameters(contract) for contract in recorded(memory)] == [()]
+    with pytest.raises(ContractError, match="matches no other call"):
+        contract_from("shop.pay", {"undo": {"agent_tool": "shop.refund"}}, over=pay.tool.contract)
 
 
 def test_a_tool_that_only_reads_by_its_code_is_recorded_if_the_overlay_knows_better() -> None:

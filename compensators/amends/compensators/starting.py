@@ -11,6 +11,7 @@ import logging
 import os
 from collections.abc import AsyncIterator, Callable
 
+from amends.compensators.decryption import SETTING
 from amends.compensators.exchange import headers_of, tls_of
 from amends.compensators.inventory import plain_handlers
 from amends.compensators.processes import ModulesBroken, ProcessPool
@@ -21,6 +22,8 @@ from amends.compensators.registry import NoRegistry, Registry
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import KafkaSettings
+from amends.schemas.contract import lane_of
+from amends.schemas.encrypted import encrypted_parameters
 from amends.tools.errors import NoHandler
 from amends.tools.registry import HandlerRegistry
 from amends.tools.request import MCP
@@ -68,6 +71,11 @@ def lanes_to_serve(kafka: KafkaSettings, settings: CompensatorSettings, tools: H
                 f"{', '.join(tools.lanes) or 'none'}): name the modules that declare its tools, or the connections of "
                 "its requests (AMENDS_COMPENSATOR__CONNECTIONS__…)"
             )
+    needing = [tool.name for tool in tools if encrypted_parameters(tool.contract) and lane_of(tool.contract) in lanes]
+    if needing and settings.decryption_keys is None:
+        raise SettingsWrong(
+            f"the undo of {', '.join(needing)} reads a secret, and there is no key to open it with: set {SETTING}"
+        )
     return lanes
 
 

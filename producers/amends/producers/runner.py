@@ -264,6 +264,7 @@ def call_of(bound: BoundCall, scope: Scope) -> Call:
     tool, options = bound.tool, bound.options
     scope.secrets.update(bound.secrets)
     contract, contract_bytes = scope.terms.sources.of_tool(tool)
+    by_code = contract.undo is not None and contract.undo.kind == PYTHON  # else the overlay may have replaced it
     return Call(
         contract=contract,
         contract_bytes=contract_bytes,
@@ -272,7 +273,7 @@ def call_of(bound: BoundCall, scope: Scope) -> Call:
         repeatable=options.repeatable,
         after=options.after,
         secrets=scope.secrets,
-        resolver=tool.resolve if contract.undo is None or contract.undo.kind == PYTHON else None,
+        resolver=tool.resolve if by_code else None,
         capture=tool.capture,
         preflight=tool.preflight,
         tool_call_id=options.tool_call_id,
@@ -280,6 +281,7 @@ def call_of(bound: BoundCall, scope: Scope) -> Call:
         unrecorded=bound.unrecorded,
         unset=bound.unset,
         rebuilder=tool.shape.result,
+        to_encrypt=bound.to_encrypt if by_code else None,
     )
 
 

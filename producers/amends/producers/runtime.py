@@ -10,6 +10,7 @@ import threading
 import weakref
 from collections.abc import Callable
 
+from amends.producers.encryption import Encrypter
 from amends.producers.heartbeat import Heart
 from amends.producers.ledger import Ledger
 from amends.producers.overlay_file import read_overlay
@@ -36,6 +37,9 @@ class Runtime:
     def __init__(self, settings: ProducerSettings, ledger: Ledger | Callable[[], Ledger]) -> None:
         self.settings = settings
         self.preflight: Preflight | None = None
+        self.encrypter = (
+            None if settings.encryption_key is None else Encrypter(settings.encryption_key.get_secret_value())
+        )
         overlay_file = None if settings.mode == "off" else settings.overlay_file
         self.sources = Sources() if overlay_file is None else Sources(read_overlay(overlay_file), str(overlay_file))
         self._given = ledger

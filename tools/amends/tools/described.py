@@ -17,6 +17,7 @@ from amends.schemas.contract import (
     COMPARE,
     DECLARED,
     PLAIN,
+    REQUESTS,
     RESULT,
     STRICT,
     CallTerms,
@@ -28,6 +29,7 @@ from amends.schemas.contract import (
     VerifyTerms,
     lane_of,
 )
+from amends.schemas.encrypted import ENCRYPTED
 from amends.tools.checks import UNDOABLE
 from amends.tools.declaration import NO_RESEND
 from amends.tools.errors import ContractError
@@ -102,9 +104,9 @@ def contract_from(
     contract = _with_call(where, below, effect, _options(where, said, tuple(ToolOptions.__annotations__)), shape)
     contract = _with_undo(where, contract, said)
     contract = _with_probe(where, contract, said)
-    contract = _with_verify(where, contract, said)
+    contract = _finished(_with_verify(where, contract, said))
     _check_whole(where, contract, said, shape)
-    return _finished(contract)
+    return contract
 
 
 def _as_json(where: str, description: object) -> Any:
@@ -259,6 +261,8 @@ def _check_whole(where: str, contract: Contract, said: Mapping[str, Any], shape:
             f"{where}.undo: with natural idempotency it may run late, over what somebody else wrote since. Add a "
             "`verify`, or say `commutes: true` if its order with others' changes does not matter."
         )
+    if undo is not None and ENCRYPTED in contract.attributes and (undo.agent_tool or undo.covers):
+        raise ContractError(f"{where}.undo reads a secret, which matches no other call: no `agent_tool`, no `covers`.")
     if contract.probe is not None and not is_lane(lane_of(contract)):
         raise ContractError(f"{where}.probe comes by the lane {lane_of(contract)!r}, which no topic can be called by.")
     for text in said.get("resources", ()):
@@ -287,10 +291,14 @@ def _check_reads(where: str, text: str, contract: Contract, shape: Shape | None)
 
 
 def _finished(contract: Contract) -> Contract:
-    attributes = {name: value for name, value in contract.attributes.items() if name != DECLARED}
-    if contract.undo is not None and contract.undo.kind != PYTHON:
-        attributes.pop(WHOLE_STEP, None)
+    """Return it with the attributes that are true of its handlers now."""
+    undo = contract.undo
+    of_undo_in_code = () if undo is not None and undo.kind == PYTHON else (WHOLE_STEP, ENCRYPTED)
+    attributes = {k: v for k, v in contract.attributes.items() if k not in (DECLARED, REQUESTS, *of_undo_in_code)}
+    if any(terms is not None and terms.kind != PYTHON for terms in (undo, contract.probe, contract.verify)):
+        attributes[REQUESTS] = "yes"
+    if undo is not None and undo.kind != PYTHON:
         attributes.setdefault(NO_RESEND, "its compensator may have no code of it")
-    if contract.undo is None and contract.effect in UNDOABLE:
+    if undo is None and contract.effect in UNDOABLE:
         return replace(contract, effect=Effect.UNCLASSIFIED, attributes={**attributes, DECLARED: contract.effect.value})
     return replace(contract, attributes=attributes)
