@@ -118,6 +118,7 @@ def test_an_undo_in_code_is_verified_by_a_request(whole: Whole, remote: Remote) 
 
 
 ALREADY = {"already_undone_when": {"status": 400, "if": "body.code == 'cancelled'"}}
+PAGE: dict[str, Any] = {"body": b"<html>", "content_type": "text/html"}
 REPLIES = {
     "200": ({}, reply(200, {}), "UNDONE"),
     "404": ({}, reply(404), "UNKNOWN"),
@@ -133,8 +134,31 @@ REPLIES = {
     "500": ({"refused_when": "body.failed"}, reply(500, {"failed": True}), "UNKNOWN"),
     "503": ({}, reply(503, retry_after="0"), "UNKNOWN"),
     "a redirect": ({}, reply(307, location="/v1/elsewhere"), "UNKNOWN"),
-    "a login page": ({}, reply(200, body=b"<html>", content_type="text/html"), "UNKNOWN"),
+    "a login page": ({}, reply(200, **PAGE), "UNKNOWN"),
     "an error in a 200": ({}, reply(200, {"status": "error"}), "UNKNOWN"),
+    "a login page for a declared 200": ({"undone_when": 200}, reply(200, **PAGE), "UNKNOWN"),
+    "a gateway's page for a declared 404": ({"already_undone_when": 404}, reply(404, **PAGE), "UNKNOWN"),
+    "not ok": ({}, reply(200, {"ok": False}), "UNKNOWN"),
+    "no success": ({}, reply(200, {"Success": False}), "UNKNOWN"),
+    "false": ({}, reply(200, False), "UNKNOWN"),
+    "errors": ({}, reply(200, {"data": None, "errors": [{"message": "no"}]}), "UNKNOWN"),
+    "an error of a batch": ({}, reply(200, [{"error": {"code": -32000}}]), "UNKNOWN"),
+    "no errors": ({}, reply(200, {"ok": True, "error": None, "errors": [], "status": "canceled"}), "UNDONE"),
+    "a refund that failed": ({}, reply(200, {"status": "failed"}), "UNKNOWN"),
+    "a refund that is pending": ({}, reply(201, {"status": "PENDING"}), "UNKNOWN"),
+    "a doubt that is declared": (
+        {"undone_when": "body.status == 'failed'"},
+        reply(200, {"status": "failed"}),
+        "UNDONE",
+    ),
+    "no JSON": ({}, reply(200, body=b"<Fault/>", content_type="text/xml"), "UNKNOWN"),
+    "no JSON that is declared": ({"undone_when": 200}, reply(200, body=b"OK", content_type="text/plain"), "UNDONE"),
+    "an empty 200": ({}, reply(200), "UNDONE"),
+    "an empty 200 in chunks": ({}, b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "UNDONE"),
+    "a 204 without a length": ({}, b"HTTP/1.1 204 No Content\r\n\r\n", "UNDONE"),
+    "half the headers": ({}, b"HTTP/1.1 200 OK\r\nContent-Ty", "UNKNOWN"),
+    "half a body without a length": ({}, b'HTTP/1.0 200 OK\r\n\r\n{"ok": fal', "UNKNOWN"),
+    "half a chunk": ({}, b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n", "UNKNOWN"),
     "a 200 that is not the declared one": ({"undone_when": "body.ok"}, reply(200, {"ok": False}), "UNKNOWN"),
     "two meanings": ({"undone_when": 200, "refused_when": "body.no"}, reply(200, {"no": True}), "UNKNOWN"),
     "a lost connection": ({}, b"", "UNKNOWN"),

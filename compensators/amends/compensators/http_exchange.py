@@ -50,4 +50,7 @@ def exchanged(connection: Connection, message: HttpMessage, send_by_ms: int, end
     try:
         return Reply(response.status, body_of(data.decode("utf-8-sig"), connection, credentials))
     except (ValueError, RecursionError):
-        return Reply(response.status, is_page=bool(data) and response.headers.get_content_type() == "text/html")
+        is_page = bool(data) and response.headers.get_content_type() == "text/html"
+        # Where only the end of the connection ends the body, nobody can tell none from one that was lost.
+        is_empty = not data.strip() and (response.length == 0 or response.chunked)
+        return Reply(response.status, is_page=is_page, is_unread=not is_empty)

@@ -1,7 +1,7 @@
 """What the reply to a request means, in the answers that handlers give. Pure.
 
     the reply                                       to an undo      to a probe or a verify
-    is a case of one meaning of the contract        that            that
+    is a case of one meaning, and no page of HTML   that            that
     is a case of two, or there is none              unknown         unknown
     nothing was sent; 401, 403, 407, 429            not undone      unknown
     202                                             accepted        unknown
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 from amends.compensators.filling import found_by
 from amends.schemas.payload import contains_not_kept
@@ -26,6 +26,7 @@ from amends.tools.resolve import MISSING, reads_of
 from amends.tools.returned import reported_error
 
 _SUCCESSES = (200, 201, 204, OK)
+_NOT_DONE = ("failed", "failure", "fail", "pending", "queued", "processing", "requires_action")
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +34,7 @@ class Reply:
     status: int | str
     body: Any = None  # None: there is none that can be read
     is_page: bool = False  # for people: what a login or a proxy answers in the remote's place
+    is_unread: bool = False  # there is a body that is no JSON, or there may have been one: it may say anything
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,11 +77,27 @@ def answer_to(role: Role, request: Request, exchange: Exchange, root: Mapping[st
 
 
 def _is_plain_success(reply: Reply) -> bool:
-    return reply.status in _SUCCESSES and not reply.is_page and reported_error(reply.body) is None
+    return reply.status in _SUCCESSES and not reply.is_unread and not _casts_doubt(reply.body)
+
+
+def _casts_doubt(body: object) -> bool:
+    """Many remotes answer 200 whatever happened. No code stands between that would raise, so their usual forms are
+    known here. One that is taken amiss costs a question, and `undone_when` ends that."""
+    if isinstance(body, list):
+        return any(_casts_doubt(part) for part in cast("list[object]", body) if isinstance(part, dict))
+    if not isinstance(body, dict):
+        return body is False
+    fields = {name.lower(): value for name, value in cast("dict[str, object]", body).items()}
+    return (
+        reported_error(cast("object", body)) is not None
+        or any(fields.get(name) for name in ("error", "errors"))
+        or any(fields.get(name) is False for name in ("ok", "success"))
+        or str(fields.get("status")).lower() in _NOT_DONE
+    )
 
 
 def _holds(case: Case, reply: Reply, root: Mapping[str, Any]) -> bool:
-    if reply.status not in (_SUCCESSES if case.status is None else (case.status,)):
+    if reply.is_page or reply.status not in (_SUCCESSES if case.status is None else (case.status,)):
         return False
     if not case.condition:
         return True
