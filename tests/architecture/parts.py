@@ -80,6 +80,7 @@ PURE = (
     "amends.processors.workflow",
     "amends.compensators.attempt",
     "amends.compensators.comparing",
+    "amends.compensators.conditions",
     "amends.compensators.connections",
     "amends.compensators.decide",
     "amends.compensators.effects",

@@ -22,7 +22,7 @@ from amends.compensators.connections import Connection
 from amends.compensators.exchange import REPLY_BYTES_MAX
 from amends.compensators.filling import HttpMessage, Unfit, http_message
 from amends.compensators.inventory import missing_handlers
-from amends.compensators.replies import NoReply, NotSent, Reply
+from amends.compensators.replies import NoReply, NotSent, Reply, answer_to
 from amends.compensators.settings import CompensatorSettings
 from amends.compensators.starting import started_processes
 from amends.console.configuration import in_force
@@ -32,8 +32,9 @@ from amends.producers import default_runtime, recorder
 from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import ACCEPTED, Decision, Resolution, UndoEvent
-from amends.tools import HandlerRegistry, compensable, unclassified
+from amends.tools import Absent, HandlerRegistry, Role, Unknown, compensable, unclassified
 from amends.tools.described import contract_from
+from amends.tools.request import request_of
 from amends.tools.sources import Sources
 
 DELETE = {"method": "DELETE", "url": "{base}/orders/{output.id}"}
@@ -235,6 +236,34 @@ def test_a_probe_finds_out_what_became_of_a_call_and_brings_what_its_undo_needs(
     assert remote.requests[0].startswith("GET /v1/orders?ref=")
     assert [request for request in remote.requests if not request.startswith("GET")] == undos
     assert whole.end() == (["TURNED", "unknown"] if decision is Decision.UNKNOWN else ["COMPENSATED"])
+
+
+@pytest.mark.parametrize(
+    ("condition", "body", "expected"),
+    [
+        ("body.orders[0].state != 'open'", {"orders": []}, False),
+        ("body.orders[0].state != 'open'", {"orders": [{"status": "open"}]}, False),
+        ("body.orders[0].state != 'open'", {"orders": [{"state": "closed"}]}, True),
+        ("body[0] == `null`", {"message": "try later"}, False),
+        ("body[0] == `null`", [], True),
+        ("!(body[?ref == 'a'])", {"message": "try later"}, False),
+        ("!(body[?ref == 'a'])", [{"reference": "a"}], False),
+        ("!(body[?ref == 'a'])", [{"ref": "b"}], True),
+        ("!(body[?ref == 'a'])", [], True),
+        ("length(body[?ref == input.ref]) == `0`", [{"ref": "a"}], False),  # in a filter, `input` is the item's
+        ("body[?ref == 'a']", [{}, {"ref": "a"}], True),
+        ("!contains(body[*].ref, input.ref)", [{"reference": "a"}], False),
+        ("!contains(body[].ref, input.ref)", [{"ref": "b"}], True),
+        ("!(body.*.ref)", "try later", False),
+        ("!(body.left > `0`)", {"left": None}, False),
+        ("body | state != 'open'", {"else": 1}, False),
+        ("body.refund == `null`", {"refund": None}, True),
+    ],
+)
+def test_no_condition_holds_of_a_reply_that_lacks_what_it_reads(condition: str, body: object, expected: bool) -> None:
+    request = request_of("probe", Role.PROBE, {"http": DELETE, "absent_when": condition})
+    answer = answer_to(Role.PROBE, request, Reply(200, body), {"input": {"ref": "a"}})
+    assert isinstance(answer, Absent if expected else Unknown)
 
 
 def test_a_person_can_give_a_request_other_values(whole: Whole, remote: Remote) -> None:

@@ -17,12 +17,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, cast
 
+from amends.compensators.conditions import holds
 from amends.compensators.filling import found_by
-from amends.schemas.payload import contains_not_kept
 from amends.tools.answers import Absent, Accepted, AlreadyUndone, NotUndone, Present, StillThere, Undone, Unknown
 from amends.tools.handlers import Role
 from amends.tools.request import BODY, OK, TURNED_AWAY, Case, Request
-from amends.tools.resolve import MISSING, reads_of
+from amends.tools.resolve import MISSING
 from amends.tools.returned import reported_error
 
 _SUCCESSES = (200, 201, 204, OK)
@@ -99,24 +99,7 @@ def _casts_doubt(body: object) -> bool:
 def _holds(case: Case, reply: Reply, root: Mapping[str, Any]) -> bool:
     if reply.is_page or reply.status not in (_SUCCESSES if case.status is None else (case.status,)):
         return False
-    if not case.condition:
-        return True
-    if not all(_is_there(root, path) for path in reads_of(case.condition)):
-        return False
-    found = found_by(case.condition, root)
-    return found is not None and found is not False and found not in ("", [], {})
-
-
-def _is_there(found: Any, path: tuple[str, ...]) -> bool:
-    """To JMESPath what is missing is null, and `body.state != 'open'` would hold of any reply that is about something
-    else. A null that stands there is a value."""
-    if found[path[0]] is None:
-        return False
-    for name in path:
-        if not isinstance(found, dict) or name not in found:
-            return False
-        found = found[name]
-    return not contains_not_kept(found)
+    return not case.condition or holds(case.condition, root)
 
 
 def _meant(meaning: str, evidence: str, request: Request, root: Mapping[str, Any]) -> Said:

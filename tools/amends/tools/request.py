@@ -48,6 +48,7 @@ CONNECTION_NAME = re.compile(r"[a-z0-9]+(?:_[a-z0-9]+)*")
 
 _METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
 _PLACE = re.compile(r"\{\{|\}\}|\{([^{}]+)\}|[{}]")
+_PLACE_IN_CONDITION = re.compile(rf"\{{(?:{'|'.join((KEY_PLACE, *ROOTS))})(?:\.[^{{}}:]*)?\}}")
 _PATH = re.compile(r"(?:/[A-Za-z0-9._~!$&'()*+,=:@-]+)*/?")
 _HEADER = re.compile(r"[A-Za-z][A-Za-z0-9-]*")
 _STEERS = re.compile(
@@ -222,14 +223,23 @@ def _cases(where: str, kind: str, meaning: str, given: object) -> tuple[Case, ..
 
 def _case(where: str, kind: str, meaning: str, given: object) -> Case:
     if isinstance(given, str):
-        return Case(None, checked_expression(where, given, (BODY, *ROOTS)))
+        return Case(None, _condition(where, given))
     said = {"status": given} if isinstance(given, int) else mapping_of(where, given, ("status", "if"))
     status = said.get("status")
     if kind == MCP and (status not in (OK, ERROR) or (status == ERROR and "if" not in said)):
         raise ContractError(f'{where}: the status of an MCP tool is "ok", or "error" with an `if` that says which.')
     if kind == HTTP and not _may_mean(status, meaning):
         raise ContractError(f"{where}: the status {status!r} can't prove that; what is not listed stays unknown.")
-    return Case(status, checked_expression(where, said["if"], (BODY, *ROOTS)) if "if" in said else "")
+    return Case(status, _condition(where, said["if"]) if "if" in said else "")
+
+
+def _condition(where: str, given: object) -> str:
+    text = checked_expression(where, given, (BODY, *ROOTS))
+    if place := _PLACE_IN_CONDITION.search(text):
+        raise ContractError(f"{where}: a condition is no template, and {place[0]} would be compared as it stands.")
+    if all(path[0] != BODY for path in reads_of(text)):
+        raise ContractError(f"{where}: {text!r} does not read `{BODY}`, so it says nothing of a reply.")
+    return text
 
 
 def _may_mean(status: object, meaning: str) -> bool:
