@@ -285,6 +285,36 @@ def test_no_value_leaves_its_place_in_the_path(value: object) -> None:
         http_message({"method": "GET", "url": "/orders/{input.a}/x"}, {"input.a": value})
 
 
+@pytest.mark.parametrize(
+    ("http", "value"),
+    [
+        ({"query": {"id": "{output.id}"}}, ""),
+        ({"query": {"q": "id:{output.id}"}}, " "),
+        ({"headers": {"Account": "{output.id}"}}, ""),
+        ({"json": {"amount": "{output.id}"}}, float("nan")),
+        ({"form": {"id": "{output.id}"}}, float(2**53 + 1)),
+        (DELETE, False),
+    ],
+)
+def test_nothing_is_sent_with_a_value_that_names_all_things_or_another(
+    whole: Whole, remote: Remote, http: dict[str, Any], value: object
+) -> None:
+    overlay(undo={**UNDO, "http": {**DELETE, "url": "{base}/orders", **http}})
+    fail(whole, value)
+    assert (remote.requests, whole.end()[0]) == ([], "TURNED")
+
+
+def test_a_whole_number_is_written_as_one_and_a_body_may_put_back_an_empty_text() -> None:
+    template = {
+        "method": "PUT",
+        "url": "/{input.a}",
+        "query": {"b": "{input.b}", "c": True},
+        "form": {"d": "{input.d}"},
+    }
+    message = http_message(template, {"input.a": 7.0, "input.b": 12.5, "input.d": ""})
+    assert (message.target, message.body) == ("/7?b=12.5&c=true", b"d=")
+
+
 def test_values_are_escaped_and_break_no_header() -> None:
     template = {"method": "GET", "url": "/{input.a}", "query": {"q": "{input.a}"}}
     escaped = "a%2Fb%3Fc%23%40%20%C3%A9%0D%0A..x"

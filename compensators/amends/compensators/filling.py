@@ -25,6 +25,8 @@ _ESCAPE = re.compile(r"%(?:25)*([0-9A-Fa-f]{2})")
 _CLIMBS = re.compile(r"(?:^|[/\\])\s*\.[.\s]*(?:$|[/\\;?#\x00])")
 _LINE = re.compile(r"[\x20-\x7e]*")
 
+_WHOLE_END = 2**53  # from here on a float has lost digits
+
 
 class Unfit(Exception):  # noqa: N818 - what it is
     """The request can't be made of what was recorded. No value is in the message."""
@@ -60,9 +62,11 @@ def values_of(request: Request, known: Mapping[str, Any], root: Mapping[str, Any
         if value is None or contains_not_kept(value):
             raise Unfit(f"{{{text}}} finds nothing in what was recorded")
     try:
-        return cast("dict[str, Any]", to_jsonable_python(values))
+        jsonable = cast("dict[str, Any]", to_jsonable_python(values))
+        json.dumps(jsonable, allow_nan=False)
     except ValueError:
         raise Unfit("a value that was recorded has no form in JSON") from None
+    return jsonable
 
 
 def filled(template: object, values: Mapping[str, Any]) -> Any:
@@ -83,8 +87,8 @@ def http_message(template: Mapping[str, Any], values: Mapping[str, Any]) -> Http
     # Servers and proxies unescape before they resolve, some of them twice.
     if _CLIMBS.search(_ESCAPE.sub(lambda found: chr(int(found[1], 16)), path)):
         raise Unfit("a value would leave the path of the URL")
-    query = _encoded(filled(template.get("query", {}), values))
-    headers = {name.lower(): _text(name, value) for name, value in filled(template.get("headers", {}), values).items()}
+    query = _encoded(_naming(template.get("query", {}), values))
+    headers = {name.lower(): text for name, text in _naming(template.get("headers", {}), values).items()}
     if not all(_LINE.fullmatch(value) for value in headers.values()):
         raise Unfit("a value can't stand in a header")
     body = None
@@ -100,13 +104,32 @@ def http_message(template: Mapping[str, Any], values: Mapping[str, Any]) -> Http
 def _text(name: str, value: object) -> str:
     if not isinstance(value, str | int | float):
         raise Unfit(f"{name} is a {type(value).__name__}, where a text or a number is wanted")
+    if isinstance(value, float) and abs(value) >= _WHOLE_END:
+        raise Unfit(f"{name} is a number whose last digits are lost")
+    if isinstance(value, float) and value.is_integer():  # as protobuf and some models give an id: no remote knows 7.0
+        return str(int(value))
     return value if isinstance(value, str) else json.dumps(value)
 
 
-def _segment(name: str, value: object) -> str:
+def _name(name: str, value: object) -> str:
+    """Return a value that says which thing is meant."""
     text = _text(name, value)
-    if not text.strip("/\\ "):
-        raise Unfit(f"{name} is empty: the URL would be that of all things, not of one")
+    if not text.strip():
+        raise Unfit(f"{name} is empty: the request would be about all things, not about one")
+    return text
+
+
+def _naming(fields: Mapping[str, object], values: Mapping[str, Any]) -> dict[str, str]:
+    return {
+        name: substituted(_text(name, template), lambda text: _name(text, values[text]))
+        for name, template in fields.items()
+    }
+
+
+def _segment(name: str, value: object) -> str:
+    text = _name(name, value)
+    if isinstance(value, bool) or not text.strip("/\\ "):
+        raise Unfit(f"{name} names nothing that a path could lead to")
     return _escaped(text)
 
 
