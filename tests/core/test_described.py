@@ -221,6 +221,15 @@ def test_a_secret_is_not_encrypted_for_an_undo_that_the_overlay_has_taken_away(d
         contract_from("shop.pay", {"undo": {"agent_tool": "shop.refund"}}, over=pay.tool.contract)
 
 
+def test_an_undo_does_not_cease_to_cover_others_in_silence() -> None:
+    covering = contract_from("shop.order", undone_by(covers=["shop.add"]))
+    with pytest.raises(ContractError, match=r"replaces one that covers shop\.add"):
+        contract_from("shop.order", undone_by(), over=covering)
+    with pytest.raises(ContractError, match="only where it reads one id"):
+        contract_from("shop.order", undone_by(http={**DELETE, "json": "{input.item}"}, covers=["shop.add"]))
+    assert contract_from("shop.order", undone_by(covers=[]), over=covering) == contract_from("shop.order", undone_by())
+
+
 def test_a_tool_that_only_reads_by_its_code_is_recorded_if_the_overlay_knows_better() -> None:
     @read_only("shop.quote")
     def quote() -> dict[str, int]:

@@ -118,6 +118,26 @@ def test_an_undo_in_code_is_verified_by_a_request(whole: Whole, remote: Remote) 
     assert (whole.end(), cancelled, remote.requests) == (["COMPENSATED"], [7], ["GET /v1/orders/7"])
 
 
+def test_what_the_agent_has_undone_itself_is_not_undone_again_by_a_request_in_place_of_the_code(
+    whole: Whole, remote: Remote
+) -> None:
+    @compensable("shop.order")
+    def order() -> dict[str, str]:
+        return {"id": "order_123"}
+
+    @order.undo(arguments={"id": "output.id"}, agent_tool="shop.cancel")
+    def undo(id: str) -> None: ...
+
+    @unclassified("shop.cancel")
+    def cancel(id: str) -> None: ...
+
+    overlay(undo=UNDO)
+    with whole.failing():
+        cancel(order()["id"])
+    whole.work(60)
+    assert (whole.end(), remote.requests) == (["COMPENSATED"], [])
+
+
 ALREADY = {"already_undone_when": {"status": 400, "if": "body.code == 'cancelled'"}}
 PAGE: dict[str, Any] = {"body": b"<html>", "content_type": "text/html"}
 REPLIES = {

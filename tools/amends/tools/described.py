@@ -2,7 +2,8 @@
 
 Options are those of the decorators, with their rules (`options`). What is said wins, option by option; what is not
 said stays. A handler that is given as a request takes the place of the one before as a whole, and an undo takes its
-verify and its comparison with it: they were about another undo. `null` takes a handler away.
+verify and its comparison with it: they were about another undo. Its `agent_tool` stays.
+`null` takes a handler away.
 """
 
 from __future__ import annotations
@@ -205,6 +206,7 @@ def _with_undo(where: str, contract: Contract, described: Mapping[str, Any]) -> 
     options = _options(where, {**beside, **said}, _OPTIONS[Role.UNDO])
     if _is_request(said, Role.UNDO) or contract.undo is None:
         request, fields = _requested(where, Role.UNDO, said, without)
+        options = _beside_others(where, contract.undo, request, options)
         terms = _undo_terms(where, contract.tool_name, options, sends_key=KEY_PLACE in request.places)
         arguments = {text: text for text in request.places if text != KEY_PLACE}
         later = terms.answers_later or "accepted_when" in request.cases
@@ -212,6 +214,15 @@ def _with_undo(where: str, contract: Contract, described: Mapping[str, Any]) -> 
     options.setdefault("lane", contract.undo.lane)
     terms = _undo_terms(where, contract.tool_name, options, sends_key=contract.undo.idempotency is Idempotency.KEY)
     return replace(contract, undo=_taken(contract.undo, terms, options))
+
+
+def _beside_others(where: str, before: UndoTerms | None, request: Request, options: Any) -> Any:
+    """Return the options of a request, with what else undoes the same: where that is lost, it is undone twice."""
+    if before is not None and before.covers and "covers" not in options:
+        raise ContractError(f"{where} replaces one that covers {', '.join(before.covers)}: say `covers`, if only [].")
+    if options.get("covers") and len(set(request.places) - {KEY_PLACE}) > 1:
+        raise ContractError(f"{where}.covers: other calls are matched with a request only where it reads one id.")
+    return options if before is None else {"agent_tool": before.agent_tool, **options}
 
 
 def _undo_terms(where: str, name: str, options: Any, *, sends_key: bool) -> UndoTerms:
