@@ -26,6 +26,7 @@ from amends.tools.sources import META_KEY, Sources, contract_from_meta
 DELETE = {"method": "DELETE", "url": "{base}/orders/{output.id}"}
 UNDO = {"http": DELETE, "credentials": "shop"}
 VERIFY = {"http": {**DELETE, "method": "GET"}, "undone_when": 404}
+BY_KEY = {"method": "GET", "url": "{base}/orders/{key}"}
 CANCEL = {"mcp": {"tool": "cancel", "arguments": {"id": "{output.id}"}}}
 OF_SERVER = {META_KEY: {"effect": "compensable", "undo": CANCEL, "residue": "the server's"}}
 
@@ -99,6 +100,7 @@ def test_data_says_what_the_decorators_say_by_the_same_words() -> None:
         ({**undone_by(), "probe": {"http": DELETE}}, "does not say what a reply means"),
         (undone_by(idempotency="natural"), "Add a `verify`, or say `commutes: true`"),
         (undone_by(idempotency="key"), "sends none"),
+        ({**undone_by(), "verify": {"http": BY_KEY, "still_there_when": 404}}, "the undo sends none"),
         (undone_by(**CANCEL), "one request"),
         (undone_by(undone_when="status == `200`"), "must start from one of body"),
         (undone_by(undone_when="!body.open[?ref == '{key}']"), "no template"),
@@ -192,6 +194,7 @@ def test_an_undo_that_is_replaced_or_ruled_out_takes_its_verify_with_it() -> Non
         (sending(url="{base}/{captured.a}"), "captures nothing"),
         ({"idempotency": "key"}, "takes no key"),
         ({"undo": {"idempotency": "key"}}, "sends none"),
+        ({"probe": {"http": BY_KEY, "credentials": "shop", "absent_when": 404}}, "asks by {key}"),
         ({"verify": None}, "may run late"),
     ],
 )

@@ -281,10 +281,26 @@ def _check_whole(where: str, contract: Contract, said: Mapping[str, Any], shape:
     if said.get("accepted_when"):
         text = checked_expression(f"{where}.accepted_when", said["accepted_when"], ("input", "output"))
         _check_reads(f"{where}.accepted_when", text, contract, shape)
-    for role, terms in ((Role.UNDO, undo), (Role.PROBE, contract.probe), (Role.VERIFY, contract.verify)):
-        if terms is not None and terms.kind in (HTTP, MCP) and role in said:
-            for text in request_of(where, role, json.loads(terms.specification or b"{}")).expressions:
-                _check_reads(f"{where}.{role}", text, contract, shape)
+    requests = requests_of(where, contract)
+    for role, request in requests.items():
+        for text in request.expressions if role in said else ():
+            _check_reads(f"{where}.{role}", text, contract, shape)
+    # Who asks by a key that was never sent finds nothing: the call is taken for absent, the undo is sent again.
+    by_key = {role for role, request in requests.items() if KEY_PLACE in request.places}
+    if Role.PROBE in by_key and shape is not None and shape.key_name is None:
+        raise ContractError(f"{where}.probe asks by {{key}}, but {shape.location} sends none.")
+    if Role.VERIFY in by_key and Role.UNDO in requests.keys() - by_key:
+        raise ContractError(f"{where}.verify asks by {{key}}, which is the undo's, but the undo sends none.")
+
+
+def requests_of(where: str, contract: Contract) -> dict[Role, Request]:
+    """Return those of a contract's handlers that are requests. Raises ContractError."""
+    handlers = {Role.UNDO: contract.undo, Role.PROBE: contract.probe, Role.VERIFY: contract.verify}
+    return {
+        role: request_of(where, role, json.loads(terms.specification or b"{}"))
+        for role, terms in handlers.items()
+        if terms is not None and terms.kind in (HTTP, MCP)
+    }
 
 
 def _check_reads(where: str, text: str, contract: Contract, shape: Shape | None) -> None:
