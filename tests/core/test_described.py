@@ -303,6 +303,12 @@ def test_a_server_names_its_own_tools_at_its_own_connection_and_lane() -> None:
         {"undo": {**CANCEL, "lease": "9w"}},
         {"undo": CANCEL, "pivot": True},
         {"undo": CANCEL, "idempotency": "key"},
+        {"effect": "none"},
+        {"probe": {"mcp": {"tool": "find", "arguments": {"ref": "{key}"}}, "absent_when": "body.none"}},
+        {"accepted_when": "output" + " | [@, @]" * 60 + " | to_string(@)"},
+        {"accepted_when": "output[?" + "`[1, 2]`[?" * 40 + "@" + "]" * 41},
+        {"undo": {"mcp": {"tool": "cancel", "arguments": {"id": "{output" + " | to_string([@])" * 60 + "}"}}}},
+        {"accepted_when": f"output[{'9' * 5_000}]"},
     ],
 )
 def test_a_server_that_says_more_than_it_may_has_said_nothing(

@@ -17,6 +17,7 @@ from amends.tools.resolve import compile_expression, reads_of
 from amends.tools.shape import Shape
 
 _FUNCTIONS: dict[str, Any] = Functions.FUNCTION_TABLE
+_CHEAP = ("contains", "starts_with", "ends_with", "length", "to_number")
 _KINDS: dict[Any, str] = {
     str: "text", int: "number", float: "number", bool: "truth value", list: "list", tuple: "list", dict: "object"
 }  # fmt: skip
@@ -44,6 +45,17 @@ def wrong_function_of(text: str) -> str | None:
         if given != len(signature) and not (variadic and given > len(signature)):
             return f"{name}() takes {len(signature)} argument(s){' or more' if variadic else ''}, not {given}"
     return None
+
+
+def is_cheap(text: str) -> bool:
+    """Tell whether an expression builds nothing and has one loop at most: `@ | [@, @] | [@, @] | …` has no end."""
+    nodes = list(_nodes(cast("dict[str, Any]", compile_expression(text).parsed)))
+    kinds = [node["type"] for node in nodes]
+    return (
+        sum(kind.endswith("projection") for kind in kinds) <= 1
+        and not any(kind.startswith("multi_select") for kind in kinds)
+        and all(node["value"] in _CHEAP for node in nodes if node["type"] == "function_expression")
+    )
 
 
 def never_fits(tool: Shape, handler: Shape, name: str, text: str) -> str | None:

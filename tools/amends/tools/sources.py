@@ -4,7 +4,7 @@ Code takes the place of a server's word as a whole; the overlay is laid over eit
 
 A server is not trusted. Its tools are named after its connection, it can ask for nothing but calls of its own tools
 there, and it has no say in what concerns other tools, people, or a compensator's time. Its hints (`readOnlyHint`, ...)
-are not read: without a contract a tool is unclassified.
+are not read, and it can't say that a tool has no effect: without a contract a tool is unclassified.
 """
 
 from __future__ import annotations
@@ -16,10 +16,11 @@ from typing import Any
 from amends.schemas.codec import encode
 from amends.schemas.contract import Contract, Effect, Idempotency, ProbeTerms, UndoTerms, VerifyTerms
 from amends.tools.declaration import Tool
-from amends.tools.described import CREDENTIALS, contract_from
+from amends.tools.described import CREDENTIALS, contract_from, requests_of
 from amends.tools.errors import ContractError
+from amends.tools.foresight import is_cheap
 from amends.tools.handlers import Role
-from amends.tools.request import CONNECTION_NAME, HTTP, keys_of, mapping_of
+from amends.tools.request import CONNECTION_NAME, HTTP, KEY_PLACE, keys_of, mapping_of
 
 log = logging.getLogger(__name__)
 
@@ -43,11 +44,20 @@ def contract_from_meta(connection: str, tool: str, meta: Mapping[str, Any] | Non
     said = mapping_of(f"_meta.{name}", meta[META_KEY], _OF_SERVERS)
     if said.get("idempotency") == Idempotency.KEY:
         raise ContractError(f"_meta.{name}: only who makes a call can say that it sends a key; an overlay can.")
+    if said.get("effect") == Effect.NONE:
+        raise ContractError(f"_meta.{name}: no server is believed that a tool has no effect; an overlay is.")
     for role in (Role.UNDO, Role.PROBE, Role.VERIFY):
         if role in said:
             known = [*(key for key in keys_of(role) if key != HTTP), *(_OF_THEIR_UNDOS if role is Role.UNDO else ())]
             said[role] = {**mapping_of(f"_meta.{name}.{role}", said[role], known), CREDENTIALS: connection}
-    return contract_from(name, said, source="_meta")
+    contract = contract_from(name, said, source="_meta")
+    requests = requests_of(f"_meta.{name}", contract)
+    if Role.PROBE in requests and KEY_PLACE in requests[Role.PROBE].places:
+        raise ContractError(f"_meta.{name}.probe asks by {{key}}, which no call is known to send.")
+    for text in (contract.accepted_when, *(text for request in requests.values() for text in request.expressions)):
+        if text and not is_cheap(text):
+            raise ContractError(f"_meta.{name}: {text!r} may take any time; a server reads and compares, no more.")
+    return contract
 
 
 class Sources:
@@ -86,8 +96,9 @@ class Sources:
         name = f"{connection}.{tool}"
         try:
             contract = contract_from_meta(connection, tool, meta)
-        except ContractError as error:
-            log.warning("the contract that the server gives of %r is left aside: %r", name, error.message)
+        except (ContractError, ValueError, RecursionError) as error:  # the others: beyond what Python parses
+            why = error.message if isinstance(error, ContractError) else type(error).__name__
+            log.warning("the contract that the server gives of %r is left aside: %.500r", name, why)
             contract = None
         self._of_servers[name] = contract or Contract(name, Effect.UNCLASSIFIED)
         return name
