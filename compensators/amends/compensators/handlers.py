@@ -1,4 +1,4 @@
-"""Runs handlers: coroutine functions in the worker's loop, plain functions in the pool of processes.
+"""Runs handlers: coroutine functions in the worker's loop, plain functions and requests in the pool of processes.
 
 Handlers get ledger data only: the arguments that came with the command, and, where they ask for it, the step as its
 facts on the ledger have it.
@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, cast
 
 from amends.compensators.clock import lease_clock_ms
+from amends.compensators.connections import Connection, connection_for
 from amends.compensators.decryption import Decrypter, NotDecrypted, discreet
 from amends.compensators.effects import (
     AskProbe,
@@ -41,11 +42,10 @@ from amends.schemas.slots import quick
 from amends.tools.errors import NoHandler
 from amends.tools.handlers import Role
 from amends.tools.registry import HandlerRegistry
+from amends.tools.request import PYTHON
 from amends.tools.runner import RunningStep
 from amends.tools.secrecy import texts_of
 from amends.tools.step import Step
-
-PYTHON = "python"
 
 _OF_THE_INPUT = (Role.FORWARD, Role.CAPTURE)
 _OF_THE_STEP = (*_OF_THE_INPUT, Role.PROBE)
@@ -97,6 +97,7 @@ class Handlers:
     Args:
         pool: None where no plain function is to be run here; such a handler then counts as not deployed.
         decrypter: None where there are no keys; a handler that reads a secret then counts so, too.
+        connections: where requests may go.
     """
 
     def __init__(
@@ -105,7 +106,9 @@ class Handlers:
         pool: ProcessPool | None,
         watchdog: LoopWatchdog,
         decrypter: Decrypter | None = None,
+        connections: Mapping[str, Connection] | None = None,
     ) -> None:
+        self._connections = connections or {}
         self._decrypter = decrypter or Decrypter()
         self._tools = tools
         self._pool = pool
@@ -169,7 +172,7 @@ class Handlers:
     async def _ask(self, asked: _Question, source: StepSource) -> Answer:
         try:
             invocation, asynchronous = await self._prepared(asked, source)
-            opened = await self._opened(asked, invocation.arguments, source)
+            opened = {} if invocation.connection else await self._opened(asked, invocation.arguments, source)
         except (NoHandler, StepGone, NotDecrypted, UnreadablePayload, ValueError) as error:
             return not_deployed(asked.role, failure_of(error))
         except StepOutOfReach as error:
@@ -196,10 +199,11 @@ class Handlers:
         return {purpose.parameter: self._decrypter.opened(past.attributes, purpose) for purpose in purposes}
 
     async def _prepared(self, asked: _Question, source: StepSource) -> tuple[Invocation, bool]:
-        if asked.kind != PYTHON:
-            raise NoHandler(f"A handler of kind {asked.kind!r} is wanted for {asked.name!r}; this version has python.")
-        asynchronous = is_asynchronous(self._tools, asked.role, asked.name)
-        wants_step = asked.role in _OF_THE_STEP or self._tools.handler(asked.role, asked.name).needs_step
+        connection = connection_for(asked.name, self._connections)
+        if connection is None and asked.kind != PYTHON:
+            raise NoHandler(f"{asked.name!r} names no request that this version can make; its kind is {asked.kind!r}.")
+        asynchronous = connection is None and is_asynchronous(self._tools, asked.role, asked.name)
+        wants_step = connection or asked.role in _OF_THE_STEP or self._tools.handler(asked.role, asked.name).needs_step
         past = await source.past_step(*asked.offsets, asked.step_key()) if wants_step else None
         if asked.role in _OF_THE_INPUT and past is not None:
             arguments: dict[str, Any] = dict(past.step.input)
@@ -214,6 +218,7 @@ class Handlers:
             contract=None if past is None else past.contract,
             begin_by_ms=asked.begin_by_ms,
             end_by_ms=asked.end_by_ms,
+            connection=connection,
         )
         return invocation, asynchronous
 

@@ -17,6 +17,7 @@ from amends.schemas.encrypted import Purpose
 from amends.schemas.facts import FENCE, UNSET, Failure, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.payload import contains_not_kept, encode_payload
 from amends.tools.resolve import search
+from amends.tools.sources import Sources
 from amends.tools.touches import touches_of
 
 APPROVAL_MS = 24 * 60 * 60 * 1000
@@ -41,6 +42,7 @@ class ScopeTerms:
     preflight: tuple[Preflight, ...] = ()  # checks of all calls, whatever their tools declare
     instance: str = ""  # of the process: only the one that runs the workflow claims its success or its failure
     encrypt: Callable[[bytes, Purpose], str] | None = None  # encrypts a secret for its undo; None: there is no key
+    sources: Sources = field(default_factory=Sources, compare=False)  # of contracts, beside the code
 
     def approval_ms(self, contract: Contract) -> int | None:
         """Return for how long a call is to be asked for, None if nobody needs to approve it."""

@@ -194,6 +194,7 @@ class Session:
             approve_irreversible=settings.approvals == "irreversible",
             preflight=tuple(check for check in (options.preflight, runtime.preflight) if check is not None),
             encrypt=runtime.encrypter,
+            sources=runtime.sources,
         )
 
     @contextmanager

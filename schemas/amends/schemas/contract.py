@@ -23,6 +23,9 @@ ECHO, STRICT = "echo", "strict"
 DECLARED = "declared"
 """Attribute of a contract that counts as unclassified because it has no undo: the class its tool was declared with."""
 
+REQUESTS = "requests"
+"""Attribute of a contract that has a handler of the kind http or mcp: no release up to 0.1.0 can run one."""
+
 
 class Effect(StrEnum):
     """What a call does to the outside world. R, C and I of the protocol are reversible, compensable, irreversible."""

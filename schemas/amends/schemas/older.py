@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 import fastavro
 
 from amends.schemas.codec import RECORDS, UnreadableRecord, decode, fingerprint_of, schema_of
-from amends.schemas.contract import Contract
+from amends.schemas.contract import REQUESTS, Contract
 from amends.schemas.encrypted import ENCRYPTED
 from amends.schemas.facts import TimeoutKind
 from amends.schemas.framing import framed_id
@@ -61,7 +61,7 @@ LEFT_OUT = frozenset({
 NEW_WORDS: Mapping[str, frozenset[Enum]] = {"0.1.0": frozenset({TimeoutKind.WINDOW})}
 """Values that came after a release, by release."""
 
-NEW_ATTRIBUTES: Mapping[str, frozenset[str]] = {"0.1.0": frozenset({ENCRYPTED})}
+NEW_ATTRIBUTES: Mapping[str, frozenset[str]] = {"0.1.0": frozenset({ENCRYPTED, REQUESTS})}
 """Attributes of a contract that came after a release, and that it must not pass over, by release."""
 
 _SINGLE_OBJECT = b"\xc3\x01"
