@@ -20,6 +20,7 @@ class Part(StrEnum):
     AGENTS = "agents"  # whatever has amends.producers in it, the door for callbacks included
     PROCESSOR = "processor"
     COMPENSATOR = "compensator"  # of a lane
+    NOTIFIER = "notifier"  # pages people
     CONSOLE = "console"  # looks
     DECISIONS = "decisions"  # people who look, and decide
     TOPICS = "topics"  # makes the topics
@@ -83,6 +84,8 @@ def rights_of(
             return _processor(settings, application_id, engine)
         case Part.COMPENSATOR:
             return _compensator(settings, settings.lanes if lanes is None else lanes)
+        case Part.NOTIFIER:
+            return _notifier(settings)
         case Part.CONSOLE:
             return _console(settings, engine)
         case Part.DECISIONS:
@@ -141,10 +144,19 @@ def _compensator(settings: KafkaSettings, lanes: Sequence[str]) -> tuple[Right, 
     return tuple(rights)
 
 
-def _console(settings: KafkaSettings, engine: str) -> tuple[Right, ...]:
-    """It reads no lane and no changelog: `topics check` looks how they are made."""
+def _notifier(settings: KafkaSettings) -> tuple[Right, ...]:
     topics = settings.topics
-    only_checked = {topics.changelog(), topics.changelog(engine), *map(topics.undo, settings.lanes)}
+    return (
+        _topic(topics.incidents, *CHECKS_AND_READS),
+        _topic(topics.pages, *CHECKS_AND_BOTH),
+        Right(Resource.GROUP, topics.sink_group(""), READS, prefixed=True),
+    )
+
+
+def _console(settings: KafkaSettings, engine: str) -> tuple[Right, ...]:
+    """It reads no lane, no changelog and no pages: `topics check` looks how they are made."""
+    topics = settings.topics
+    only_checked = {topics.changelog(), topics.changelog(engine), topics.pages, *map(topics.undo, settings.lanes)}
     checks = (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS)
     return tuple(
         _topic(topic.name, *(checks if topic.name in only_checked else CHECKS_AND_READS))

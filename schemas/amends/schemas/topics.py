@@ -40,6 +40,10 @@ class Topics:
     def ledger_dead_letters(self) -> str:
         return f"{self.dead_letter_prefix}{self.ledger}"
 
+    @property
+    def pages(self) -> str:
+        return f"{self.prefix}.pages"
+
     def changelog(self, engine: str = TRANSACTIONS) -> str:
         return f"{self.prefix}.processor-{engine}-changelog"
 
@@ -49,6 +53,10 @@ class Topics:
     def lane_group(self, lane: str) -> str:
         """Return the consumer group of a lane's compensators."""
         return f"{self.prefix}.compensator.{lane}"
+
+    def sink_group(self, sink: str) -> str:
+        """Return the consumer group of the notifiers that page by a sink."""
+        return f"{self.prefix}.notifier.{sink}"
 
     def undo_dead_letters(self, lane: str) -> str:
         return f"{self.dead_letter_prefix}{self.undo(lane)}"
@@ -77,6 +85,7 @@ class Topics:
             TopicSpecification(self.ledger, ledger),
             TopicSpecification(self.workflows, compacted),
             TopicSpecification(self.incidents, compacted, co_partitioned=False),
+            TopicSpecification(self.pages, compacted, co_partitioned=False),
             *(TopicSpecification(self.changelog(name), changelog) for name in dict.fromkeys((TRANSACTIONS, engine))),
             TopicSpecification(self.ledger_dead_letters, kept),
             *(TopicSpecification(self.undo(lane), undo) for lane in self.lanes),
