@@ -140,7 +140,8 @@ def test_commands_in_the_documents_exist_with_their_options(words: list[str]) ->
     command = discovery.loaded(name, known[name])
     while words and words[0] in getattr(command, "commands", {}):
         command = command.commands[words.pop(0)]
-    assert not getattr(command, "commands", {}) or not words, f"{name} has no {words}"
+    is_whole = not getattr(command, "commands", {}) or not words
+    assert is_whole or (command.invoke_without_command and words[0].startswith("--")), f"{name} has no {words}"
     options = {option for parameter in command.params for option in parameter.opts} | {"--help"}
     for word in words:
         if word.startswith("--"):

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
 from tests.integration.kafka_parts import eventually
+from tests.paging import opened, serving
 from tests.security.acls import grant_all, restore, withdraw
 from tests.security.parts import await_undone, compensator, fail_a_workflow, processor, variables_of
 from tests.security.secured import Secured
 from tests.security.tools import LANE
 
 from amends.console.application import run
+from amends.console.paging.notifier import serve
+from amends.console.paging.settings import NotifierSettings
+from amends.console.paging.sinks import Slack
 from amends.kafka.errors import AccessRefused, TopicsWrong
+from amends.kafka.publisher import Publisher
 from amends.kafka.rights import Operation, Part, Right, rights_of
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.topics import create_topics
@@ -23,6 +30,7 @@ from amends.kafka.turned_away import turned_away
 from amends.processors.engine import RightMissingError
 from amends.producers import workflow
 from amends.producers.kafka_ledger import kafka_runtime
+from amends.schemas.codec import encode
 from amends.tools.errors import LedgerUnavailable
 
 pytestmark = [pytest.mark.kafka]
@@ -132,6 +140,26 @@ def test_the_console_without_a_right_says_on_what(
     assert run(["workflows", "list"]) != 0
     assert f"topic {named}" in (said := capsys.readouterr().err)
     assert "amends acls" in said
+
+
+def test_a_notifier_pages_with_its_rights_and_without_that_on_its_groups_ends_and_names_it(
+    granted: Secured, without: Callable[[Part, str, Operation], str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    kafka, stop = settings(granted, Part.NOTIFIER), threading.Event()
+    with Publisher(granted.setup_settings(PREFIX), deadline_ms=60_000) as publisher:
+        publisher.publish_sync(kafka.topics.incidents, key=b"a", value=encode(opened("a")))
+    with serving() as slack, ThreadPoolExecutor(1) as thread:
+        sinks = [Slack(PREFIX, slack.url)]
+        running = thread.submit(serve, kafka, NotifierSettings(), sinks, stop)
+        try:
+            eventually(lambda: slack.posted or running.done(), 120)
+        finally:
+            stop.set()
+        running.result()
+    named = without(Part.NOTIFIER, "P.notifier.", Operation.READ)
+    with pytest.raises(AccessRefused, match=f"{named}slack"):
+        serve(kafka, NotifierSettings(), sinks, threading.Event())
 
 
 def test_topics_are_not_made_without_the_right_to(granted: Secured, topic_prefix: str) -> None:

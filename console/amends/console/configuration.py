@@ -18,6 +18,7 @@ from pydantic import BaseModel, SecretBytes, SecretStr
 from amends.console.exits import USAGE, Stop
 from amends.console.options import AsJson
 from amends.console.output import show_json, show_table
+from amends.console.paging.settings import NotifierSettings
 from amends.kafka.loading import FILE_VARIABLE, PREFIX, from_environment, from_file, load_settings
 from amends.kafka.schema_registry_settings import SECTION as SCHEMA_REGISTRY
 from amends.kafka.schema_registry_settings import SchemaRegistrySettings
@@ -71,7 +72,11 @@ def show(
 
 def sections() -> dict[str, type[BaseModel]]:
     """Return the settings models of the parts that are installed, by section."""
-    found: dict[str, type[BaseModel]] = {"kafka": KafkaSettings, SCHEMA_REGISTRY: SchemaRegistrySettings}
+    found: dict[str, type[BaseModel]] = {
+        "kafka": KafkaSettings,
+        "notifier": NotifierSettings,
+        SCHEMA_REGISTRY: SchemaRegistrySettings,
+    }
     for point in entry_points(group=GROUP):
         try:
             found[point.name] = point.load()
@@ -125,9 +130,9 @@ def _shown(name: str, value: Any) -> str:
     if value is None:
         return ""
     if isinstance(value, SecretStr):
-        # Of a secret that is an address people need the host; a secret of any other form is not shown.
+        # Of a secret that is a server's address people need the host. Of a webhook's, any part may be the secret.
         address = value.get_secret_value()
-        return _without_password(address) if _ADDRESS.match(address) else HIDDEN
+        return _without_password(address) if _ADDRESS.match(address) and not address.startswith("http") else HIDDEN
     if is_secret(name) or isinstance(value, SecretBytes):
         return HIDDEN
     if isinstance(value, tuple | list | set | frozenset):

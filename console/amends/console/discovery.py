@@ -27,6 +27,7 @@ OWN = {
     "dead-letters": "amends.console.dead_letters:app",
     "incidents": "amends.console.incidents:app",
     "ledger": "amends.console.ledger:app",
+    "notifier": "amends.console.paging.command:app",
     "schemas": "amends.console.schemas:app",
     "topics": "amends.console.topics:app",
     "workflows": "amends.console.workflows:app",

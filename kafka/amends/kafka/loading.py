@@ -22,7 +22,7 @@ from amends.kafka.errors import SettingsMisfit, SettingsWrong
 from amends.kafka.secrets import from_files
 
 PREFIX = "AMENDS_"
-SECTIONS = frozenset({"kafka", "producer", "processor", "compensator", "callbacks", "schema_registry"})
+SECTIONS = frozenset({"kafka", "producer", "processor", "compensator", "notifier", "callbacks", "schema_registry"})
 """The sections there are, each read by somebody; a part reads its own and leaves the others to theirs."""
 
 SHARED = frozenset({"mode"})

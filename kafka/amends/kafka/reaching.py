@@ -80,10 +80,11 @@ class Reach:
 
 
 class Question:
-    """Asks the brokers for the ledger's partitions. Owned by the thread that calls it."""
+    """Asks the brokers for the partitions of a topic, by default the ledger. Owned by the thread that calls it."""
 
-    def __init__(self, settings: KafkaSettings) -> None:
+    def __init__(self, settings: KafkaSettings, topic: str | None = None) -> None:
         self._settings = settings
+        self._topic = topic or settings.topics.ledger
         self._client: Producer | None = None
 
     def __call__(self) -> bool:
@@ -92,7 +93,7 @@ class Question:
             self._client = Producer({**common_options(self._settings), "log_level": 0}, logger=logger)
         self._client.poll(0)  # a client that has a token renews it there
         try:
-            self._client.list_topics(self._settings.topics.ledger, timeout=ANSWER_WITHIN_S)
+            self._client.list_topics(self._topic, timeout=ANSWER_WITHIN_S)
         except KafkaException:
             return False
         return True

@@ -1,0 +1,124 @@
+"""The book of one sink: how incidents stand, what the sink was told, and whose turn it is. Pure.
+
+Records are not passed on one by one. What is owed is the difference between how an incident stands and its last page,
+so repeats, history and whatever was compacted away cost nothing.
+
+Rules
+- An incident is open while the last word of any partition says so; only of breakers do several speak.
+- What has waited longest is next. A page that was not taken goes to the end, and so holds up no other.
+- A page that was refused is put aside, never dropped: it is tried again when its time has come and no other waits.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from dataclasses import replace
+
+from amends.console.paging.order import is_open, later
+from amends.console.paging.page import Page, owed
+from amends.console.read_model import Stored
+from amends.schemas.codec import UnreadableRecord, decode_as
+from amends.schemas.commands import Incident, IncidentState
+from amends.schemas.decisions import BREAKER_OPEN
+
+
+class Book:
+    """Pages that were kept are recalled first; then the topic is heard from its beginning."""
+
+    def __init__(self) -> None:
+        self._words: dict[str, dict[int, Incident]] = {}  # by incident, and the partition of the ledger that spoke
+        self._pages: dict[str, Page] = {}
+        self._waiting: OrderedDict[str, None] = OrderedDict()
+        self._aside: OrderedDict[str, int] = OrderedDict()  # until when
+        self.unreadable: dict[str, str] = {}
+        """Why, by incident, of those whose last record this version can't read."""
+
+    @property
+    def waiting(self) -> int:
+        return len(self._waiting)
+
+    @property
+    def refused(self) -> int:
+        return len(self._aside)
+
+    def recall(self, page: Page) -> None:
+        """Take a page that was kept. Nothing is owed for it before its incident is heard: it may be another's now."""
+        incident = page.incident
+        self._pages[incident.incident_id] = page
+        # That one partition's breaker has closed may be compacted away behind another's: it would be open for ever.
+        is_doubtful = incident.kind == BREAKER_OPEN and is_open(incident)
+        self._words[incident.incident_id] = {} if is_doubtful else {incident.partition: incident}
+
+    def hear(self, record: Stored) -> Page | None:
+        """Take the next record of the incidents topic; return a page that is to be kept though nothing is sent.
+
+        That is so behind a stale record: compaction will leave it in place of the true one.
+        """
+        name = (record.key or b"").decode(errors="replace")
+        self.unreadable.pop(name, None)
+        if record.value is None:
+            self._delete(name)
+            return None
+        try:
+            said = decode_as(Incident, record.value, record)
+        except UnreadableRecord as error:
+            self.unreadable[name] = str(error)
+            return None
+        words = self._words.setdefault(said.incident_id, {})
+        before = words.get(said.partition)
+        holds = said if before is None else later(said, before)
+        if holds is not None:
+            words[said.partition] = holds if is_open(holds) else replace(holds, detail="")  # most of what is held
+        self._look_at(said.incident_id)
+        return self._unkept(words[said.partition]) if holds is None else None
+
+    def next(self, now_ms: int) -> Page | None:
+        """Return the page whose turn it is."""
+        for name in self._waiting:
+            return self._owed(name)
+        for name, until_ms in self._aside.items():
+            return self._owed(name) if until_ms <= now_ms else None
+        return None
+
+    def is_kept(self, page: Page) -> bool:
+        return self._pages.get(page.incident.incident_id) == page
+
+    def kept(self, page: Page) -> None:
+        """The page stands where a successor finds it."""
+        self._pages[page.incident.incident_id] = page
+        self._look_at(page.incident.incident_id)
+
+    def put_back(self, page: Page) -> None:
+        name = page.incident.incident_id
+        self._aside.pop(name, None)
+        self._waiting[name] = None
+        self._waiting.move_to_end(name)
+
+    def put_aside(self, page: Page, until_ms: int) -> None:
+        self._take_out(page.incident.incident_id)
+        self._aside[page.incident.incident_id] = until_ms
+
+    def _delete(self, name: str) -> None:
+        """A person has deleted the incident from the topic: it is closed."""
+        if words := self._words.get(name):
+            closed = {at: replace(word, state=IncidentState.CLOSED) for at, word in words.items()}
+            self._words[name] = closed
+            self._look_at(name)
+
+    def _unkept(self, incident: Incident) -> Page | None:
+        page = replace(self._pages.get(incident.incident_id, Page(incident)), incident=incident)
+        return None if self.is_kept(page) else page
+
+    def _owed(self, name: str) -> Page | None:
+        incident = max(self._words[name].values(), key=lambda word: (is_open(word), word.closed_at_ms or 0))
+        return owed(self._pages.get(name) or Page(incident), incident)
+
+    def _look_at(self, name: str) -> None:
+        if self._owed(name) is None:
+            self._take_out(name)
+        elif name not in self._aside:
+            self._waiting[name] = None
+
+    def _take_out(self, name: str) -> None:
+        self._waiting.pop(name, None)
+        self._aside.pop(name, None)

@@ -1,0 +1,118 @@
+"""`amends notifier` as a process, between Apache Kafka and three services on loopback."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from tests.integration.kafka_parts import eventually, with_topics
+from tests.paging import WEBHOOK_SECRET, Service, closed, opened, serving, variables_of
+
+from amends.kafka import KafkaSettings, Publisher
+from amends.local.kafka_server import KafkaServer
+from amends.schemas.codec import encode
+from amends.schemas.commands import Incident
+
+pytestmark = pytest.mark.kafka
+
+DEADLINE_S = 120
+
+
+@dataclass
+class Place:
+    """One partition, so that what is written last is paged last: when that has come, nothing before it will."""
+
+    kafka: KafkaSettings
+    pagerduty: Service
+    webhook: Service
+    slack: Service
+    log: Path
+
+    def write(self, *incidents: Incident) -> None:
+        with Publisher(self.kafka, deadline_ms=DEADLINE_S * 1_000) as publisher:
+            for each in incidents:
+                publisher.publish_sync(self.kafka.topics.incidents, key=each.incident_id.encode(), value=encode(each))
+
+    @contextlib.contextmanager
+    def notifier(self) -> Iterator[None]:
+        """It runs for the length of the block, and must end well on SIGTERM."""
+        environment = {
+            **{name: value for name, value in os.environ.items() if not name.startswith("AMENDS_")},
+            **variables_of(self.pagerduty, self.webhook, self.slack),
+            "AMENDS_KAFKA__BOOTSTRAP_SERVERS": self.kafka.bootstrap_servers,
+            "AMENDS_KAFKA__TOPIC_PREFIX": self.kafka.topic_prefix,
+            "AMENDS_KAFKA__REPLICATION_FACTOR": "1",
+        }
+        command = [sys.executable, "-m", "amends.console.main", "notifier", "--health-port", "0"]
+        with self.log.open("w") as log, subprocess.Popen(command, env=environment, stdout=log, stderr=log) as process:
+            try:
+                yield
+                process.terminate()
+                assert process.wait(DEADLINE_S) == 0
+            finally:
+                process.kill()
+                print(self.log.read_text())
+
+    def get(self, path: str) -> str:
+        address = until(lambda: re.findall(r"/metrics on (\S+)\n", self.log.read_text()))[0]
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(address + path, timeout=DEADLINE_S) as response:
+            return str(response.read().decode())
+
+    def events(self) -> list[str]:
+        """Return what PagerDuty has taken."""
+        prefix = f"{self.kafka.topic_prefix}-"
+        return [f"{each['event_action']} {each['dedup_key'].removeprefix(prefix)}" for each in self.pagerduty.taken()]
+
+    def messages(self) -> list[str]:
+        """Return the titles of what Slack has taken."""
+        return [each["text"].splitlines()[0].partition("] ")[2] for each in self.slack.taken()]
+
+
+def until(look: Callable[[], list[str]]) -> list[str]:
+    return eventually(look, DEADLINE_S)
+
+
+@pytest.fixture
+def place(kafka: KafkaServer, topic_prefix: str, tmp_path: Path) -> Iterator[Place]:
+    with serving() as pagerduty, serving() as webhook, serving() as slack:
+        yield Place(with_topics(kafka, topic_prefix, partitions=1), pagerduty, webhook, slack, tmp_path / "log")
+
+
+def test_what_is_open_is_paged_once_and_resolved_over_a_restart_and_history_pages_nobody(place: Place) -> None:
+    old, a, b, last = opened("old"), opened("a"), opened("b"), opened("last")
+    place.write(old, closed(old), a)
+    with place.notifier():
+        until(place.events)
+        place.write(b)
+        eventually(lambda: len(place.events()) >= 2 and len(place.messages()) >= 2, DEADLINE_S)
+    place.write(closed(a), a, b, old)
+    with place.notifier():
+        place.write(last)
+        eventually(lambda: len(place.events()) >= 4 and len(place.messages()) >= 4, DEADLINE_S)
+    assert place.events() == ["trigger a-1", "trigger b-1", "resolve a-1", "trigger last-1"]
+    assert place.messages() == [a.summary, b.summary, f"Closed: {a.summary}", last.summary]
+
+
+def test_a_sink_that_is_down_holds_up_no_other_and_has_its_page_when_it_is_back(place: Place) -> None:
+    place.pagerduty.status = 503
+    place.write(opened("a"))
+    with place.notifier():
+        eventually(lambda: place.pagerduty.posted and place.messages() and place.webhook.taken(), DEADLINE_S)
+        metrics = place.get("/metrics")
+        assert 'amends_notifier_pages_waiting{sink="pagerduty"} 1' in metrics
+        place.pagerduty.status = 202
+        until(place.events)
+        shown = metrics + place.get("/livez")
+    assert (place.events(), len(place.slack.posted), len(place.webhook.posted)) == (["trigger a-1"], 1, 1)
+    shown += place.log.read_text()
+    assert "geheim" not in shown
+    assert WEBHOOK_SECRET not in shown
