@@ -62,6 +62,14 @@ def test_an_incident_of_a_later_version_wins_at_the_same_offset() -> None:
     assert [row.state for row in table.rows()] == [IncidentState.CLOSED]
 
 
+def test_the_next_outage_of_a_tool_is_shown_though_its_version_is_lower() -> None:
+    table = Latest(Incident)
+    opened = dataclasses.replace(least(Incident), kind="breaker_open", state=IncidentState.OPEN, version=5)
+    table.fold(said(dataclasses.replace(opened, version=9, state=IncidentState.CLOSED), "i"))
+    table.fold(said(opened, "i"))
+    assert table.rows() == [opened]
+
+
 def test_a_tombstone_takes_the_row_away() -> None:
     table = Latest(WorkflowEcho)
     table.fold(said(echo("a", 1), "a"))

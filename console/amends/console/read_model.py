@@ -13,6 +13,7 @@ from typing import Generic, Protocol, TypeVar
 
 from amends.schemas.codec import UnreadableRecord, decode, decode_as
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.decisions import BREAKER_OPEN
 
 CLOSED_PHASES = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
 ERRORS_PREFIX = "__dlq.errors."
@@ -83,6 +84,8 @@ class Latest(Generic[Row]):
 
 def _is_later(said: WorkflowEcho | Incident, before: WorkflowEcho | Incident) -> bool:
     if isinstance(said, Incident) and isinstance(before, Incident):
+        if said.kind == BREAKER_OPEN:  # folded from no one place, and its versions begin anew with each outage
+            return True
         return (said.folded_to, said.version) >= (before.folded_to, before.version)
     return said.folded_to >= before.folded_to
 
