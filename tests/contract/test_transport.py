@@ -568,7 +568,7 @@ def test_missing_topics_and_another_partition_count_are_found(
     server: KafkaServer, settings: KafkaSettings, topic_prefix: str
 ) -> None:
     missing = examine_topics(settings_of(server, topic_prefix + "x")).problems
-    assert len(missing) == 7
+    assert len(missing) == 8
     assert all("is missing" in problem for problem in missing)
     counted = check_topics(settings_of(server, topic_prefix, partitions=PARTITIONS + 1))
     assert len(counted) == 6
