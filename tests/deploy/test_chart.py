@@ -20,6 +20,7 @@ from tests.deploy import helm as helm_binary
 from tests.deploy.rendered import CHART, Helm, Object, Objects, environment
 
 from amends.compensators.settings import CompensatorSettings
+from amends.console.paging.settings import NotifierSettings
 from amends.kafka import KafkaSettings, load_settings
 from amends.kafka.schema_registry_settings import SchemaRegistrySettings
 from amends.kafka.secrets import is_secret
@@ -453,6 +454,18 @@ def test_the_monitor_and_the_policies_name_a_port_that_is_there(rendered: dict[s
     assert {"ports": [{"port": 9092, "protocol": "TCP"}]} in policies["try-amends-processor"]["egress"]
 
 
+def test_a_notifier_runs_where_a_sink_is_named_and_is_told_it_by_a_secret(helm: Helm, files: Path) -> None:
+    sink = {"secrets": {"pagerduty_routing_key": {"name": "paging", "key": "key"}}, "settings": {"request_ms": 5_000}}
+    made = helm.template(merged(DEFAULT, TLS, WATCHED, {"notifier": sink}))
+    ((owner, container),) = [each for each in made.containers() if each[1]["args"] == ["notifier"]]
+    kubernetes_validate.validate(owner, KUBERNETES[-1], strict=True)
+    settings = load_settings(NotifierSettings, "notifier", given_to(container, files))
+    assert ([each.name for each in settings.sinks("amends")], settings.request_ms) == (["pagerduty"], 5_000)
+    assert environment(container)["AMENDS_NOTIFIER__PAGERDUTY_ROUTING_KEY"] == "secret paging key"
+    assert {mount["name"] for mount in container["volumeMounts"]} == {"tmp", "kafka-tls", "registry-tls"}
+    assert owner["metadata"]["name"] in {policy["metadata"]["name"] for policy in made.of("NetworkPolicy")}
+
+
 def test_topics_are_made_before_the_parts_start(rendered: dict[str, Objects]) -> None:
     (job,) = rendered["default"].of("Job")
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-install,pre-upgrade"
@@ -473,6 +486,7 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
     "a lane without modules": ({"compensators": {"crm": {}}}, "compensators.crm.modules is wanted"),
     "a password in a URL": ({"redis": {"url": "redis://:pw@redis:6379"}}, "/redis/url"),
     "a password as an option": ({"kafka": {"options": {"sasl.password": "pw"}}}, "sasl.password"),
+    "a webhook's address as a value": ({"notifier": {"settings": {"slack_url": "https://there/x"}}}, "slack_url"),
     "an option twice": (
         {"kafka": {"options": {"client.id": "a"}, "secretOptions": {"client.id": {"name": "a", "key": "b"}}}},
         "client.id is an option and a secret option",

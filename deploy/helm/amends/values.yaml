@@ -159,6 +159,24 @@ compensatorDefaults:
   priorityClassName: ""
   topologySpreadConstraints: []
 
+# Pages people (docs/paging.md). It runs where a sink is named.
+notifier:
+  # Of pagerduty_routing_key, slack_url, webhook_url and webhook_secret: slack_url: {name: SECRET, key: KEY}
+  secrets: {}
+  # Further settings, by their names: {requests_per_minute: 120}
+  settings: {}
+  # A principal of its own: options, secretOptions and the secret with the certificates, before those under `kafka`.
+  kafka: {options: {}, secretOptions: {}, tlsExistingSecret: ""}
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 1Gi}
+  extraEnv: []
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+
 # None of the parts asks the Kubernetes API anything: no rights, and no token in the pods.
 serviceAccount:
   create: true
@@ -189,3 +207,5 @@ networkPolicy:
   # Where parts may connect to, besides DNS: a list of `egress` rules. Compensators call your remotes.
   processorsTo: []
   compensatorsTo: []
+  # Kafka, and its sinks.
+  notifierTo: []

@@ -1,6 +1,9 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- $root := . }}
 {{- $parts := dict "processor" .Values.networkPolicy.processorsTo "compensator" .Values.networkPolicy.compensatorsTo "topics" .Values.networkPolicy.processorsTo }}
+{{- if .Values.notifier.secrets }}
+{{- $_ := set $parts "notifier" .Values.networkPolicy.notifierTo }}
+{{- end }}
 {{- range $component, $to := $parts }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -1,0 +1,64 @@
+{{- if .Values.notifier.secrets }}
+{{- $own := .Values.notifier }}
+{{- $selector := include "amends.selector" (dict "root" . "component" "notifier") }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ include "amends.fullname" . }}-notifier
+  labels:
+    {{- include "amends.labels" . | nindent 4 }}
+    app.kubernetes.io/component: notifier
+spec:
+  # One keeps to the sinks' rates, and pages wait for it. It is not ready while a sink is down: no rollout may wait for that.
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels:
+      {{- $selector | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "amends.labels" . | nindent 8 }}
+        app.kubernetes.io/component: notifier
+      {{- with $own.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      serviceAccountName: {{ include "amends.serviceAccount" . }}
+      {{- include "amends.pod" (dict "root" . "own" $own) | nindent 6 }}
+      # The longest request there can be, and the time to note it: killed in between, it would send the page again.
+      terminationGracePeriodSeconds: 90
+      containers:
+        - name: notifier
+          image: {{ include "amends.image" (dict "root" .) | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [notifier]
+          env:
+            {{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 12 }}
+            {{- include "amends.registryEnv" . | nindent 12 }}
+            - name: AMENDS_NOTIFIER__HEALTH_HOST
+              value: "0.0.0.0"
+            - name: AMENDS_NOTIFIER__HEALTH_PORT
+              value: {{ .Values.health.port | quote }}
+            {{- range $name, $secret := $own.secrets }}
+            - name: AMENDS_NOTIFIER__{{ $name | upper }}
+              valueFrom:
+                secretKeyRef:
+                  name: {{ $secret.name }}
+                  key: {{ $secret.key }}
+            {{- end }}
+            {{- include "amends.settings" (dict "section" "NOTIFIER" "settings" $own.settings) | nindent 12 }}
+            {{- with $own.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - name: health
+              containerPort: {{ .Values.health.port }}
+          {{- include "amends.probes" (dict "startupSeconds" 120) | nindent 10 }}
+          {{- include "amends.containerSecurity" . | nindent 10 }}
+          resources:
+            {{- toYaml $own.resources | nindent 12 }}
+          {{- include "amends.mounts" (dict "root" . "kafka" $own.kafka "stores" (list "registry")) | nindent 10 }}
+      {{- include "amends.volumes" (dict "root" . "kafka" $own.kafka "stores" (list "registry")) | nindent 6 }}
+{{- end }}
