@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from tests.core.record_samples import full, least
 
-from amends.console.output import as_json, safe
+from amends.console.output import as_json
+from amends.console.phrases import safe
 from amends.console.read_model import (
     IncidentFilter,
     Latest,

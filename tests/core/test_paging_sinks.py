@@ -16,6 +16,7 @@ from amends.console.paging.pace import RETRY_AFTER_MAX_MS, Answer, Pace, Verdict
 from amends.console.paging.page import Page, Stage
 from amends.console.paging.posting import Poster
 from amends.console.paging.settings import NotifierSettings
+from amends.console.paging.wording import text_of, title_of
 from amends.kafka.loading import load_settings
 from amends.producers.webhooks import verify
 
@@ -69,6 +70,27 @@ def test_what_an_agent_wrote_calls_no_channel_in_slack_and_what_is_too_long_keep
     assert "To do: look." in trigger
     assert len(trigger) < 4_000
     assert "Closed by ann." in resolve
+
+
+@pytest.mark.parametrize("character", ["&", "'", "\x1b"])
+def test_a_page_is_one_message_in_slack_however_its_text_grows_by_escaping(service: Service, character: str) -> None:
+    long = character * 4_096
+    incident = replace(TRIGGER.incident, summary=long, detail=long, workflow_id=long)
+    end = replace(closed(incident), closed_by=long)
+    post("slack", replace(TRIGGER, incident=incident), replace(RESOLVE, incident=end))
+    texts = [each["text"] for each in service.taken()]
+    assert [len(text) < 4_000 and text.endswith("amends incidents show a") for text in texts] == [True, True]
+
+
+@pytest.mark.parametrize("name", ["a\x03touch x\n", "a\n", "--kafka=theirs:9092", "\\';id;'", "a\u202eb", "a" * 4_096])
+def test_a_workflow_id_that_a_shell_or_a_terminal_would_obey_stands_in_no_command(name: str) -> None:
+    incident = replace(TRIGGER.incident, workflow_id=name, summary=name, detail=name)
+    page, end = (
+        replace(TRIGGER, incident=incident),
+        replace(RESOLVE, incident=replace(closed(incident), closed_by=name)),
+    )
+    assert text_of(page).endswith("How it stands now: amends incidents show a")
+    assert f"{title_of(page)}{text_of(page)}{text_of(end)}".replace("\n", "").isprintable()
 
 
 @pytest.mark.parametrize(

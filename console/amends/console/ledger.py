@@ -11,8 +11,8 @@ import typer
 
 from amends.console.options import AsJson, Kafka, Since, since_ms
 from amends.console.output import as_json as to_json
-from amends.console.output import moment, safe, show_json
-from amends.console.phrases import of_fact
+from amends.console.output import moment, show_json
+from amends.console.phrases import of_fact, safe
 from amends.console.reading import kafka_settings, read_partition, read_topics
 from amends.kafka.records import Record
 from amends.schemas.codec import UnreadableRecord, decode

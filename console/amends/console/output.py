@@ -17,6 +17,8 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from amends.console.phrases import safe
+
 _WIDTH_WITHOUT_TERMINAL = 180
 
 
@@ -24,11 +26,6 @@ def console() -> Console:
     """Return where tables go. Without a terminal they are wide, so that a pipe gets whole lines."""
     made = Console(highlight=False, emoji=False)
     return made if made.is_terminal else Console(highlight=False, emoji=False, width=_WIDTH_WITHOUT_TERMINAL)
-
-
-def safe(text: object) -> str:
-    """Return `text` with what a terminal would obey made visible; line breaks stay."""
-    return "".join(c if c.isprintable() or c == "\n" else f"\\x{ord(c):02x}" for c in str(text))
 
 
 def moment(at_ms: int | None) -> str:

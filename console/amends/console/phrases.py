@@ -146,3 +146,8 @@ def _resolution(fact: Resolution) -> str:
 
 def _because(error: Failure | None) -> str:
     return "" if error is None else f": {error.type}: {error.message}"
+
+
+def safe(text: object) -> str:
+    """Return `text` with what a terminal would obey made visible; line breaks stay."""
+    return "".join(c if c.isprintable() or c == "\n" else f"\\x{ord(c):02x}" for c in str(text))

@@ -10,7 +10,10 @@ from dataclasses import dataclass, field
 from typing import ClassVar
 
 from amends.console.paging.page import Page
-from amends.console.paging.wording import text_of, title_of
+from amends.console.paging.wording import text_of, title_of, within
+
+SLACK_CHARACTERS_MAX = 3_900
+"""It splits what is longer than 4,000."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -86,7 +89,7 @@ class Slack:
     def request(self, page: Page, now_ms: int) -> Request:
         text = f"[{self.source}] {title_of(page)}\n{text_of(page)}"
         # Agents and remotes have written some of it: it may call no <!channel>, and hide no link behind other words.
-        plain = text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+        plain = within(SLACK_CHARACTERS_MAX, text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;"))
         return Request(self.url, _json({"text": plain, "mrkdwn": False, "unfurl_links": False, "unfurl_media": False}))
 
 

@@ -1,22 +1,30 @@
-"""What a page says. Pure. It has nothing but what its incident has, and so no secret argument."""
+"""What a page says. Pure. It has nothing but what its incident has, and so no secret argument.
+
+Agents and remotes have written some of it, and people paste it into shells.
+"""
 
 from __future__ import annotations
 
+import re
 import shlex
 
 from amends.console.paging.order import is_open
 from amends.console.paging.page import Page
+from amends.console.phrases import safe
 from amends.schemas.commands import Incident, IncidentState
 
 TITLE_CHARACTERS_MAX = 250
 """PagerDuty takes 1,024, and does not say whether it counts bytes."""
 DETAIL_CHARACTERS_MAX = 3_000
-"""Slack splits what is longer than 4,000."""
+"""With the title and the commands it is one message in Slack."""
+
+_TYPABLE = re.compile(r"\w[\w .,:/@=+#-]{0,199}")
+"""An id that may stand in a command. Quotes hold no Ctrl-C and, in some shells, no backslash; a dash is an option."""
 
 
 def title_of(page: Page) -> str:
     summary = " ".join(page.incident.summary.split())
-    return _within(TITLE_CHARACTERS_MAX, summary if page.triggers else f"Closed: {summary}")
+    return within(TITLE_CHARACTERS_MAX, safe(summary if page.triggers else f"Closed: {summary}"))
 
 
 def text_of(page: Page) -> str:
@@ -25,8 +33,8 @@ def text_of(page: Page) -> str:
     show = f"amends incidents show {shlex.quote(incident.incident_id)}"
     if not page.triggers:
         return f"{_why_resolved(incident)}\n{show}"
-    lines = [_within(DETAIL_CHARACTERS_MAX, incident.detail), f"How it stands now: {show}"]
-    if incident.workflow_id:
+    lines = [within(DETAIL_CHARACTERS_MAX, safe(incident.detail)), f"How it stands now: {show}"]
+    if _TYPABLE.fullmatch(incident.workflow_id):
         lines.append(f"The whole story: amends workflows show {shlex.quote(incident.workflow_id)}")
     return "\n".join(lines)
 
@@ -41,10 +49,11 @@ def incident_to_try(name: str, now_ms: int) -> Incident:
 def _why_resolved(incident: Incident) -> str:
     if is_open(incident):
         return "It has opened again since: a new page follows."
-    return f"Closed by {incident.closed_by}." if incident.closed_by else "Nothing is left to decide."
+    who = within(TITLE_CHARACTERS_MAX, safe(incident.closed_by))
+    return f"Closed by {who}." if who else "Nothing is left to decide."
 
 
-def _within(characters_max: int, text: str) -> str:
+def within(characters_max: int, text: str) -> str:
     """Return a text without its middle: why stands at its beginning, what to do at its end."""
     half = (characters_max - 3) // 2
     return text if len(text) <= characters_max else f"{text[:half]} … {text[-half:]}"
