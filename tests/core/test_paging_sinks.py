@@ -58,8 +58,14 @@ def test_a_webhook_is_signed_and_has_the_same_id_whenever_it_is_sent(service: Se
     began_at_ms = time.time_ns() // 1_000_000
     post("webhook", TRIGGER, TRIGGER, RESOLVE)
     ids = [verify(each.headers, each.body, [WEBHOOK_SECRET], began_at_ms) for each in service.posted]
-    assert ids == ["shop_eu-a-1-triggered", "shop_eu-a-1-triggered", "shop_eu-a-1-resolved"]
+    assert ids == [f"shop_eu-a-1-10000-{event}" for event in ("triggered", "triggered", "resolved")]
     assert [each["type"] for each in service.taken()] == ["page.triggered", "page.triggered", "page.resolved"]
+
+
+def test_another_opening_is_not_taken_for_a_repeat_where_pages_are_counted_anew(service: Service) -> None:
+    post("webhook", TRIGGER, Page(opened("a", 30), Stage.TRIGGERING, 1, 30_000))
+    first, second = (each.headers["webhook-id"] for each in service.posted)
+    assert first != second
 
 
 def test_what_an_agent_wrote_calls_no_channel_in_slack_and_what_is_too_long_keeps_what_to_do(service: Service) -> None:

@@ -70,7 +70,8 @@ class Place:
     def events(self) -> list[str]:
         """Return what PagerDuty has taken."""
         prefix = f"{self.kafka.topic_prefix}-"
-        return [f"{each['event_action']} {each['dedup_key'].removeprefix(prefix)}" for each in self.pagerduty.taken()]
+        taken = [(each["event_action"], each["dedup_key"].removeprefix(prefix)) for each in self.pagerduty.taken()]
+        return [f"{action} {key.rpartition('-')[0]}" for action, key in taken]
 
     def messages(self) -> list[str]:
         """Return the titles of what Slack has taken."""

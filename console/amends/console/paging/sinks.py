@@ -28,10 +28,14 @@ class Request:
 def key_of(page: Page, source: str) -> str:
     """Return what names a page at its sink: the same whenever it is sent, another when the incident opens again.
 
+    The number alone would not do: it begins anew where the pages are lost, and a tool's breaker has the same id in
+    every installation.
+
     Args:
         source: names this installation among others that page the same people.
     """
-    return f"{source}-{page.incident.incident_id}-{page.number}".replace(".", "_")  # none in a webhook-id
+    key = f"{source}-{page.incident.incident_id}-{page.number}-{page.opened_at_ms}"
+    return key.replace(".", "_")  # none in a webhook-id
 
 
 @dataclass(frozen=True, slots=True, repr=False)
