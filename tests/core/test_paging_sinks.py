@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import socket
+import threading
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -16,6 +19,7 @@ from amends.console.paging.pace import RETRY_AFTER_MAX_MS, Answer, Pace, Verdict
 from amends.console.paging.page import Page, Stage
 from amends.console.paging.posting import Poster
 from amends.console.paging.settings import NotifierSettings
+from amends.console.paging.sinks import Slack
 from amends.console.paging.wording import text_of, title_of
 from amends.kafka.loading import load_settings
 from amends.producers.webhooks import verify
@@ -112,6 +116,30 @@ def test_only_a_2xx_is_a_delivery_and_no_redirect_is_followed(service: Service, 
     (answer,) = post("slack", TRIGGER)
     assert answer.verdict is verdict
     assert answer.words == (f"HTTP {status}" if status else "RemoteDisconnected")
+
+
+@pytest.mark.parametrize("as_proxy", [False, True], ids=["sink", "proxy"])
+def test_an_answer_that_drips_for_ever_is_given_up_on(monkeypatch: pytest.MonkeyPatch, as_proxy: bool) -> None:
+    ended = threading.Event()
+
+    def drip(server: socket.socket) -> None:
+        with contextlib.suppress(OSError), server.accept()[0] as line:
+            while not ended.wait(0.02):  # a status line may have 65,536 bytes: twenty minutes
+                line.sendall(b"H")
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        here = f"http://127.0.0.1:{server.getsockname()[1]}"
+        monkeypatch.setenv("no_proxy", "127.0.0.1")
+        monkeypatch.setenv("https_proxy", here)
+        server.settimeout(60)
+        dripping = threading.Thread(target=drip, args=(server,))
+        dripping.start()
+        try:
+            answer = Poster(Slack("amends", "https://slack.invalid/geheim" if as_proxy else here), 500)(TRIGGER)
+        finally:
+            ended.set()
+            dripping.join()
+    assert answer == Answer(Verdict.FAILED, "TimeoutError")
 
 
 @pytest.mark.parametrize(

@@ -39,7 +39,7 @@ class NotifierSettings(BaseModel):
     """To each sink, at most. Slack takes 60, PagerDuty 120."""
 
     request_ms: int = Field(default=15_000, ge=100, le=60_000)
-    """A sink that is silent for so long has failed."""
+    """A sink that has not answered by then has failed."""
 
     stall_ms: int = Field(default=120_000, ge=5_000)
     """Unhealthy if a sink has failed for so long, or nothing was done for it. Longer than `request_ms`."""
