@@ -93,6 +93,7 @@ PURE = (
     "amends.console.paging.pace",
     "amends.console.paging.page",
     "amends.console.paging.sinks",
+    "amends.console.paging.turns",
     "amends.console.paging.wording",
     "amends.console.phrases",
     "amends.console.read_model",

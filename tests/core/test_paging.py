@@ -301,6 +301,37 @@ def test_ten_thousand_incidents_are_each_paged_once_and_no_faster_than_the_sink_
         assert times[count] - times[count - 1] == (GAP_MS if count % 100 else 90_000)
 
 
+@pytest.mark.parametrize("other", [replace(A, kind="unknown"), replace(A, tool_name="refund"), replace(A, lane="crm")])
+def test_a_flood_of_incidents_holds_up_none_of_another_kind_tool_or_lane(other: Incident) -> None:
+    notifier = Notifier(*(opened(f"{number}") for number in range(100)), other)
+    assert "+a1" in notifier.work(2 * GAP_MS)
+
+
+def test_a_flood_of_ends_holds_up_no_incident_that_opens() -> None:
+    flood = [opened(f"{number}") for number in range(100)]
+    notifier = Notifier(*flood)
+    notifier.work()
+    for incident in (*map(closed, flood), A):
+        notifier.write(incident.incident_id, encode(incident))
+    assert "+a1" in notifier.work(2 * GAP_MS)
+
+
+def test_a_page_that_was_refused_is_tried_again_though_others_wait_all_the_time() -> None:
+    notifier = Notifier(A, B)
+    notifier.answers = lambda page: answer_of(400 if page.incident == A else 500)
+    notifier.work()
+    notifier.answers = lambda page: answer_of(202 if page.incident == A else 500)
+    assert notifier.work(REFUSED_AGAIN_MS) == ["+a1"]
+
+
+def test_a_flood_of_refused_pages_holds_up_no_new_one() -> None:
+    notifier = Notifier(*(opened(f"{number}") for number in range(100)))
+    notifier.answers = lambda page: answer_of(202 if page.incident == A else 400)
+    notifier.work(2 * REFUSED_AGAIN_MS)
+    notifier.write("a", encode(A))
+    assert notifier.work(2 * GAP_MS) == ["+a1"]
+
+
 @pytest.mark.parametrize(("trouble", "waits"), [("", False), ("Kafka is away", True)])
 def test_a_loop_that_stands_still_is_unhealthy_and_to_be_started_anew_unless_it_waits_for_kafka(
     trouble: str, waits: bool

@@ -5,8 +5,9 @@ so repeats, history and whatever was compacted away cost nothing.
 
 Rules
 - An incident is open while the last word of any partition says so; only of breakers do several speak.
-- What has waited longest is next. A page that was not taken goes to the end, and so holds up no other.
-- A page that was refused is put aside, never dropped: it is tried again when its time has come and no other waits.
+- Pages wait in a line for each kind, tool and lane, those of closed incidents apart, and the lines take turns. A page
+  that was not taken goes to the end, and so holds up no other.
+- A page that was refused is put aside, never dropped. Those whose time has come are one more line.
 """
 
 from __future__ import annotations
@@ -16,10 +17,13 @@ from dataclasses import replace
 
 from amends.console.paging.order import is_open, later
 from amends.console.paging.page import Page, owed
+from amends.console.paging.turns import Turns
 from amends.console.read_model import Stored
 from amends.schemas.codec import UnreadableRecord, decode_as
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.decisions import BREAKER_OPEN
+
+_REFUSED = "refused"
 
 
 class Book:
@@ -28,7 +32,7 @@ class Book:
     def __init__(self) -> None:
         self._words: dict[str, dict[int, Incident]] = {}  # by incident, and the partition of the ledger that spoke
         self._pages: dict[str, Page] = {}
-        self._waiting: OrderedDict[str, None] = OrderedDict()
+        self._waiting = Turns()
         self._aside: OrderedDict[str, int] = OrderedDict()  # until when
         self.unreadable: dict[str, str] = {}
         """Why, by incident, of those whose last record this version can't read."""
@@ -74,11 +78,12 @@ class Book:
 
     def next(self, now_ms: int) -> Page | None:
         """Return the page whose turn it is."""
-        for name in self._waiting:
-            return self._owed(name)
         for name, until_ms in self._aside.items():
-            return self._owed(name) if until_ms <= now_ms else None
-        return None
+            if until_ms <= now_ms:
+                self._waiting.put(name, _REFUSED)
+            break
+        first = self._waiting.first()
+        return None if first is None else self._owed(first)
 
     def is_kept(self, page: Page) -> bool:
         return self._pages.get(page.incident.incident_id) == page
@@ -88,11 +93,12 @@ class Book:
         self._pages[page.incident.incident_id] = page
         self._look_at(page.incident.incident_id)
 
-    def put_back(self, page: Page) -> None:
+    def had_turn(self, page: Page) -> None:
+        """The page was sent, whatever came of it."""
         name = page.incident.incident_id
+        self._waiting.had_turn(name)
         self._aside.pop(name, None)
-        self._waiting[name] = None
-        self._waiting.move_to_end(name)
+        self._look_at(name)
 
     def put_aside(self, page: Page, until_ms: int) -> None:
         self._take_out(page.incident.incident_id)
@@ -109,16 +115,20 @@ class Book:
         page = replace(self._pages.get(incident.incident_id, Page(incident)), incident=incident)
         return None if self.is_kept(page) else page
 
+    def _standing(self, name: str) -> Incident:
+        return max(self._words[name].values(), key=lambda word: (is_open(word), word.closed_at_ms or 0))
+
     def _owed(self, name: str) -> Page | None:
-        incident = max(self._words[name].values(), key=lambda word: (is_open(word), word.closed_at_ms or 0))
+        incident = self._standing(name)
         return owed(self._pages.get(name) or Page(incident), incident)
 
     def _look_at(self, name: str) -> None:
         if self._owed(name) is None:
             self._take_out(name)
         elif name not in self._aside:
-            self._waiting[name] = None
+            incident = self._standing(name)
+            self._waiting.put(name, (is_open(incident), incident.kind, incident.tool_name, incident.lane))
 
     def _take_out(self, name: str) -> None:
-        self._waiting.pop(name, None)
+        self._waiting.take_out(name)
         self._aside.pop(name, None)

@@ -62,6 +62,7 @@ class Courier:
         if not self.book.is_kept(page):
             self._keep(page)
         answer = self._post(page)
+        self.book.had_turn(page)
         self.answers[answer.verdict] += 1
         self.pace = after(self.pace, answer, self._now_ms(), self._gap_ms)
         about = f"{self.sink}: {page.stage} the page of incident {page.incident.incident_id}"
@@ -74,7 +75,6 @@ class Courier:
                 self.book.put_aside(page, self._now_ms() + REFUSED_AGAIN_MS)
             case Verdict.FAILED:
                 log.warning("%s: failed (%s); %d pages wait", about, answer.words, self.book.waiting)
-                self.book.put_back(page)
 
     def _keep(self, page: Page) -> None:
         self._keep_outside(page)
