@@ -36,6 +36,7 @@ class Notifier:
 
     def __init__(self, *history: Incident) -> None:
         self.now_ms = self.turned_at_ms = 0
+        self.keeping_ms = 0
         self.trouble = ""
         self.topic = [_record(each.incident_id, encode(each)) for each in history]
         self.kept: dict[str, tuple[bytes, bytes]] = {}
@@ -82,6 +83,7 @@ class Notifier:
 
     def _keep(self, page: Page) -> None:
         self.kept[page.incident.incident_id] = encode_page(page)
+        self.now_ms += self.keeping_ms
 
     def _post(self, page: Page) -> Answer:
         self.asked.append((self.now_ms, page))
@@ -268,6 +270,14 @@ def test_a_page_that_was_under_way_at_a_kill_is_sent_again_as_the_same_or_resolv
     notifier.compact()
     notifier.start()
     assert notifier.work() == then
+
+
+def test_a_notifier_that_had_to_wait_for_kafka_hears_whether_the_page_is_still_its_own_before_it_sends() -> None:
+    notifier = Notifier(A)
+    notifier.keeping_ms = 60_000
+    notifier.courier.deliver()
+    assert notifier.asked == []
+    assert notifier.work() == ["+a1"]
 
 
 @pytest.mark.parametrize("status", [400, 500])

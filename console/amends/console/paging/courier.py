@@ -13,6 +13,9 @@ from amends.console.read_model import Stored
 
 log = logging.getLogger("amends.notifier")
 
+HELD_UP_MS = 3_000
+"""Who took so long to keep a page may have lost its partition meanwhile, and another has sent it."""
+
 
 class Courier:
     """One thread uses it; others may look at its attributes.
@@ -61,6 +64,8 @@ class Courier:
             return
         if not self.book.is_kept(page):
             self._keep(page)
+            if self._now_ms() - now_ms >= HELD_UP_MS:
+                return  # it is due again at once, but what has happened is heard first
         answer = self._post(page)
         self.book.had_turn(page)
         self.answers[answer.verdict] += 1
