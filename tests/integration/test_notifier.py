@@ -7,8 +7,10 @@ import os
 import re
 import subprocess
 import sys
+import threading
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,7 +18,13 @@ import pytest
 from tests.integration.kafka_parts import eventually, with_topics
 from tests.paging import WEBHOOK_SECRET, Service, closed, opened, serving, variables_of
 
+from amends.console.paging import following
+from amends.console.paging.notifier import serve
+from amends.console.paging.settings import NotifierSettings
+from amends.console.paging.sinks import Slack
 from amends.kafka import KafkaSettings, Publisher
+from amends.kafka.consumer import GroupConsumer, PartitionReader
+from amends.kafka.records import Record, TopicPartition
 from amends.local.kafka_server import KafkaServer
 from amends.schemas.codec import encode
 from amends.schemas.commands import Incident
@@ -117,3 +125,43 @@ def test_a_sink_that_is_down_holds_up_no_other_and_has_its_page_when_it_is_back(
     shown += place.log.read_text()
     assert "geheim" not in shown
     assert WEBHOOK_SECRET not in shown
+
+
+def test_however_long_history_takes_to_read_the_group_is_answered_and_what_comes_meanwhile_is_paged(
+    place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reading, enough, joined, stop = (threading.Event() for _ in range(4))
+
+    class Endless(PartitionReader):
+        def read(
+            self, starts: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int], *, idle_max_ms: int = 30_000
+        ) -> Iterator[list[Record]]:
+            reading.set()
+            while not enough.wait(0.01):
+                yield []
+            yield from super().read(starts, ends, idle_max_ms=idle_max_ms)
+
+    monkeypatch.setattr(following, "PartitionReader", Endless)
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    topics, a, b = place.kafka.topics, opened("a"), opened("b")
+    settings, sinks = NotifierSettings(request_ms=60_000), [Slack("amends", place.slack.url)]
+    place.write(a)
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(serve, place.kafka, settings, sinks, stop)
+        try:
+            assert reading.wait(DEADLINE_S)
+            reading.clear()
+            # Nobody joins a group before each of its members has polled.
+            with GroupConsumer(
+                place.kafka, group=topics.sink_group("slack"), topics=[topics.pages], on_assigned=lambda _: joined.set()
+            ) as other:
+                eventually(lambda: (other.poll_batch(100), joined.is_set())[1], DEADLINE_S)
+                assert reading.wait(DEADLINE_S)
+                place.write(b)
+                enough.set()
+                eventually(lambda: (other.poll_batch(100), len(place.messages()) >= 2)[1], DEADLINE_S)
+        finally:
+            enough.set()
+            stop.set()
+        running.result()
+    assert place.messages() == [a.summary, b.summary]

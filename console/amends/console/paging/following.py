@@ -1,14 +1,15 @@
 """One sink's place on Kafka: a member of its group, which feeds its courier with incidents and keeps its pages.
 
 The group says who pages for which partition; no offset is committed. Who is given partitions reads the pages that were
-kept and the incidents to their end, and only then sends anything (docs/decisions/0042).
+kept and the incidents to their end, and only then sends anything (docs/decisions/0042). It reads them a batch at a time
+between its polls: a group drops a member that does not poll, and history has no bound.
 """
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Mapping
 
 from amends.console.paging.book import Book
 from amends.console.paging.courier import Courier, log
@@ -50,6 +51,8 @@ class Follower:
         self.trouble = JOINING
         """What it has waited for from Kafka since then."""
         self._has_taken_over = False
+        self._taking_over: Generator[bool, None, None] | None = None
+        self._unheard: list[Record] = []  # what came behind the history, while that is read
 
     def run(self) -> None:
         """Page until it is stopped; a request that is under way ends first.
@@ -59,52 +62,70 @@ class Follower:
         """
         while not self._stop.is_set():
             try:
-                self._follow()
+                try:
+                    self._follow()
+                finally:
+                    self._give_up([])  # a consumer that ends by a fault may not have said so
             except _Stopped:
                 return
             except (OwnershipLost, ReadTimedOut, RecordGone) as fault:
                 self._wait_out(str(fault))
 
     def _follow(self) -> None:
-        topics, courier = self._kafka.topics, self.courier
+        topics = self._kafka.topics
         with GroupConsumer(
             self._kafka,
-            group=topics.sink_group(courier.sink),
+            group=topics.sink_group(self.courier.sink),
             topics=[topics.incidents],
-            on_assigned=self._take_over,
+            on_assigned=self._begin,
             on_revoked=self._give_up,
             on_lost=self._give_up,
         ) as consumer:
             while not self._stop.is_set():
-                due_in_ms = courier.due_in_ms()
-                for record in consumer.poll_batch(POLL_MS if due_in_ms is None else min(POLL_MS, due_in_ms)).records:
-                    courier.hear(record)
-                if self._has_taken_over and not self._stop.is_set():
-                    courier.deliver()
-                    self.turned_at_ms, self.trouble = monotonic_ms(), ""
+                records = consumer.poll_batch(self._poll_ms()).records
+                self._unheard += records
+                if self._taking_over is not None and not next(self._taking_over, False):
+                    self._taking_over, self._has_taken_over = None, True
+                if self._has_taken_over:
+                    self._work()
 
-    def _take_over(self, places: list[TopicPartition]) -> Mapping[TopicPartition, int]:
-        """Fill a new book; return where the incidents go on."""
-        topics, courier = self._kafka.topics, self.courier
+    def _poll_ms(self) -> int:
+        due_in_ms = self.courier.due_in_ms() if self._taking_over is None else 0
+        return POLL_MS if due_in_ms is None else min(POLL_MS, due_in_ms)
+
+    def _work(self) -> None:
+        records, self._unheard = self._unheard, []
+        for record in records:
+            self.courier.hear(record)
+        if not self._stop.is_set():
+            self.courier.deliver()
+            self.turned_at_ms, self.trouble = monotonic_ms(), ""
+
+    def _begin(self, places: list[TopicPartition]) -> Mapping[TopicPartition, int]:
+        """Return where history ends, and the incidents go on."""
         self._give_up(places)
         with PartitionReader(self._kafka) as reader:
-            for record in self._read(reader, reader.ends(topics.pages, range(reader.partitions_of(topics.pages)))):
-                self._recall(record)
-            ends = reader.ends(topics.incidents, [place.partition for place in places])
-            for record in self._read(reader, ends):
-                courier.hear(record)
-        log.info("%s: %d partitions are read; %d pages wait", courier.sink, len(ends), courier.book.waiting)
-        self._has_taken_over = True
+            ends = reader.ends(self._kafka.topics.incidents, [place.partition for place in places])
+        self._taking_over = self._take_over(ends)
         return ends
 
-    def _give_up(self, places: list[TopicPartition]) -> None:
-        self.courier.book, self._has_taken_over, self.trouble = Book(), False, JOINING
+    def _take_over(self, ends: Mapping[TopicPartition, int]) -> Generator[bool, None, None]:
+        """Fill the new book; yield True behind each batch."""
+        pages, courier = self._kafka.topics.pages, self.courier
+        with PartitionReader(self._kafka) as reader:
+            kept = reader.ends(pages, range(reader.partitions_of(pages)))
+            for until, take in ((kept, self._recall), (ends, courier.hear)):
+                for batch in reader.read(dict.fromkeys(until, HEAD), until):
+                    for record in batch:
+                        take(record)
+                    yield True
+        log.info("%s: %d partitions are read; %d pages wait", courier.sink, len(ends), courier.book.waiting)
 
-    def _read(self, reader: PartitionReader, ends: Mapping[TopicPartition, int]) -> Iterator[Record]:
-        for batch in reader.read(dict.fromkeys(ends, HEAD), ends):
-            if self._stop.is_set():
-                raise _Stopped
-            yield from batch
+    def _give_up(self, places: list[TopicPartition]) -> None:
+        if self._taking_over is not None:
+            self._taking_over.close()
+        self._taking_over, self._unheard = None, []
+        self.courier.book, self._has_taken_over, self.trouble = Book(), False, JOINING
 
     def _recall(self, record: Record) -> None:
         if record.value is None or not (record.key or b"").startswith(self._key_prefix):
