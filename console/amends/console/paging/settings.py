@@ -56,6 +56,13 @@ class NotifierSettings(BaseModel):
             raise ValueError("it is no http(s)://HOST[:PORT]/PATH, in ASCII and without a user")
         return url
 
+    @field_validator("pagerduty_routing_key")
+    @classmethod
+    def _is_one_word(cls, key: SecretStr | None) -> SecretStr | None:
+        if key is not None and not re.fullmatch("[!-~]+", key.get_secret_value()):
+            raise ValueError("it has a blank, a line break or a sign that is no ASCII: PagerDuty would take no page")
+        return key
+
     @field_validator("webhook_secret")
     @classmethod
     def _is_key(cls, secret: SecretStr | None) -> SecretStr | None:
