@@ -116,11 +116,11 @@ def test_a_sink_that_is_down_holds_up_no_other_and_has_its_page_when_it_is_back(
     place.write(opened("a"))
     with place.notifier():
         eventually(lambda: place.pagerduty.posted and place.messages() and place.webhook.taken(), DEADLINE_S)
-        metrics = place.get("/metrics")
-        assert 'amends_notifier_pages_waiting{sink="pagerduty"} 1' in metrics
+        # Not at one look: on a slow machine it may lose its group, and knows of no page until it has read again.
+        eventually(lambda: 'amends_notifier_pages_waiting{sink="pagerduty"} 1' in place.get("/metrics"), DEADLINE_S)
         place.pagerduty.status = 202
         until(place.events)
-        shown = metrics + place.get("/livez")
+        shown = place.get("/metrics") + place.get("/livez")
     assert (place.events(), len(place.slack.posted), len(place.webhook.posted)) == (["trigger a-1"], 1, 1)
     shown += place.log.read_text()
     assert "geheim" not in shown

@@ -157,6 +157,7 @@ def test_a_notifier_pages_with_its_rights_and_without_that_on_its_groups_ends_an
         finally:
             stop.set()
         running.result()
+    assert slack.taken()
     named = without(Part.NOTIFIER, "P.notifier.", Operation.READ)
     with pytest.raises(AccessRefused, match=f"{named}slack"):
         serve(kafka, NotifierSettings(), sinks, threading.Event())

@@ -37,7 +37,10 @@ def serve(kafka: KafkaSettings, settings: NotifierSettings, sinks: Sequence[Sink
     with Publisher(kafka) as publisher:
         followers = [Follower(kafka, settings, sink, publisher, stop) for sink in sinks]
         with _watched(kafka, settings, followers), ThreadPoolExecutor(len(followers), "amends-sink") as threads:
-            list(threads.map(follow, followers))
+            try:
+                list(threads.map(follow, followers))
+            finally:
+                stop.set()  # whatever is raised in this thread: the pool would wait for the followers for ever
 
 
 @contextlib.contextmanager
