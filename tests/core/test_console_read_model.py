@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from tests.core.record_samples import full, least
 
-from amends.console.output import as_json, safe
+from amends.console.output import as_json
+from amends.console.phrases import safe
 from amends.console.read_model import (
     IncidentFilter,
     Latest,
@@ -60,6 +61,14 @@ def test_an_incident_of_a_later_version_wins_at_the_same_offset() -> None:
     table.fold(said(dataclasses.replace(opened, version=2, state=IncidentState.CLOSED), "i"))
     table.fold(said(opened, "i"))
     assert [row.state for row in table.rows()] == [IncidentState.CLOSED]
+
+
+def test_the_next_outage_of_a_tool_is_shown_though_its_version_is_lower() -> None:
+    table = Latest(Incident)
+    opened = dataclasses.replace(least(Incident), kind="breaker_open", state=IncidentState.OPEN, version=5)
+    table.fold(said(dataclasses.replace(opened, version=9, state=IncidentState.CLOSED), "i"))
+    table.fold(said(opened, "i"))
+    assert table.rows() == [opened]
 
 
 def test_a_tombstone_takes_the_row_away() -> None:
