@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from typing import Any
 
@@ -11,7 +10,6 @@ import pytest
 from tests.core.whole import Whole
 
 from amends.producers import workflow
-from amends.producers.board import Board
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Decision
 from amends.tools import (
@@ -29,22 +27,13 @@ from amends.tools import (
     reversible,
 )
 
+pytestmark = pytest.mark.usefixtures("work_while_agents_wait")
+
 SEAT = "seat_12A"
 
 
 class DeclinedError(Exception):
     pass
-
-
-@pytest.fixture(autouse=True)
-def work_while_agents_wait(whole: Whole, monkeypatch: pytest.MonkeyPatch) -> None:
-    def wait(board: Board, look: Callable[[], Any], within_ms: int) -> Any:
-        until_ms = whole.now_ms + within_ms
-        while (found := look()) is None and until_ms - whole.now_ms >= 1_000:
-            whole.work(1)
-        return found
-
-    monkeypatch.setattr(Board, "wait", wait)
 
 
 class Hotel:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated, Any
 
 import pytest
-from pydantic import BaseModel, SecretBytes, SecretStr
+from pydantic import BaseModel, RootModel, SecretBytes, SecretStr
 from tests.core.key_pairs import KeyPair, key_pair
 from tests.core.whole import Whole
 
@@ -18,11 +19,13 @@ from amends.compensators.starting import lanes_to_serve
 from amends.kafka import KafkaSettings
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import load_settings
-from amends.producers import ProducerSettings, workflow
+from amends.producers import ProducerSettings, recorder, workflow
 from amends.producers.encryption import Encrypter
 from amends.producers.runtime import default_runtime
+from amends.producers.testing import memory_runtime
 from amends.schemas.codec import encode
 from amends.schemas.encrypted import Purpose
+from amends.schemas.facts import Decision
 from amends.tools import (
     KEY,
     ContractError,
@@ -35,6 +38,7 @@ from amends.tools import (
     StillThere,
     Undone,
     compensable,
+    reversible,
     secret,
 )
 
@@ -199,8 +203,8 @@ def test_an_undo_whose_key_is_missing_is_not_called_and_is_done_once_the_key_is_
 
 @pytest.mark.parametrize("other", Purpose._fields)
 def test_a_secret_opens_only_for_what_it_was_encrypted_for(other: str) -> None:
-    made, purpose = key_pair(), Purpose("w", "shop.post", "token", "d1")
-    encrypted, decrypter = Encrypter(made.public)(b'"it"', purpose), Decrypter(SecretStr(made.private))
+    made, purpose = key_pair(), Purpose("w", "shop.post", "token")
+    encrypted, decrypter = "d1:" + Encrypter(made.public)(b'"it"', purpose), Decrypter(SecretStr(made.private))
     assert decrypter.opened({purpose.attribute: encrypted}, purpose) == "it"
     stolen = purpose._replace(**{other: "another"})
     with pytest.raises(NotDecrypted):
@@ -209,9 +213,9 @@ def test_a_secret_opens_only_for_what_it_was_encrypted_for(other: str) -> None:
 
 @pytest.mark.parametrize("encrypted", ["", "no base64", "é", base64.b64encode(bytes(80)).decode()])
 def test_what_is_no_encrypted_secret_opens_to_nothing(encrypted: str) -> None:
-    purpose = Purpose("w", "shop.post", "token", "d1")
+    purpose = Purpose("w", "shop.post", "token")
     with pytest.raises(NotDecrypted):
-        Decrypter(SecretStr(key_pair().private)).opened({purpose.attribute: encrypted}, purpose)
+        Decrypter(SecretStr(key_pair().private)).opened({purpose.attribute: f"d1:{encrypted}"}, purpose)
 
 
 def test_the_wrong_half_of_a_key_is_refused_at_the_start_and_not_shown() -> None:
@@ -241,3 +245,139 @@ def test_an_undo_that_is_matched_with_other_calls_reads_no_secret(matched: dict[
     tool = compensable("shop.post")(secret("token")(lambda token: None))
     with pytest.raises(ContractError, match="matches none"):
         tool.undo(arguments={"token": "input.token"}, **matched)(lambda token: None)
+
+
+class ExpiredError(Exception):
+    pass
+
+
+@pytest.mark.usefixtures("keys")
+@pytest.mark.parametrize("first", [ExpiredError, TimeoutError])
+@pytest.mark.parametrize("named_by", ["input.name", "output.id"])
+def test_a_step_that_is_sent_again_with_a_renewed_secret_is_undone_with_that(
+    whole: Whole, first: type[Exception], named_by: str
+) -> None:
+    seen: list[str] = []
+
+    @compensable("shop.post", refused_by=(ExpiredError,), idempotency="key")
+    def post(name: str, token: Annotated[str, Secret], *, key: str = KEY) -> dict[str, str]:
+        if token != TOKEN:
+            raise first
+        return {"id": name}
+
+    @post.undo(arguments={"post_id": named_by, "token": "input.token"})
+    def take_down(post_id: str, token: str) -> None:
+        seen.append(token)
+
+    with whole.failing(post):
+        for token in ("the old one", TOKEN):
+            with suppress(first):
+                post.options(call_id="line-1")("post_1", token)
+    whole.work(60)
+    assert (whole.end(), seen) == (["COMPENSATED"], [TOKEN])
+
+
+def test_another_secret_than_the_one_that_is_wanted_is_not_handed_out() -> None:
+    made, purpose = key_pair(), Purpose("w", "shop.post", "token")
+    held = {purpose.attribute: "d1:" + Encrypter(made.public)(b'"it"', purpose)}
+    with pytest.raises(NotDecrypted, match="is not the one"):
+        Decrypter(SecretStr(made.private)).opened(held, purpose, "d2")
+
+
+@pytest.mark.usefixtures("keys", "work_while_agents_wait")
+@pytest.mark.parametrize("compares", [False, True])
+def test_an_undo_that_is_owed_spares_the_same_call_made_again_with_a_renewed_secret(
+    whole: Whole, compares: bool
+) -> None:
+    seats, is_down = {"12A": "free"}, True
+
+    @reversible("shop.hold")
+    def hold(seat: str, token: Annotated[str, Secret]) -> None:
+        seats[seat] = "held"
+
+    def release(seat: str, token: str) -> NotUndone | None:
+        if is_down:
+            return NotUndone("down", retryable=False)
+        seats[seat] = "free"
+        return None
+
+    arguments = {"seat": "input.seat", "token": "input.token"}
+    if compares:
+        hold.capture(lambda seat: seats[seat])
+        hold.restore(arguments=arguments)(release)
+    else:
+        hold.undo(arguments=arguments, idempotency="natural", commutes=True)(release)
+    whole.tools.add(hold)
+    with workflow("w", lease="1d") as wf:
+        wf.savepoint("s")
+        hold("12A", "the old one")
+        wf.undo_to("s")
+        hold("12A", TOKEN)
+    is_down = False
+    whole.rule("undo_failed", Decision.RETRY)
+    whole.work(30)
+    assert seats == {"12A": "held"}
+    assert any("was made again since" in incident.detail for incident in whole.incidents.values())
+
+
+@pytest.mark.usefixtures("keys")
+def test_who_gives_an_undo_other_arguments_need_not_know_its_secret(whole: Whole) -> None:
+    seen: list[str] = []
+
+    def delete(token: str) -> NotUndone | None:
+        seen.append(token)
+        return NotUndone("no such post", retryable=False) if len(seen) == 1 else None
+
+    with whole.failing(post := posting(delete)):
+        post("hello", TOKEN)
+    whole.work(10)
+    whole.rule("undo_failed", Decision.EDIT_ARGS, arguments=b'{"post_id": "post_2"}')
+    whole.work(10)
+    assert (whole.end(), seen) == (["COMPENSATED"], [TOKEN, TOKEN])
+
+
+@pytest.mark.usefixtures("keys")
+@pytest.mark.parametrize("masked", [RootModel[SecretStr](SecretStr(TOKEN)), {SecretStr(TOKEN)}], ids=["root", "set"])
+def test_a_mask_is_taken_off_wherever_it_stands(whole: Whole, masked: object) -> None:
+    seen: list[object] = []
+    post = compensable("shop.post")(secret("token")(lambda token: None))
+    post.undo(arguments={"token": "input.token"})(lambda token: seen.append(token))
+    with whole.failing(post):
+        post(masked)
+    whole.work(5)
+    assert seen in ([TOKEN], [[TOKEN]])
+
+
+@pytest.mark.usefixtures("keys")
+def test_a_secret_that_refers_to_itself_is_refused(whole: Whole) -> None:
+    circle: list[object] = []
+    circle += [circle, circle]
+    with workflow("w"), pytest.raises(Rejected, match="has no form"):
+        posting(print)("hello", circle)
+
+
+@pytest.mark.usefixtures("keys")
+def test_the_token_of_a_header_is_a_secret_by_itself(whole: Whole) -> None:
+    with whole.failing(post := posting(lambda header: NotUndone(f"{header.split()[1]} is revoked", retryable=False))):
+        post("hello", "Bearer sk_live_51HxAbCd")
+    whole.work(5)
+    assert b"(secret) is revoked" in all_that_is_kept(whole)
+
+
+def test_an_undo_that_names_a_model_with_a_masked_field_is_refused() -> None:
+    @compensable("shop.sign_up")
+    def sign_up(login: Login) -> None: ...
+
+    with pytest.raises(ContractError, match="mark all of 'login' as a secret"):
+        sign_up.undo(arguments={"login": "input.login"})(lambda login: None)
+
+
+def test_a_recorder_takes_no_contract_whose_undo_reads_a_secret() -> None:
+    with pytest.raises(ValueError, match="a recorder keeps none"):
+        recorder.step("shop.post", {"token": TOKEN}, contract=posting(print).tool.contract)
+
+
+def test_a_test_of_an_agent_needs_no_key() -> None:
+    with memory_runtime() as memory, workflow("w"):
+        posting(print)("hello", TOKEN)
+    assert b"customer" not in b"".join(map(encode, memory.ledger.steps("w")))

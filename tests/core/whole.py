@@ -19,7 +19,7 @@ from amends.compensators import effects
 from amends.compensators.connections import Connection
 from amends.compensators.decide import decide
 from amends.compensators.decryption import Decrypter
-from amends.compensators.handlers import Handlers, PastStep
+from amends.compensators.handlers import Handlers, PastStep, past_step_of
 from amends.compensators.invocation import Invocation, invoke
 from amends.console.rulings import Ruling, resolutions
 from amends.console.steps import Placed
@@ -31,7 +31,6 @@ from amends.producers.settling import CallbackAnswer
 from amends.schemas.codec import decode
 from amends.schemas.facts import Decision, Fact, Party, Resolution, StepEvent
 from amends.tools import HandlerRegistry
-from amends.tools.step import step_from_facts
 
 SECRET = "of the tokens of this test"
 TICK_MS = 500
@@ -140,7 +139,7 @@ class _Compensator(Stage):
     async def past_step(self, started_offset: int, outcome_offset: int, key: str) -> PastStep:
         facts = cast("list[StepEvent]", self._whole.all_facts())
         started, outcome = facts[started_offset], None if outcome_offset < 0 else facts[outcome_offset]
-        return PastStep(step_from_facts(started, outcome, key=key), started.contract, started.attributes)
+        return past_step_of(started, outcome, key)
 
 
 def whole_pipeline(monkeypatch: pytest.MonkeyPatch) -> Iterator[Whole]:

@@ -40,19 +40,20 @@ class Decrypter:
         pems = [] if keys is None else _NEXT_KEY.split(keys.get_secret_value())[1:] or [""]
         self._keys = [_private_key(pem, number) for number, pem in enumerate(pems, 1)]
 
-    def opened(self, attributes: Mapping[str, str], purpose: Purpose) -> Any:
+    def opened(self, attributes: Mapping[str, str], purpose: Purpose, digest: str | None = None) -> Any:
         """Return the secret, in decoded form.
 
         Args:
-            attributes: of the step's STARTED.
+            attributes: of the step's facts.
+            digest: of the secret that is wanted; None: whichever stands there.
 
         Raises:
             NotDecrypted, UnreadablePayload.
         """
         what = f"the secret {purpose.parameter!r} of the undo of {purpose.handler}"
-        encrypted = attributes.get(purpose.attribute)
-        if encrypted is None:
-            raise NotDecrypted(f"{what} was recorded as a digest alone")
+        its_digest, _, encrypted = attributes.get(purpose.attribute, "").partition(":")
+        if not encrypted or digest not in (None, its_digest):
+            raise NotDecrypted(f"{what} is not the one that the step's outcome holds, or else its first STARTED")
         if not self._keys:
             raise NotDecrypted(f"{what} is encrypted, and this compensator has no key: set {SETTING}")
         from cryptography.exceptions import InvalidTag

@@ -34,8 +34,8 @@ from amends.compensators.threads import NotingExecutor, noting, wait_for_threads
 from amends.compensators.verdicts import Answer, failure_of, not_begun, not_deployed
 from amends.compensators.watchdog import LoopWatchdog
 from amends.schemas.commands import UndoCommand, UndoEntry
-from amends.schemas.encrypted import Purpose
-from amends.schemas.facts import Failure
+from amends.schemas.encrypted import Purpose, encrypted_among, encrypted_parameters
+from amends.schemas.facts import Failure, Resolution, StepEvent
 from amends.schemas.keys import forward_key
 from amends.schemas.payload import SecretDigest, UnreadablePayload
 from amends.schemas.slots import quick
@@ -45,7 +45,7 @@ from amends.tools.registry import HandlerRegistry
 from amends.tools.request import PYTHON
 from amends.tools.runner import RunningStep
 from amends.tools.secrecy import texts_of
-from amends.tools.step import Step
+from amends.tools.step import Step, step_from_facts
 
 _OF_THE_INPUT = (Role.FORWARD, Role.CAPTURE)
 _OF_THE_STEP = (*_OF_THE_INPUT, Role.PROBE)
@@ -62,11 +62,17 @@ class StepOutOfReach(Exception):  # noqa: N818 - what it is
 @quick
 @dataclass(frozen=True, slots=True)
 class PastStep:
-    """A step as the ledger has it, with the contract it was made under and the attributes of its STARTED."""
+    """A step as the ledger has it, with the contract it was made under and the secrets that its undo reads."""
 
     step: Step
     contract: bytes | None
-    attributes: Mapping[str, str] = field(default_factory=dict)
+    encrypted: Mapping[str, str] = field(default_factory=dict)
+
+
+def past_step_of(started: StepEvent, outcome: StepEvent | Resolution | None, key: str) -> PastStep:
+    """Return the step of these facts. Raises UnreadablePayload."""
+    said = {**started.attributes, **(outcome.attributes if outcome is not None else {})}
+    return PastStep(step_from_facts(started, outcome, key=key), started.contract, encrypted_among(said))
 
 
 class StepSource(Protocol):
@@ -190,13 +196,22 @@ class Handlers:
         return await self._pool.run(asked)
 
     async def _opened(self, asked: _Question, arguments: Mapping[str, Any], source: StepSource) -> dict[str, Any]:
-        """Return the secrets among the arguments of an undo, of which the command has the digests."""
-        digests = {name: value.digest for name, value in arguments.items() if isinstance(value, SecretDigest)}
-        if not digests or asked.role in _OF_THE_STEP:
+        """Return the secrets among the arguments of an undo: those of which the command has the digests, and those that
+        a person left out when he gave it others."""
+        tool = self._tools.tool(asked.name)
+        if tool is None or asked.role in _OF_THE_STEP:
             return {}
-        past = await source.past_step(asked.offsets[0], -1, asked.step_key())
-        purposes = (Purpose(asked.step_running.workflow_id, asked.name, *secret) for secret in digests.items())
-        return {purpose.parameter: self._decrypter.opened(past.attributes, purpose) for purpose in purposes}
+        digests = {name: value.digest for name, value in arguments.items() if isinstance(value, SecretDigest)}
+        left_out = [name for name in encrypted_parameters(tool.contract) if name not in arguments]
+        if not digests and not left_out:
+            return {}
+        held = (await source.past_step(*asked.offsets, asked.step_key())).encrypted
+        purposes = (Purpose(asked.step_running.workflow_id, asked.name, name) for name in (*digests, *left_out))
+        return {
+            purpose.parameter: self._decrypter.opened(held, purpose, digests.get(purpose.parameter))
+            for purpose in purposes
+            if purpose.parameter in digests or purpose.attribute in held
+        }
 
     async def _prepared(self, asked: _Question, source: StepSource) -> tuple[Invocation, bool]:
         connection = connection_for(asked.name, self._connections)

@@ -10,14 +10,13 @@ import asyncio
 import typing
 
 from amends.compensators.effects import LedgerFact, Unreadable
-from amends.compensators.handlers import PastStep, StepGone, StepOutOfReach
+from amends.compensators.handlers import PastStep, StepGone, StepOutOfReach, past_step_of
 from amends.kafka.errors import KafkaFault, RecordGone
 from amends.kafka.follower import LedgerFollower
 from amends.kafka.records import Record
 from amends.schemas.codec import UnreadableRecord, decode, decode_as
 from amends.schemas.facts import Fact, Resolution, StepEvent
 from amends.schemas.payload import UnreadablePayload
-from amends.tools.step import step_from_facts
 
 FACTS: tuple[type, ...] = typing.get_args(Fact)
 DEADLINE_MS = 10_000
@@ -58,7 +57,7 @@ class WorkflowReader:
         started = _started(found[0])
         outcome = _outcome(found[1]) if len(found) > 1 else None
         try:
-            return PastStep(step_from_facts(started, outcome, key=key), started.contract, started.attributes)
+            return past_step_of(started, outcome, key)
         except UnreadablePayload as error:
             raise StepGone(f"the step at offset {started_offset} can't be read: {error}") from error
 

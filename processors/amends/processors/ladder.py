@@ -28,14 +28,12 @@ from amends.processors.state import (
     standing,
 )
 from amends.processors.windows import warned_at_ms
-from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency
+from amends.schemas.contract import COMPARE, NO_RESEND, Contract, Effect, Idempotency
 
 RESENDS_MAX = 3
 """Re-sends that were made and brought no answer; after them the next rung."""
 ATTEMPTS_MAX = 24
 """Attempts of a step, those that were given up before the call included: so that no ladder is endless."""
-NO_RESEND = "no_resend"
-"""Attribute of a contract whose call can't be made again from its intent: a secret argument, a method's object."""
 
 
 class Rung(StrEnum):

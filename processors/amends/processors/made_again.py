@@ -15,21 +15,28 @@ from typing import TYPE_CHECKING
 
 from amends.processors import attempts, undos
 from amends.processors.state import ABSENT, NOWHERE, UNDO_DEAD, UNDO_DUE, Step, Undo, arguments_of, replace, standing
-from amends.schemas.contract import COMPARE, Contract, Idempotency
+from amends.schemas.contract import COMPARE, HAS_SECRETS, NO_RESEND, Contract, Idempotency
+from amends.schemas.payload import without_secret_digests
 
 if TYPE_CHECKING:
     from amends.processors.workflow import Workflow
 
 Aim = tuple[str, str | bytes]
 """A tool, and what its undo goes by. Of two steps with one aim the undo of either undoes both. One that declares no
-arguments may go by anything: all calls of its tool have one aim."""
+arguments may go by anything: all calls of its tool have one aim. A secret tells no aims apart, for a token is
+renewed; where an undo compares, it is in the digest of the call, which then tells none apart, either."""
 
 
 def aim_of(step: Step, contract: Contract | None) -> Aim | None:
     """Return None where an undo meets its own effect only, or nobody knows yet what it is aimed at."""
     if contract is None or contract.undo is None or contract.undo.idempotency is not Idempotency.NATURAL:
         return None
-    goes_by = step.call_digest if contract.restores == COMPARE else arguments_of(step)
+    has_secrets = contract.attributes.get(NO_RESEND) == HAS_SECRETS
+    if contract.restores == COMPARE:
+        goes_by: str | bytes | None = HAS_SECRETS if has_secrets else step.call_digest
+    else:
+        arguments = arguments_of(step)
+        goes_by = without_secret_digests(arguments) if arguments and has_secrets else arguments
     return (step.tool_name, goes_by) if goes_by else None
 
 

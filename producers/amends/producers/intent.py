@@ -127,8 +127,8 @@ def encrypted_of(call: Call, terms: ScopeTerms, subject: str) -> dict[str, str]:
         if contains_not_kept(value):
             raise refusals.not_encryptable(subject, parameter)
         digest = search(undo.arguments[parameter], {"input": call.arguments}).digest
-        purpose = Purpose(terms.workflow_id, undo.handler, parameter, digest)
-        attributes[purpose.attribute] = terms.encrypt(encode_payload(value), purpose)
+        purpose = Purpose(terms.workflow_id, undo.handler, parameter)
+        attributes[purpose.attribute] = f"{digest}:{terms.encrypt(encode_payload(value), purpose)}"
     return attributes
 
 

@@ -16,6 +16,7 @@ from typing import Any, Protocol
 from amends.producers.effects import Raised, Result, Returned
 from amends.schemas.contract import Contract
 from amends.schemas.data_flow import RULES, ids_made
+from amends.schemas.encrypted import encrypted_among
 from amends.schemas.facts import ACCEPTED, Failure, StepEvent, StepStatus
 from amends.schemas.payload import RESULT_BYTES_MAX, Bounded, decode_payload, encode_bounded, encode_payload
 from amends.schemas.slots import quick
@@ -277,6 +278,8 @@ def _succeeded(started: StepEvent, call: Call, result: Returned, limits: Limits,
         found = call.resolved(value, ids, started.captured)
         if isinstance(found, Resolved):
             undo = found.data
+            if call.to_encrypt:  # an earlier send of the step may have had others
+                attributes = encrypted_among(started.attributes)
         else:  # the success stands; its undo becomes an incident with this reason
             attributes = {"undo_unresolved": found.reason}
     only_taken = None

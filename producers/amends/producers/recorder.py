@@ -23,6 +23,7 @@ from amends.producers.scope import Scope
 from amends.schemas.codec import encode
 from amends.schemas.contract import Contract
 from amends.schemas.contract import Effect as EffectClass
+from amends.schemas.encrypted import encrypted_parameters
 from amends.schemas.payload import encode_payload
 from amends.tools.errors import AlreadyDone, OutsideWorkflow
 from amends.tools.resolve import MISSING
@@ -182,6 +183,8 @@ class Recorder:
         terms = contract or Contract(tool, EffectClass.UNCLASSIFIED)
         if terms.tool_name != tool:
             raise ValueError(f"the contract is of {terms.tool_name!r}, the step of {tool!r}: give both one name")
+        if encrypted_parameters(terms):
+            raise ValueError(f"the undo of {tool!r} reads a secret, and a recorder keeps none: call the tool itself")
         image = None if captured is MISSING else encode_payload(captured)
         call = Call(
             terms, encode(terms), dict(input or {}), call_id, repeatable, captured=image, tool_call_id=tool_call_id

@@ -17,6 +17,7 @@ from amends.producers.overlay_file import read_overlay
 from amends.producers.preflight import Preflight
 from amends.producers.scope import Scope
 from amends.producers.settings import ProducerSettings
+from amends.schemas.encrypted import Purpose
 from amends.tools.sources import Sources
 
 
@@ -37,7 +38,7 @@ class Runtime:
     def __init__(self, settings: ProducerSettings, ledger: Ledger | Callable[[], Ledger]) -> None:
         self.settings = settings
         self.preflight: Preflight | None = None
-        self.encrypter = (
+        self.encrypter: Callable[[bytes, Purpose], str] | None = (
             None if settings.encryption_key is None else Encrypter(settings.encryption_key.get_secret_value())
         )
         overlay_file = None if settings.mode == "off" else settings.overlay_file

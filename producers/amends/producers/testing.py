@@ -299,6 +299,7 @@ def memory_runtime(settings: ProducerSettings | None = None) -> Iterator[Memory]
     )
     ledger = MemoryLedger()
     runtime = Runtime(chosen, ledger)
+    runtime.encrypter = runtime.encrypter or (lambda payload, purpose: "")  # no undo runs here that would read it
     before = use(runtime)
     try:
         yield Memory(runtime, ledger)

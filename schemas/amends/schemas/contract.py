@@ -20,6 +20,11 @@ RESULT, REFUSE, ALLOW = "result", "refuse", "allow"
 ECHO, STRICT = "echo", "strict"
 """Values of `Contract.fence`."""
 
+NO_RESEND = "no_resend"
+"""Attribute of a contract: why the recorded input is not enough to make the call again."""
+HAS_SECRETS = "an argument is secret"
+"""One such reason."""
+
 DECLARED = "declared"
 """Attribute of a contract that counts as unclassified because it has no undo: the class its tool was declared with."""
 

@@ -7,6 +7,7 @@ Promise: `encode_payload` returns bytes for whatever comes, so that no call is m
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
@@ -46,6 +47,7 @@ __all__ = [
     "is_cut",
     "opaque_in",
     "snapshot",
+    "without_secret_digests",
 ]
 
 CUT_BYTES_MIN = 256
@@ -171,6 +173,14 @@ _OPAQUE_BEGINS = encode_payload(Opaque("", "", "")).partition(b",")[0]  # inside
 def holds_opaque(payload: bytes) -> bool:
     """Tell whether a payload holds an object that has no form, without decoding it."""
     return _OPAQUE_BEGINS in payload
+
+
+_SECRET_DIGEST = re.compile(re.escape(encode_payload(SecretDigest("?"))).replace(rb"\?", b"[0-9a-f]*"))
+
+
+def without_secret_digests(payload: bytes) -> bytes:
+    """Return a payload with null where a secret stands, without decoding it."""
+    return _SECRET_DIGEST.sub(b"null", payload)
 
 
 # --- canonical ------------------------------------------------------------------------------------------------------

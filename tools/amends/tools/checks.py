@@ -101,6 +101,12 @@ def _check_expression(tool: Tool, handler: Handler, name: str, text: str) -> Non
             )
         if path[0] == "input" and not (handler.role is Role.UNDO and argument_named_by(text) in tool.shape.secrets):
             _check_input(tool, where, path[1:])
+    whole = argument_named_by(text)
+    if whole in tool.shape.masking and whole not in tool.shape.secrets:
+        raise ContractError(
+            f"{where} holds a field that is masked, and so is not recorded. Name the fields that are needed, or mark "
+            f"all of {whole!r} as a secret: then it is encrypted for the undo."
+        )
     never = never_fits(tool.shape, handler.shape, name, text)
     if never is not None:
         raise ContractError(f"{where}: {never}.")

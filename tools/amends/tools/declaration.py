@@ -13,7 +13,18 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from amends.schemas.codec import encode
-from amends.schemas.contract import DECLARED, PLAIN, Contract, Effect, Idempotency, ProbeTerms, UndoTerms, VerifyTerms
+from amends.schemas.contract import (
+    DECLARED,
+    HAS_SECRETS,
+    NO_RESEND,
+    PLAIN,
+    Contract,
+    Effect,
+    Idempotency,
+    ProbeTerms,
+    UndoTerms,
+    VerifyTerms,
+)
 from amends.schemas.encrypted import ENCRYPTED
 from amends.schemas.payload import SecretDigest, canonical, contains_not_kept, opaque_in, snapshot
 from amends.schemas.payload_values import is_plain
@@ -36,8 +47,6 @@ from amends.tools.shape import AnyCallable, Shape
 from amends.tools.unset import unset_of
 
 _SECRET_ROUNDS = 10_000  # about 3 ms: a recorded digest must not be a way to try a dictionary of passwords
-NO_RESEND = "no_resend"
-"""Contract attribute: why the recorded input is not enough to make the call again."""
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -135,7 +144,7 @@ class Tool:
         if encrypted := checks.secrets_read(self, self._undo_terms):
             attributes[ENCRYPTED] = ",".join(encrypted)
         if self.shape.secrets:
-            attributes[NO_RESEND] = "an argument is secret"
+            attributes[NO_RESEND] = HAS_SECRETS
         elif self.shape.self_name is not None:
             attributes[NO_RESEND] = "a method: the object it is bound to is not recorded"
         call = self.terms.call

@@ -17,6 +17,7 @@ from amends.schemas.contract import (
     ALLOW,
     COMPARE,
     DECLARED,
+    NO_RESEND,
     PLAIN,
     REQUESTS,
     RESULT,
@@ -32,7 +33,6 @@ from amends.schemas.contract import (
 )
 from amends.schemas.encrypted import ENCRYPTED
 from amends.tools.checks import UNDOABLE
-from amends.tools.declaration import NO_RESEND
 from amends.tools.errors import ContractError
 from amends.tools.handlers import Role
 from amends.tools.options import (

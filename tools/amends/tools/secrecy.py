@@ -10,7 +10,7 @@ import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Annotated, Any, cast
 
-from pydantic import BaseModel, SecretBytes, SecretStr
+from pydantic import BaseModel, RootModel, SecretBytes, SecretStr
 
 from amends.schemas.payload_values import DEPTH_MAX, fields_of
 from amends.tools.errors import ContractError
@@ -18,6 +18,7 @@ from amends.tools.hints import evaluated
 
 AnyCallable = Callable[..., Any]
 _SHORT_MAX = 3
+_WORD_MIN = 12  # so long a word of a secret is one by itself: the token behind "Bearer"
 _RESERVED = re.compile(rb"[^\w.~-]")  # what a URL spells with a percent sign: RFC 3986, 2.3
 
 
@@ -71,16 +72,17 @@ def without_cut(secrets: Collection[str], message: str) -> str:
     return message
 
 
-def unmasked(value: object, depth: int = 0) -> object:
-    """Return a secret with all that pydantic masks in it revealed, and its models as their fields."""
-    value = revealed(value)
-    if depth >= DEPTH_MAX:
-        return value
-    fields = fields_of(value) or value
+def unmasked(value: object, within: tuple[int, ...] = ()) -> object:
+    """Return a secret with all that pydantic masks in it revealed, and its models as their fields. What refers to
+    itself has no form."""
+    value = revealed(cast("RootModel[object]", value).root if isinstance(value, RootModel) else value)
+    if id(value) in within or len(within) >= DEPTH_MAX:
+        return object()
+    fields, within = fields_of(value) or value, (*within, id(value))
     if isinstance(fields, Mapping):
-        return {name: unmasked(item, depth + 1) for name, item in cast("Mapping[object, object]", fields).items()}
-    if isinstance(value, list | tuple):
-        return [unmasked(item, depth + 1) for item in cast("Iterable[object]", value)]
+        return {name: unmasked(item, within) for name, item in cast("Mapping[object, object]", fields).items()}
+    if isinstance(value, list | tuple | set | frozenset):
+        return [unmasked(item, within) for item in cast("Iterable[object]", value)]
     return value
 
 
@@ -115,7 +117,16 @@ def _spellings(text: str) -> set[str]:
     in_url = _RESERVED.sub(lambda found: b"%%%02X" % ord(found[0]), text.encode("utf-8", "replace")).decode()
     in_form = in_url.replace("%20", "+")
     quoted = (repr(text)[1:-1], json.dumps(text)[1:-1])
-    return {text, text.strip(), *quoted, in_url, in_form, *(url.replace("%2F", "/") for url in (in_url, in_form))}
+    words = (word for word in text.split() if len(word) >= _WORD_MIN)
+    return {
+        text,
+        text.strip(),
+        *words,
+        *quoted,
+        in_url,
+        in_form,
+        *(url.replace("%2F", "/") for url in (in_url, in_form)),
+    }
 
 
 def is_secret(hint: Any) -> bool:
