@@ -15,9 +15,9 @@ from __future__ import annotations
 from collections import OrderedDict
 from dataclasses import replace
 
+from amends.console.paging.lines import Lines
 from amends.console.paging.order import is_open, later
 from amends.console.paging.page import Page, owed
-from amends.console.paging.turns import Turns
 from amends.console.read_model import Stored
 from amends.schemas.codec import UnreadableRecord, decode_as
 from amends.schemas.commands import Incident, IncidentState
@@ -32,7 +32,7 @@ class Book:
     def __init__(self) -> None:
         self._words: dict[str, dict[int, Incident]] = {}  # by incident, and the partition of the ledger that spoke
         self._pages: dict[str, Page] = {}
-        self._waiting = Turns()
+        self._waiting = Lines()
         self._aside: OrderedDict[str, int] = OrderedDict()  # until when
         self.unreadable: dict[str, str] = {}
         """Why, by incident, of those whose last record this version can't read."""

@@ -6,7 +6,7 @@ from collections import OrderedDict
 from collections.abc import Hashable
 
 
-class Turns:
+class Lines:
     """Names, each in one line. Within a line, what has waited longest is first."""
 
     def __init__(self) -> None:
