@@ -206,6 +206,14 @@ def test_an_overlay_that_does_not_fit_the_function_keeps_it_from_being_called(de
     assert recorded(memory) == []
 
 
+def test_an_agent_that_is_only_observed_is_stopped_by_no_overlay(caplog: pytest.LogCaptureFixture) -> None:
+    with memory_runtime(ProducerSettings(mode="observe")) as memory:
+        memory.runtime.sources = Sources({"tools": {"shop.other": {"window": "1d"}}})
+        with workflow("w"), recorder.step("shop.other") as step:
+            step.succeed()
+    assert "shop.other could not be recorded" in caplog.text
+
+
 @pytest.mark.parametrize("description", [{"undo": UNDO}, {"effect": "irreversible"}])
 def test_a_secret_is_not_encrypted_for_an_undo_that_the_overlay_has_taken_away(description: object) -> None:
     @compensable("shop.pay")

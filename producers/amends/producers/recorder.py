@@ -10,6 +10,7 @@ left without a word on how it ended. `async with` does the same in a task.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from dataclasses import replace
 from types import TracebackType
@@ -24,9 +25,11 @@ from amends.schemas.codec import encode
 from amends.schemas.contract import Contract
 from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.payload import encode_payload
-from amends.tools.errors import AlreadyDone, OutsideWorkflow
+from amends.tools.errors import AlreadyDone, ContractError, OutsideWorkflow
 from amends.tools.resolve import MISSING
 from amends.tools.runner import active_runner, fresh_key, mode
+
+logger = logging.getLogger(__name__)
 
 
 class RecordedStep:
@@ -107,8 +110,16 @@ class RecordedStep:
             scope = self._scope = runner.scope
             if isinstance(runner, ObservingRunner) and scope.started_offset is None:
                 return False
-            own = self._call.contract
-            contract, contract_bytes = scope.terms.sources.of_step(own.tool_name, own if self._declared else None)
+            contract, contract_bytes = self._call.contract, self._call.contract_bytes
+            try:
+                if scope.terms.sources.speak_of(contract.tool_name):
+                    given = contract if self._declared else None
+                    contract, contract_bytes = scope.terms.sources.of_step(contract.tool_name, given)
+            except ContractError:
+                if not isinstance(runner, ObservingRunner):
+                    raise
+                logger.exception("%s could not be recorded", contract.tool_name)
+                return False
             self._call = replace(self._call, contract=contract, contract_bytes=contract_bytes, secrets=scope.secrets)
             self._send = Send(scope, self._call, None)
             self._flow = runner.flow(self._call)

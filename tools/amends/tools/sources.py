@@ -103,6 +103,10 @@ class Sources:
         self._of_servers[name] = contract or Contract(name, Effect.UNCLASSIFIED)
         return name
 
+    def speak_of(self, name: str) -> bool:
+        """Tell whether a server or the overlay says anything of a tool."""
+        return name in self._overlay or name in self._of_servers
+
     def effect_of(self, tool: Tool) -> Effect:
         """Return the class of a declared tool, which says whether its calls are recorded."""
         return self._effects.get(tool.name, tool.effect)
