@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 from contextlib import suppress
 from dataclasses import replace
@@ -241,6 +242,23 @@ def test_an_undo_does_not_cease_to_cover_others_in_silence() -> None:
     assert contract_from("shop.order", undone_by(covers=[]), over=covering) == contract_from("shop.order", undone_by())
 
 
+def test_a_name_in_the_overlay_that_no_tool_has_is_told(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "amends")
+    with memory_runtime() as memory:
+        memory.runtime.sources = Sources({"tools": {name: {} for name in ("shop.ordr", "pay", "a.met", "b.other")}})
+        with workflow("w"):
+            order("cup")
+            order("pot")
+            for name in ("bank.pay", "a.met", "c.else"):
+                with recorder.step(name) as step:
+                    step.succeed()
+    assert [message for message in caplog.messages if "overlay" in message] == [
+        "the overlay: tools has no 'shop.order', which is called; is 'shop.ordr' meant to be it?",
+        "the overlay: tools has no 'bank.pay', which is called; is 'pay' meant to be it?",
+        "of the overlay's tools, this process never called b.other, pay, shop.ordr",
+    ]
+
+
 def test_a_tool_that_only_reads_by_its_code_is_recorded_if_the_overlay_knows_better() -> None:
     @read_only("shop.quote")
     def quote() -> dict[str, int]:
@@ -262,6 +280,7 @@ def test_a_tool_that_only_reads_by_its_code_is_recorded_if_the_overlay_knows_bet
         ("tool: {}", "did you mean 'tools'"),
         ("tools:\n  a.b: {}\n  a.b: {}", r"contracts\.yaml:3: 'a\.b' is given twice"),
         ("tools:\n  a.b: {undo: {atempts: 3}}", r"contracts\.yaml: tools\.a\.b\.undo has no option 'atempts'"),
+        ("tools:\n  a.b:\n    undo:\n      # attempts: 3", r"contracts\.yaml:3: undo is blank"),
         ("tools:\n  a.b: {version: 2026-01-01}", "date in quotes"),
         ("tools: !!python/object/apply:os.getpid []", "can't be read"),
     ],

@@ -19,7 +19,9 @@ def read_overlay(path: Path) -> object:
     class Loader(yaml.SafeLoader):
         def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Hashable, Any]:
             seen: set[str] = set()
-            for key, _ in node.value:
+            for key, value in node.value:
+                if key.value in ("undo", "probe", "verify") and value.value == "":  # as where lines were commented out
+                    raise ContractError(f"{path}:{key.start_mark.line + 1}: {key.value} is blank; if meant, say null.")
                 if str(key.value) in seen:
                     raise ContractError(f"{path}:{key.start_mark.line + 1}: {key.value!r} is given twice; leave one.")
                 seen.add(str(key.value))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import itertools
+import logging
 import os
 import secrets
 import threading
@@ -18,6 +19,8 @@ from amends.producers.preflight import Preflight
 from amends.producers.scope import Scope
 from amends.producers.settings import ProducerSettings
 from amends.tools.sources import Sources
+
+logger = logging.getLogger(__name__)
 
 
 class Runtime:
@@ -97,6 +100,8 @@ class Runtime:
             heart.stop()
         if made is not None:
             made.close()
+            if unmet := self.sources.unmet():
+                logger.info("of the overlay's tools, this process never called %s", ", ".join(unmet))
 
 
 _RUNTIMES: weakref.WeakSet[Runtime] = weakref.WeakSet()

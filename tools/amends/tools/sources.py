@@ -9,6 +9,7 @@ are not read, and it can't say that a tool has no effect: without a contract a t
 
 from __future__ import annotations
 
+import difflib
 import logging
 from collections.abc import Mapping
 from typing import Any
@@ -28,6 +29,9 @@ META_KEY = "dev.amends/contract"
 
 _OF_SERVERS = ("effect", "version", "idempotency", "accepted_when", "window", "residue", "undo", "probe", "verify")
 _OF_THEIR_UNDOS = ("idempotency", "key_ttl", "commutes", "window", "residue")
+
+_NAMES_MAX = 10_000  # of steps, which may be made up as they come
+_ALIKE = 0.85
 
 Encoded = tuple[Contract, bytes]
 
@@ -79,6 +83,8 @@ class Sources:
         for name, description in self._overlay.items():
             contract_from(name, description, over=_permitting_all(name), source=self._source)
         self._effects = {name: Effect(said["effect"]) for name, said in self._overlay.items() if "effect" in said}
+        self._unmet = set(self._overlay)
+        self._met: set[str] = set()
         self._of_servers: dict[str, Contract] = {}
         self._of_tools: dict[str, tuple[Tool, Encoded]] = {}
         self._of_steps: dict[str, tuple[Contract | None, Encoded]] = {}
@@ -104,12 +110,28 @@ class Sources:
         return name
 
     def speak_of(self, name: str) -> bool:
-        """Tell whether a server or the overlay says anything of a tool."""
+        """Tell whether a server or the overlay says anything of a tool that is being called."""
+        self._meet(name)
         return name in self._overlay or name in self._of_servers
 
     def effect_of(self, tool: Tool) -> Effect:
         """Return the class of a declared tool, which says whether its calls are recorded."""
+        self._meet(tool.name)
         return self._effects.get(tool.name, tool.effect)
+
+    def unmet(self) -> list[str]:
+        """Return the names in the overlay by which nothing was called so far."""
+        return sorted(self._unmet)
+
+    def _meet(self, name: str) -> None:
+        """Nobody knows all tools beforehand, and other agents may have others: a misspelt name can only be guessed."""
+        if not self._unmet or name in self._met:
+            return
+        self._unmet.discard(name)
+        if len(self._met) < _NAMES_MAX:
+            self._met.add(name)
+            if name not in self._overlay and (alike := _alike(name, self.unmet())):
+                log.warning("%s has no %r, which is called; is %r meant to be it?", self._source, name, alike[0])
 
     def of_tool(self, tool: Tool) -> Encoded:
         """Return the contract in force of a declared tool. Raises ContractError."""
@@ -133,6 +155,11 @@ class Sources:
             contract = contract_from(name, self._overlay[name], over=below, source=self._source)
             kept = self._of_steps[name] = below, (contract, encode(contract))
         return kept[1]
+
+
+def _alike(name: str, others: list[str]) -> list[str]:
+    bare = name.partition(".")[2]  # as its server lists it
+    return [bare] if bare in others else difflib.get_close_matches(name, others, 1, _ALIKE)
 
 
 def _permitting_all(name: str) -> Contract:
