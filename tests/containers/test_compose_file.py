@@ -234,6 +234,11 @@ def test_the_image_runs_as_nobody_special_and_its_part_is_process_1() -> None:
     assert "pip" not in re.sub(r"#.*|PIP_PYTHON\S*", "", last), "what builds stays in the first stage"
 
 
+def test_the_image_has_every_extra_that_a_compensator_may_ask_for() -> None:
+    (extras,) = re.findall(r"^ARG EXTRAS=(\S+)$", DOCKERFILE, re.MULTILINE)
+    assert {"compensators", "encryption", "mcp"} <= set(extras.split(","))
+
+
 def test_nothing_enters_the_build_but_what_is_built() -> None:
     lines = [line for line in (ROOT / ".dockerignore").read_text("utf-8").splitlines() if line[:1] not in {"#", ""}]
     assert lines[0] == "*"
