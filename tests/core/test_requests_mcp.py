@@ -22,6 +22,7 @@ from amends.compensators.replies import NoReply, NotSent, Reply, answer_to
 from amends.producers import default_runtime, recorder, workflow
 from amends.tools import AlreadyUndone, Role, Unknown
 from amends.tools.request import request_of
+from amends.tools.sources import Sources
 
 FAR_MS = 120_000
 
@@ -75,6 +76,8 @@ def test_a_call_is_undone_and_verified_as_its_server_says_in_its_listing(
         return int(made["id"])
 
     whole.connections["shop"] = server.connection(path)
+    # A session must begin within half the lease, by the real clock.
+    default_runtime().sources = Sources({"tools": {"shop.order": {"undo": {"lease": "4m"}}}})
     id = asyncio.run(agent())
     whole.work(10)
     assert (whole.end(), server.calls) == (["COMPENSATED"], [f"cancel {id}", f"look {id}"])
