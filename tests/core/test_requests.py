@@ -161,6 +161,7 @@ REPLIES = {
     "a gateway's page for a declared 404": ({"already_undone_when": 404}, reply(404, **PAGE), "UNKNOWN"),
     "not ok": ({}, reply(200, {"ok": False}), "UNKNOWN"),
     "no success": ({}, reply(200, {"Success": False}), "UNKNOWN"),
+    "a result that is not ok": ({}, reply(200, {"result": {"ok": False}}), "UNKNOWN"),
     "false": ({}, reply(200, False), "UNKNOWN"),
     "errors": ({}, reply(200, {"data": None, "errors": [{"message": "no"}]}), "UNKNOWN"),
     "an error of a batch": ({}, reply(200, [{"error": {"code": -32000}}]), "UNKNOWN"),

@@ -93,6 +93,7 @@ def _casts_doubt(body: object) -> bool:
         or any(fields.get(name) for name in ("error", "errors"))
         or any(fields.get(name) is False for name in ("ok", "success"))
         or str(fields.get("status")).lower() in _NOT_DONE
+        or _casts_doubt(fields.get("result"))  # as JSON-RPC and servers of MCP wrap what was returned
     )
 
 
