@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import itertools
+import logging
 import os
 import secrets
 import threading
@@ -19,6 +20,8 @@ from amends.producers.scope import Scope
 from amends.producers.settings import ProducerSettings
 from amends.schemas.encrypted import Purpose
 from amends.tools.sources import Sources
+
+logger = logging.getLogger(__name__)
 
 
 class Runtime:
@@ -98,6 +101,8 @@ class Runtime:
             heart.stop()
         if made is not None:
             made.close()
+            if unmet := self.sources.unmet():
+                logger.info("of the overlay's tools, this process never called %s", ", ".join(unmet))
 
 
 _RUNTIMES: weakref.WeakSet[Runtime] = weakref.WeakSet()
