@@ -52,8 +52,7 @@ def test_evidence_of_any_kind_and_length_can_be_written(words: Any) -> None:
 def test_ids_of_any_kind_and_number_are_bounded() -> None:
     ids = cast("dict[str, str]", {str(number): number for number in range(1_000)} | {"0": "y" * 10_000})
     answer = probe_answer(Present(external_resource_ids=ids))
-    assert len(answer.external_resource_ids) == 100
-    assert all(len(value) <= 500 for value in answer.external_resource_ids.values())
+    assert answer.external_resource_ids == {str(number): str(number) for number in range(1, 100)}
 
 
 def test_an_exception_without_words_has_a_name() -> None:

@@ -381,3 +381,32 @@ def test_a_test_of_an_agent_needs_no_key() -> None:
     with memory_runtime() as memory, workflow("w"):
         posting(print)("hello", TOKEN)
     assert b"customer" not in b"".join(map(encode, memory.ledger.steps("w")))
+
+
+@pytest.mark.usefixtures("work_while_agents_wait")
+def test_calls_with_secrets_that_touch_other_resources_are_not_one_made_again(whole: Whole) -> None:
+    cities, is_down = {"ada": "Rome", "bob": "Oslo"}, True
+
+    @reversible("shop.move", resources=["input.customer"])
+    def move(customer: str, city: str, token: Annotated[str, Secret]) -> None:
+        cities[customer] = city
+
+    move.capture(lambda customer: cities[customer])
+
+    @move.restore(arguments={"customer": "input.customer", "city": "captured"})
+    def move_back(customer: str, city: str) -> NotUndone | None:
+        if is_down:
+            return NotUndone("down", retryable=False)
+        cities[customer] = city
+        return None
+
+    whole.tools.add(move)
+    with workflow("w", lease="1d") as wf:
+        wf.savepoint("s")
+        move("ada", "Bonn", TOKEN)
+        wf.undo_to("s")
+        move("bob", "Pisa", TOKEN)
+    is_down = False
+    whole.rule("undo_failed", Decision.RETRY)
+    whole.work(30)
+    assert cities == {"ada": "Rome", "bob": "Pisa"}

@@ -17,7 +17,7 @@ import pytest
 from pydantic import AfterValidator, BaseModel, HttpUrl, SecretStr
 from tests.core.whole import Whole
 
-from amends.producers import workflow
+from amends.producers import recorder, workflow
 from amends.schemas.facts import Decision
 from amends.schemas.policy import PastPivot, Policy
 from amends.tools import (
@@ -292,3 +292,30 @@ def test_what_was_built_on_an_id_in_another_form_is_undone_first(
         use(second)
     whole.work(30)
     assert undone == ["use", "use", "make"]
+
+
+@pytest.mark.parametrize("told_by", ["its call", "a probe", "a callback"])
+def test_an_id_that_is_too_long_for_a_record_reaches_no_undo_in_part(whole: Whole, told_by: str) -> None:
+    ids, tokens, cancelled = {"handle": "h" * 2_001}, list[str](), list[str]()
+
+    @compensable("shop.order")
+    def order() -> None:
+        tokens.append(current_step().callback_token())
+        raise TimeoutError
+
+    @order.undo(arguments={"handle": "external_resource_ids.handle"})
+    def cancel(handle: str) -> None:
+        cancelled.append(handle)
+
+    if told_by == "a probe":
+        order.probe(lambda: Present(external_resource_ids=ids))
+    with whole.failing(order):
+        if told_by == "its call":
+            with recorder.step("shop.order", contract=order.tool.contract) as step:
+                step.succeed(external_resource_ids=ids)
+        else:
+            order()
+    if tokens and told_by == "a callback":
+        whole.call_back(tokens[0], Present(external_resource_ids=ids))
+    whole.work(60)
+    assert (whole.end(), cancelled) == (["TURNED", "arguments_missing"], [])

@@ -459,7 +459,8 @@ def test_a_notifier_runs_where_a_sink_is_named_and_is_told_it_by_a_secret(helm: 
     made = helm.template(merged(DEFAULT, TLS, WATCHED, {"notifier": sink}))
     ((owner, container),) = [each for each in made.containers() if each[1]["args"] == ["notifier"]]
     kubernetes_validate.validate(owner, KUBERNETES[-1], strict=True)
-    settings = load_settings(NotifierSettings, "notifier", given_to(container, files))
+    given = given_to(container, files) | {"AMENDS_NOTIFIER__PAGERDUTY_ROUTING_KEY": "0123abcd" * 4}
+    settings = load_settings(NotifierSettings, "notifier", given)
     assert ([each.name for each in settings.sinks("amends")], settings.request_ms) == (["pagerduty"], 5_000)
     assert environment(container)["AMENDS_NOTIFIER__PAGERDUTY_ROUTING_KEY"] == "secret paging key"
     assert {mount["name"] for mount in container["volumeMounts"]} == {"tmp", "kafka-tls", "registry-tls"}

@@ -165,7 +165,8 @@ def probe_answer(value: object) -> ProbeAnswer:
     match value:
         case Present():
             given = list(value.external_resource_ids.items())[:IDS_MAX]
-            ids = {words_of(k, MESSAGE_CHARACTERS_MAX): words_of(v, MESSAGE_CHARACTERS_MAX) for k, v in given}
+            said = {words_of(k, MESSAGE_CHARACTERS_MAX): words_of(v, MESSAGE_CHARACTERS_MAX + 1) for k, v in given}
+            ids = {name: id for name, id in said.items() if len(id) <= MESSAGE_CHARACTERS_MAX}  # cut, it is another
             output = value.recorded_output(ids)
             return ProbeAnswer(Decision.PRESENT, _evidence(value.evidence), output, external_resource_ids=ids)
         case Absent(evidence=evidence):

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 Aim = tuple[str, str | bytes]
 """A tool, and what its undo goes by. Of two steps with one aim the undo of either undoes both. One that declares no
 arguments may go by anything: all calls of its tool have one aim. A secret tells no aims apart, for a token is
-renewed; where an undo compares, it is in the digest of the call, which then tells none apart, either."""
+renewed; where an undo compares, it is in the digest of the call, so the call's `resources` stand in for that."""
 
 
 def aim_of(step: Step, contract: Contract | None) -> Aim | None:
@@ -33,7 +33,9 @@ def aim_of(step: Step, contract: Contract | None) -> Aim | None:
         return None
     has_secrets = contract.attributes.get(NO_RESEND) == HAS_SECRETS
     if contract.restores == COMPARE:
-        goes_by: str | bytes | None = HAS_SECRETS if has_secrets else step.call_digest
+        goes_by: str | bytes | None = step.call_digest
+        if has_secrets:
+            goes_by = "\n".join((HAS_SECRETS, *(step.flow.touches if step.flow else ())))
     else:
         arguments = arguments_of(step)
         goes_by = without_secret_digests(arguments) if arguments and has_secrets else arguments

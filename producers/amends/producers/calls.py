@@ -255,6 +255,10 @@ class CallBook:
             step.ended_before(place.offset)
         self._savepoints.kept(name, place, self._counts)
 
+    def doubt_savepoint(self, name: str) -> None:
+        """Nobody knows whether a savepoint was written."""
+        self._savepoints.doubt(name)
+
     def go_on(self, standing: Standing) -> None:
         """Part of what was done was undone: count on from the savepoint."""
         counts = self._savepoints.undone_to(standing.turns, standing.workflow_offset, standing.savepoint)

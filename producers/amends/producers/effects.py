@@ -207,6 +207,14 @@ class MeetSavepoint:
 
 @quick
 @dataclass(frozen=True, slots=True)
+class DoubtSavepoint:
+    """Nobody knows whether a savepoint stands on the ledger. Answer: None."""
+
+    name: str
+
+
+@quick
+@dataclass(frozen=True, slots=True)
 class KeepSavepoint:
     """A savepoint stands on the ledger. Answer: None."""
 
@@ -397,6 +405,7 @@ Effect = (
     | AwaitApproval
     | MeetSavepoint
     | KeepSavepoint
+    | DoubtSavepoint
     | NameSavepoints
     | GoOn
     | Admit

@@ -7,8 +7,9 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-from amends.producers.effects import Acknowledged, Write
+from amends.producers.effects import Acknowledged, Unwritten, Write
 from amends.producers.ledger import OnWritten
+from amends.producers.outcome import SMALLER
 from amends.schemas.facts import StepEvent, WorkflowEvent
 
 logger = logging.getLogger(__name__)
@@ -22,7 +23,8 @@ OWED_MAX = 10_000
 class Outbox:
     """One fact is under way at a time, so that a claim never overtakes what it depends on.
 
-    A write that fails, or whose end is unknown, is made again: a fact names what it speaks of, so twice is once.
+    A write that fails, or whose end is unknown, is made again: a fact names what it speaks of, so twice is once. An
+    outcome that is too large is made smaller first.
     """
 
     def __init__(self, send: Callable[[Owed, OnWritten], None], changed: Callable[[], None]) -> None:
@@ -62,6 +64,8 @@ class Outbox:
             self._under_way = False
             if stands:
                 self._owed.popleft()
+            elif isinstance(write, Unwritten) and write.too_large and isinstance(fact := self._owed[0], StepEvent):
+                self._owed[0] = next((less for smaller in SMALLER if (less := smaller(fact)) != fact), fact)
         if stands:
             self._changed()
             self.retry()

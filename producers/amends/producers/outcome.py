@@ -311,8 +311,10 @@ def _written(started: StepEvent, call: Call, output: object, told: object, limit
 
 
 def _texts(ids: Mapping[str, str]) -> dict[str, str]:
-    """Return ids as the ledger takes them, whatever came in their place: an id that is a number is still an id."""
-    return {_text(name): _text(value) for name, value in list(ids.items())[:RESOURCE_IDS_MAX]}
+    """Return ids as the ledger takes them, whatever came in their place: an id that is a number is still an id.
+    One that is too long is left out: cut, it would be another."""
+    given = list(ids.items())[:RESOURCE_IDS_MAX]
+    return {_text(name): _text(value) for name, value in given if len(str(value)) <= MESSAGE_CHARACTERS_MAX}
 
 
 def _text(value: object) -> str:

@@ -98,8 +98,9 @@ def no_savepoint(workflow_id: str, name: str, known: tuple[str, ...]) -> AmendsE
 
 def unclear_savepoint(workflow_id: str, name: str) -> AmendsError:
     return Rejected(
-        f"workflow {workflow_id!r} was resumed, and has met an earlier savepoint {name!r} than the last of that name, "
-        f"which alone is kept: nothing was undone. Give each place a name of its own, such as f'{name} {{number}}'.",
+        f"workflow {workflow_id!r} knows an earlier savepoint {name!r} than the last of that name, which alone is "
+        "kept: it was resumed, or was not told whether the last was written. Nothing was undone. Give each place a "
+        f"name of its own, such as f'{name} {{number}}'.",
         which="savepoint",
     )
 
@@ -250,6 +251,18 @@ def not_approvable(subject: str, kind: str) -> AmendsError:
         f"{subject}: it needs an approval, and a {kind} among its arguments can't be recorded, so nobody could tell "
         "what was approved. Pass an id in its place; a client belongs to `self`, or to the module.",
         which="approval",
+    )
+
+
+def left(workflow_id: str, standing: Standing | None) -> AmendsError:
+    """For a task or a thread that outlives the scope in which it was begun."""
+    if standing is not None and standing.phase in TURNED:
+        return turned(workflow_id, standing, "nothing begins in it any more.")
+    if standing is not None and standing.phase is not Phase.RUNNING:
+        return finished(workflow_id, standing)
+    return Rejected(
+        f"workflow {workflow_id!r}: its `with` block has ended, and nothing begins in it any more. Await its tasks "
+        "inside of the block, or give what outlives it a workflow of its own, with detached=True."
     )
 
 

@@ -70,6 +70,8 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
         """Return the flow of `call` in this scope."""
         if self.scope.inherited():
             raise refusals.another_process(self.scope.terms.workflow_id)
+        if self.scope.is_left:
+            raise refusals.left(self.scope.terms.workflow_id, self.scope.standing)
         return call_flow(call, self.scope.terms)
 
 

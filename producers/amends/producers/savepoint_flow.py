@@ -19,6 +19,7 @@ from amends.producers.effects import (
     AwaitOwed,
     AwaitPlan,
     AwaitStanding,
+    DoubtSavepoint,
     Effect,
     GoOn,
     Instant,
@@ -57,7 +58,8 @@ def check_name(name: str) -> None:
 def savepoint_flow(terms: ScopeTerms, name: str) -> SavepointFlow:
     """Take a savepoint.
 
-    Raises: LedgerUnavailable, LedgerUncertain: there is no new one; WorkflowTurned, Rejected.
+    Raises: LedgerUnavailable: there is no new one; WorkflowTurned, Rejected; LedgerUncertain: there may be. Then, and
+        if it is interrupted, nothing is undone to that name until it is taken again: the fold means the last of a name.
     """
     standing = yield from _runs(terms, or_has_finished=True)
     if not standing.known:
@@ -70,8 +72,16 @@ def savepoint_flow(terms: ScopeTerms, name: str) -> SavepointFlow:
     fact = workflow_event(
         terms, standing, WorkflowStatus.SAVEPOINT, now.wall_ms, instance=terms.instance, savepoint=name
     )
-    write: Write = yield WriteFact(fact)
+    try:
+        write: Write = yield WriteFact(fact)
+    except GeneratorExit:
+        raise
+    except BaseException:
+        yield DoubtSavepoint(name)
+        raise
     if not isinstance(write, Acknowledged):
+        if not isinstance(write, Unwritten):
+            yield DoubtSavepoint(name)
         raise refusals.not_written(f"savepoint {name!r} of workflow {terms.workflow_id!r}", write)
     yield KeepSavepoint(name, standing.epoch, write.offset)
 

@@ -51,6 +51,7 @@ class Savepoints:
     def __init__(self) -> None:
         self._taken: list[_Savepoint] = []
         self._met: Counter[str] = Counter()
+        self._doubted: set[str] = set()  # the ledger may hold a later one of this name
 
     def names(self, turns: tuple[EndedEpoch, ...], calls: Collection[int]) -> dict[str, Named]:
         """Return the names that may be undone to, oldest first.
@@ -65,7 +66,7 @@ class Savepoints:
                 passed[each.name] = each
             meant = passed.get(each.name, each)
             is_other = meant.is_met and any(meant.place.offset < at < each.place.offset for at in calls)
-            found[each.name] = Named(each.place.offset, not is_other)
+            found[each.name] = Named(each.place.offset, not is_other and each.name not in self._doubted)
         return found
 
     def remembered(self, name: str, place: Place, written: tuple[int, str]) -> None:
@@ -92,8 +93,13 @@ class Savepoints:
         passed = max((s.place.offset for s in standing if s.counts is not None), default=-1)
         return min((s.place.offset for s in standing if s.place.offset > passed), default=IN_FLIGHT)
 
+    def doubt(self, name: str) -> None:
+        """Nobody knows whether a savepoint was written."""
+        self._doubted.add(name)
+
     def kept(self, name: str, place: Place, counts: Counter[str]) -> None:
         """A savepoint was written."""
+        self._doubted.discard(name)
         self._taken.append(_Savepoint(name, place, Counter(counts)))
 
     def undone_to(self, turns: tuple[EndedEpoch, ...], started_offset: int, name: str) -> Counter[str] | None:

@@ -26,6 +26,7 @@ from amends.producers.effects import (
     AwaitOwed,
     AwaitPlan,
     AwaitStanding,
+    DoubtSavepoint,
     Effect,
     Follow,
     GoOn,
@@ -107,6 +108,7 @@ class Scope:
         self.standing: Standing | None = None
         self.started_offset: int | None = None
         self.alive = False  # heartbeats are sent
+        self.is_left = False  # its block has ended: it hears no turn, and so begins no call and no child
         self.secrets: set[str] = set()  # of all calls: an error may come out far from the call that had the secret
         self.standing_within_ms = opening.terms.standing_within_ms
         self._process = process
@@ -162,6 +164,8 @@ class Scope:
             return self._book.meet_savepoint(effect.name, effect.standing)
         if isinstance(effect, KeepSavepoint):
             return self._book.keep_savepoint(effect.name, Place(effect.epoch, effect.offset))
+        if isinstance(effect, DoubtSavepoint):
+            return self._book.doubt_savepoint(effect.name)
         if isinstance(effect, NameSavepoints):
             return self._book.name_savepoints(effect.standing)
         if isinstance(effect, GoOn):

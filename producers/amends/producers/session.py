@@ -135,6 +135,8 @@ class Session:
             return None
         if not runner.scope.is_of(runtime):
             raise refusals.other_ledger(self.id, runner.scope.terms.workflow_id)
+        if runner.scope.is_left:
+            raise refusals.left(runner.scope.terms.workflow_id, runner.scope.standing)
         return runner.scope
 
     def parent_for_others(self) -> Scope | None:
@@ -278,6 +280,7 @@ class Session:
             self.outcome = LeftOpen("AMENDS_MODE=off")
             return None
         scope = self.scope
+        scope.is_left = True
         if error is not None:  # it goes on to the workflow around this one
             self._secrets_around.update(scope.secrets)
         if scope.inherited():

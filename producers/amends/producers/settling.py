@@ -71,7 +71,8 @@ def fact_of(token: CallbackToken, answer: CallbackAnswer, started: StepEvent | N
 
 
 def _present(token: CallbackToken, answer: Present, started: StepEvent | None, by: str) -> Resolution:
-    ids = {_words(name): _words(value) for name, value in list(answer.external_resource_ids.items())[:100]}
+    told = list(answer.external_resource_ids.items())[:100]
+    ids = {_words(name): _words(value) for name, value in told if len(str(value)) <= WORDS_MAX}  # cut, it is another
     output = answer.recorded_output(ids)
     return Resolution(
         workflow_id=token.workflow_id,

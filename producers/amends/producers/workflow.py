@@ -199,7 +199,8 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
         In an `async` scope use `savepoint_async`.
 
         Raises:
-            LedgerUnavailable, LedgerUncertain: no savepoint was taken.
+            LedgerUnavailable: no savepoint was taken.
+            LedgerUncertain: it may have been; `undo_to` refuses the name until it is taken again.
             WorkflowTurned: nobody goes on in this workflow, or part of it was undone by somebody else.
         """
         flow = self._session.take_savepoint(name)
@@ -333,10 +334,11 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
         outer = self._outer
         while outer is not None and outer in _LEFT:
             outer = _LEFT[outer]
-        _LEFT[runner] = outer
-        if active_runner.get() is runner:
+        if active_runner.get() is runner:  # tasks that outlive it stay in it
             active_runner.set(outer)
+        else:
+            _LEFT[runner] = outer
 
 
 _LEFT: weakref.WeakKeyDictionary[Runner, Runner | None] = weakref.WeakKeyDictionary()
-"""Runners of scopes that were left, and who ran the calls around each."""
+"""Runners of scopes that were left out of their order, or in another context, and who ran the calls around each."""
