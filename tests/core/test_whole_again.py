@@ -11,7 +11,7 @@ from tests.core.whole import Whole
 
 from amends.producers import workflow
 from amends.schemas.commands import Phase
-from amends.schemas.facts import Decision
+from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, WorkflowStatus
 from amends.tools import (
     KEY,
     Absent,
@@ -472,3 +472,28 @@ def test_a_remote_that_says_present_of_what_was_known_not_to_have_happened_is_an
     assert whole.end() == ["SUCCEEDED"]
     whole.call_back(tokens[0], Present({"id": "ch_1"}))
     assert whole.end() == ["SUCCEEDED", "contradiction"]
+
+
+def test_a_ruling_on_an_unknown_call_says_nothing_of_a_later_send_that_its_remote_only_took(whole: Whole) -> None:
+    """Seen by the simulation (seed 111051484): the order was made behind the ruling, and stayed."""
+    tokens, cancelled = list[str](), list[str]()
+
+    @compensable("shop.order", idempotency="key", accepted_when="output.pending", done_within="60s")
+    def order(item: str, *, key: str = KEY) -> dict[str, bool]:
+        tokens.append(current_step().callback_token())
+        return {"pending": True}
+
+    order.undo(arguments={"item": "input.item"})(lambda item: cancelled.append(item))
+    whole.tools.add(order)
+    with workflow("w"):
+        order("cup")
+    whole.work(70)
+    assert whole.end() == ["FINISHING", "unknown"]
+    (told,) = whole.incidents.values()
+    whole.add(WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="bob"))
+    whole.work(5)
+    assert len(tokens) == 2
+    whole.add(Resolution("w", Decision.MARK_UNDONE, Party.PERSON, "ann", step_id=told.step_id, version=told.version))
+    whole.call_back(tokens[1], Present())
+    whole.work(10)
+    assert (whole.end(), cancelled) == (["COMPENSATED"], ["cup"])

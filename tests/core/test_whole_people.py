@@ -279,6 +279,9 @@ def test_nobody_marks_a_call_as_undone_while_it_is_being_sent_again(whole: Whole
         Shop(whole, idempotency="natural").charge()
     whole.work(20)
     whole.add(ROLLBACK)
+    seen = dict(whole.incidents)
     whole.add(replace(whole.steps("w")[0], attempt="again", writer=Party.COMPENSATOR, epoch=1))
+    assert whole.end() == ["TURNED"]
+    whole.incidents = seen  # as who has not heard yet that the incident is over
     with pytest.raises(Refused, match="has not ended yet"):
         whole.rule("unknown", Decision.MARK_UNDONE)

@@ -13,6 +13,7 @@ from amends.processors import slots
 SEEDS = 1_000
 BATCH = 50
 MENDED = {
+    111051484: "a ruling on an unknown call counted for a re-send that its remote had only taken",
     108093511: "a request that waited was overtaken by the resumption it was about, and was taken for known",
     106055790: "two sends of an agent's undo named two calls, and one was never made: both calls were closed",
     103043871: "a refused call was sent again behind the STARTED of an undo: no order is promised (the judge's fault)",

@@ -92,6 +92,8 @@ def fold_step_event(step: Step, fact: StepEvent, contract: Contract | None, offs
             changes["probes"] = changes["probes_before"] = 0  # what probes said says nothing about a new send
             if fact.writer is _COMPENSATOR:
                 changes["resends"] = step.resends + 1
+            if step.troubles and step.undo is None:  # nor does a ruling: its remote may still be at this one
+                step = without_trouble(step, "unknown", at_ms, "it is sent again")
         if step.flow is not None and "flow" not in changes and fact.writer is not _COMPENSATOR:
             is_alone = attempt is None and not step.present and all(a.state in WITHOUT_EFFECT for a in step.attempts)
             flow = _with_named(step.flow, _flow(fact), is_alone=is_alone)
