@@ -10,8 +10,9 @@ import pytest
 from tests.core.whole import Whole
 
 from amends.producers import workflow
-from amends.schemas.commands import Phase
+from amends.schemas.commands import Incident, Phase
 from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, WorkflowStatus
+from amends.schemas.policy import Policy
 from amends.tools import (
     KEY,
     Absent,
@@ -474,26 +475,65 @@ def test_a_remote_that_says_present_of_what_was_known_not_to_have_happened_is_an
     assert whole.end() == ["SUCCEEDED", "contradiction"]
 
 
+class Orders:
+    """A workflow claims success over an order that its remote only took, and of which it hears no more."""
+
+    def __init__(self, whole: Whole, policy: Policy | None = None) -> None:
+        self.tokens: list[str] = []
+        self.cancelled: list[str] = []
+
+        @compensable("shop.order", idempotency="key", accepted_when="output.pending", done_within="60s")
+        def order(item: str, *, key: str = KEY) -> dict[str, bool]:
+            self.tokens.append(current_step().callback_token())
+            return {"pending": True}
+
+        order.undo(arguments={"item": "input.item"})(lambda item: self.cancelled.append(item))
+        whole.tools.add(order)
+        with workflow("w", policy=policy):
+            order("cup")
+        whole.work(70)
+        assert whole.end() == ["FINISHING", "unknown"]
+
+
+ROLLBACK = WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="bob")
+
+
+def marked_undone(told: Incident) -> Resolution:
+    return Resolution("w", Decision.MARK_UNDONE, Party.PERSON, "ann", step_id=told.step_id, version=told.version)
+
+
 def test_a_ruling_on_an_unknown_call_says_nothing_of_a_later_send_that_its_remote_only_took(whole: Whole) -> None:
     """Seen by the simulation (seed 111051484): the order was made behind the ruling, and stayed."""
-    tokens, cancelled = list[str](), list[str]()
-
-    @compensable("shop.order", idempotency="key", accepted_when="output.pending", done_within="60s")
-    def order(item: str, *, key: str = KEY) -> dict[str, bool]:
-        tokens.append(current_step().callback_token())
-        return {"pending": True}
-
-    order.undo(arguments={"item": "input.item"})(lambda item: cancelled.append(item))
-    whole.tools.add(order)
-    with workflow("w"):
-        order("cup")
-    whole.work(70)
-    assert whole.end() == ["FINISHING", "unknown"]
+    orders = Orders(whole)
     (told,) = whole.incidents.values()
-    whole.add(WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="bob"))
+    whole.add(ROLLBACK)
     whole.work(5)
-    assert len(tokens) == 2
-    whole.add(Resolution("w", Decision.MARK_UNDONE, Party.PERSON, "ann", step_id=told.step_id, version=told.version))
-    whole.call_back(tokens[1], Present())
+    assert len(orders.tokens) == 2
+    whole.add(marked_undone(told))
+    whole.call_back(orders.tokens[1], Present())
     whole.work(10)
-    assert (whole.end(), cancelled) == (["COMPENSATED"], ["cup"])
+    assert (whole.end(), orders.cancelled) == (["COMPENSATED"], ["cup"])
+
+
+def test_a_ruling_on_an_incident_that_was_opened_again_and_is_over_fits_no_later_undo(whole: Whole) -> None:
+    orders = Orders(whole)
+    whole.add(ROLLBACK)
+    whole.work(400)
+    (told,) = whole.incidents.values()
+    whole.rule("unknown", Decision.MARK_ABSENT, by="bob")
+    whole.call_back(orders.tokens[-1], Present())
+    whole.add(marked_undone(told))
+    whole.work(30)
+    assert orders.cancelled == ["cup"]
+
+
+def test_what_one_of_two_people_said_before_a_call_was_sent_again_can_be_said_anew(whole: Whole) -> None:
+    orders = Orders(whole, Policy(second_person=frozenset({Decision.PRESENT})))
+    whole.rule("unknown", Decision.PRESENT, by="ann")
+    whole.add(ROLLBACK)
+    whole.work(400)
+    for by in ("bob", "ann"):
+        assert orders.cancelled == []
+        whole.rule("unknown", Decision.PRESENT, by=by)
+        whole.work(30)
+    assert (whole.end(), orders.cancelled) == (["COMPENSATED"], ["cup"])

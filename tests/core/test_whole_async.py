@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from contextlib import nullcontext, suppress
 from typing import Any
 
@@ -112,6 +113,37 @@ def test_a_task_that_outlives_its_scope_begins_nothing_in_another_family(whole: 
     asyncio.run(agent())
     whole.work(200)
     assert (whole.end(), shipped) == (["COMPENSATED"], [4])
+
+
+def test_who_drops_a_generator_that_has_a_scope_open_goes_on_in_his_own(whole: Whole) -> None:
+    shipped: list[int] = []
+    ship = shipping(whole, shipped)
+
+    async def agent() -> None:
+        closed = asyncio.Event()
+
+        async def stream() -> AsyncIterator[int]:
+            try:
+                async with workflow("streaming"):
+                    yield 1
+                    yield 2
+            finally:
+                closed.set()
+
+        with suppress(KeyError):
+            async with workflow("w"):
+                async for _ in stream():
+                    break  # asyncio closes it, in a task of its own
+                await closed.wait()
+                async with workflow("its child"):
+                    await ship(1)
+                raise KeyError
+        async with workflow("another"):
+            await ship(2)
+
+    asyncio.run(agent())
+    whole.work(200)
+    assert (whole.end(), shipped) == (["COMPENSATED"], [2])
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])

@@ -131,7 +131,11 @@ def _attempts(incident: Incident, ruling: Ruling, placed: Sequence[Placed]) -> t
     if row is None:
         raise Refused("the ledger no longer holds the calls of this step: mark its undo, or accept the loss")
     ends = {end for _, end in row.attempts}
-    if StepStatus.SUCCEEDED in ends or (row.evidence == Decision.PRESENT and UNCONFIRMED not in incident.attributes):
+    is_said = row.evidence == Decision.PRESENT and UNCONFIRMED not in incident.attributes
+    if is_said and incident.kind == "unknown":  # what the fold had read, and still asks, did not count
+        late = (p.fact for p in placed if p.offset > incident.folded_to and isinstance(p.fact, Resolution))
+        is_said = any((f.step_id, f.decision) == (incident.step_id, Decision.PRESENT) for f in late)
+    if StepStatus.SUCCEEDED in ends or is_said:
         raise Refused(f"it is known that {row.tool} happened: mark it undone, or accept the loss")
     if StepStatus.STARTED in ends:
         raise Refused(f"a call of {row.tool} has not ended yet: decide when it has")

@@ -157,7 +157,11 @@ def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) 
     undo = step.undo or Undo()
     is_news = kind != "unknown" or open_trouble(step.troubles, kind) is None  # else a ruling under way still fits
     dead = replace(undo, state=UndoState.DEAD, version=undo.version + is_news, last_error=reason)
-    return with_trouble(replace(step, undo=dead), kind, reason, offset, at_ms)
+    step = with_trouble(replace(step, undo=dead), kind, reason, offset, at_ms)
+    if kind != "unknown" or not is_news:
+        return step
+    told = step.troubles[-1]  # it keeps the version that people see: the undo may be dropped, see `_first_undo`
+    return replace(step, troubles=(*step.troubles[:-1], replace(told, version=max(told.version, dead.version))))
 
 
 def fold_ruling(step: Step, fact: Resolution, contract: Contract | None, offset: int, at_ms: int) -> Step:

@@ -30,7 +30,7 @@ from amends.producers.scope import Scope
 from amends.schemas.commands import Phase
 from amends.schemas.facts import LATE, StepEvent, StepStatus
 from amends.tools.request import PYTHON
-from amends.tools.runner import BoundCall, KeepsSecrets, KnowsSources, RunningStep, fresh_key, running
+from amends.tools.runner import BoundCall, KeepsSecrets, KnowsSources, Runner, RunningStep, fresh_key, running
 
 logger = logging.getLogger(__name__)
 
@@ -50,6 +50,9 @@ class BareRunner:
 
 class ScopeRunner(KeepsSecrets, KnowsSources):
     """Every call is a step of the scope's workflow."""
+
+    way_back: contextvars.Token[Runner | None] | None = None
+    """Once the scope is left: gives the context that entered it what it had before."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope

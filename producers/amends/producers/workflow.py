@@ -17,6 +17,7 @@ from typing import Any, Literal, ParamSpec, Self, TypeVar, cast
 from amends.producers.drivers import drive, drive_async
 from amends.producers.family import Reference
 from amends.producers.preflight import Preflight
+from amends.producers.runner import ScopeRunner
 from amends.producers.runtime import Runtime
 from amends.producers.savepoint_flow import NOT_UNDONE
 from amends.producers.scope_flow import OnExisting, Outcome
@@ -273,6 +274,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
 
     def __enter__(self) -> Self:
         session = self._session
+        _catch_up()
         outer = session.parent_here()
         parent = None if outer is None else drive(outer.referred_to(self.id), outer.perform)
         flow = session.begin(parent, outer)
@@ -296,6 +298,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
 
     async def __aenter__(self) -> Self:
         session = self._session
+        _catch_up()
         outer = session.parent_here()
         parent = None
         if outer is not None:
@@ -323,7 +326,7 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
 
     def _activate(self) -> None:
         self._outer, self._runner = active_runner.get(), self._session.runner()
-        active_runner.set(self._runner)
+        self._token = active_runner.set(self._runner)
 
     def _deactivate(self) -> None:
         """Give calls back to the scope around this one, if they are ours here: scopes that generators enter may be left
@@ -331,6 +334,8 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
         runner, self._runner = self._runner, None
         if runner is None:
             return
+        if isinstance(runner, ScopeRunner):
+            runner.way_back = self._token
         outer = self._outer
         while outer is not None and outer in _LEFT:
             outer = _LEFT[outer]
@@ -338,6 +343,16 @@ class workflow:  # noqa: N801 - used as `with workflow(...)`, as a verb of the l
             active_runner.set(outer)
         else:
             _LEFT[runner] = outer
+
+
+def _catch_up() -> None:
+    """Step out of scopes that this very context entered and another has left, as asyncio does with a generator that is
+    dropped. A task that was begun inside of one stays there: a token resets in no copy of its context."""
+    while isinstance(runner := active_runner.get(), ScopeRunner) and runner.way_back is not None:
+        try:
+            active_runner.reset(runner.way_back)
+        except (ValueError, RuntimeError):
+            return
 
 
 _LEFT: weakref.WeakKeyDictionary[Runner, Runner | None] = weakref.WeakKeyDictionary()
