@@ -537,3 +537,19 @@ def test_what_one_of_two_people_said_before_a_call_was_sent_again_can_be_said_an
         whole.rule("unknown", Decision.PRESENT, by=by)
         whole.work(30)
     assert (whole.end(), orders.cancelled) == (["COMPENSATED"], ["cup"])
+
+
+def test_a_call_whose_202_may_have_been_lost_is_not_undone_before_its_remote_may_have_done_it(whole: Whole) -> None:
+    """Seen by the simulation (seed 112007357)."""
+    seats: set[str] = set()
+
+    @reversible("shop.hold", idempotency="key", accepted_when="output.pending", done_within="100s")
+    def hold(seat: str, *, key: str = KEY) -> dict[str, bool]:
+        raise TimeoutError
+
+    hold.undo(arguments={"seat": "input.seat"}, idempotency="natural", commutes=True)(lambda seat: seats.discard(seat))
+    with whole.failing(hold):
+        hold(SEAT)
+    whole.later(90, lambda: seats.add(SEAT))
+    whole.work(200)
+    assert (whole.end(), seats) == (["COMPENSATED"], set())

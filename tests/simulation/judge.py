@@ -302,6 +302,8 @@ def _of_order(case: Case, world: World, deed: Deed) -> list[Broken]:
     undone_id = step_id if done.of < 0 else case.steps[world.deeds[done.of].reference]  # the two with one undo
     starts = [offset for offset, owner, _ in case.undo_started[undone_id] if owner == done.by]
     if not starts:
+        if _was_set_again(case, deed, step_id, done.by):
+            return []
         return [Broken(2, f"{done.by} undid deed {deed.number} without a STARTED on the ledger")]
     since = starts[-1]
     workflow = case.workflow_of(step_id)
@@ -333,6 +335,16 @@ def _of_order(case: Case, world: World, deed: Deed) -> list[Broken]:
             words = f"deed {deed.number} ({deed.tool}) was undone while deed {other.number} ({other.tool}) was there"
             broken.append(Broken(3, words))
     return broken
+
+
+def _was_set_again(case: Case, deed: Deed, step_id: str, owner: str) -> bool:
+    """Whether another step made the same call over somebody else's value, and `owner` began the undo of that. To the
+    world both are one deed."""
+    workflow = case.workflow_of(step_id)
+    first = workflow.find(step_id)
+    assert first is not None
+    equal = (step.step_id for step in workflow.steps if step.call_digest == first.call_digest)
+    return bool(deed.register) and any(by == owner for other in equal for _, by, _ in case.undo_started.get(other, ()))
 
 
 def _was_absent_at(case: Case, step_id: str, offset: int) -> bool:

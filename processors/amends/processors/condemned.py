@@ -314,7 +314,8 @@ def leave_ladder(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Non
         return
     if step.undo is not None and step.undo.state not in CLOSED_UNDO:
         return
-    rung = climb(step, what, contract, condemned=condemned, now_ms=at_ms).rung
+    last = climb(step, what, contract, condemned=condemned, now_ms=at_ms)
+    rung = last.rung if at_ms >= last.at_ms else None
     reason = f"nobody can say whether {step.tool_name} happened: no answer from probe or re-send is left to wait for"
     if rung is Rung.UNDO:
         put(workflow, undos.with_undo_due(step, at_ms), offset, at_ms)

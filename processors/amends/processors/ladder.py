@@ -5,7 +5,8 @@ incident.
 
 A step that is PRESENT but whose undo arguments need an output nobody has seen climbs the second rung too.
 A remote that took the request and does it later (202) is polled: its probe is asked, backing off, until the remote may
-take no longer, whatever the count; only then the next rung.
+take no longer, whatever the count; only then the next rung. One that takes a key is sent a call again at once whose
+answer was lost; if that brings none either, the last rungs wait as long.
 
 An irreversible call is never sent again. Neither is one whose undo compares: it would write over what somebody else
 wrote since, and the comparison tells by itself whether there is anything to undo. Nor one in the last quarter of its
@@ -28,7 +29,7 @@ from amends.processors.state import (
     standing,
 )
 from amends.processors.windows import warned_at_ms
-from amends.schemas.contract import COMPARE, NO_RESEND, Contract, Effect, Idempotency
+from amends.schemas.contract import COMPARE, NO_RESEND, Contract, Effect, Idempotency, does_calls_later
 
 RESENDS_MAX = 3
 """Re-sends that were made and brought no answer; after them the next rung."""
@@ -62,6 +63,8 @@ def climb(step: Step, what: Standing, contract: Contract | None, *, condemned: b
             return Climb(Rung.PROBE, ask_at_ms)
     if condemned and _can_resend(step, contract, now_ms):
         return Climb(Rung.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
+    if what is Standing.UNKNOWN:
+        settled_ms = max(settled_ms, _may_be_done_until_ms(step, contract))
     if (
         condemned
         and what is Standing.UNKNOWN
@@ -87,6 +90,14 @@ def span_of(step: Step, contract: Contract | None, now_ms: int) -> tuple[int, in
 def last_end_offset(step: Step) -> int:
     """Where the last of the step's attempts ended: the fact that arms the ladder's timer."""
     return max((attempt.ended_offset for attempt in step.attempts), default=NOWHERE)
+
+
+def _may_be_done_until_ms(step: Step, contract: Contract) -> int:
+    """Return until when a remote may do what it took by an answer that was lost; 0 if it does nothing later."""
+    if not does_calls_later(contract):
+        return 0
+    lost = (a for a in step.attempts if a.state is AttemptState.UNKNOWN and not a.absent)
+    return max((attempt.ended_at_ms + contract.call.accepted_ms for attempt in lost), default=0)
 
 
 def _can_resend(step: Step, contract: Contract, now_ms: int) -> bool:
