@@ -230,6 +230,21 @@ async def test_the_lease_of_a_handler_that_has_ended_kills_nobody(handlers: Hand
     assert not wait_for(lambda: _is_dead(child.pid), alive=lambda: True, deadline_ms=1_200)
 
 
+@pytest.mark.parametrize("turns", range(12))
+async def test_a_pool_that_is_closed_while_a_process_is_replaced_leaves_none(turns: int) -> None:
+    """What it left was found by the collector, and failed whichever test was running then."""
+    pool = ProcessPool(["colorsys"], 1)  # by which its processes are told from those of the other tests
+    pool._replacing.add(asyncio.create_task(pool._add_again()))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    await pool.close()
+    assert not [each for each in psutil.process_iter(["ppid", "cmdline"]) if _is_ours(each.info, "colorsys")]
+
+
+def _is_ours(process: dict[str, Any], module: str) -> bool:
+    return process["ppid"] == os.getpid() and module in (process["cmdline"] or ())
+
+
 def _is_dead(pid: int) -> bool:
     try:
         return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE

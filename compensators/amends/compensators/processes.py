@@ -53,9 +53,26 @@ class _Child:
 
     @classmethod
     async def start(cls, modules: Sequence[str], needed: Mapping[HandlerName, str]) -> _Child:
+        """Start one. However that ends otherwise, cancelled too, nothing is left of it."""
+        child = await cls._begun(modules)
+        try:
+            await child._come_up(modules, needed)
+        except BaseException:
+            await child.kill()
+            raise
+        return child
+
+    @classmethod
+    async def _begun(cls, modules: Sequence[str]) -> _Child:
         ours, theirs = socket.socketpair()
         leash_read, leash_write = os.pipe()
-        try:
+        with contextlib.ExitStack() as always, contextlib.ExitStack() as unless_begun:
+            always.callback(theirs.close)
+            always.callback(os.close, leash_read)
+            unless_begun.callback(ours.close)
+            unless_begun.callback(os.close, leash_write)
+            reader, writer = await asyncio.open_unix_connection(sock=ours, limit=FRAME_BYTES_MAX)
+            unless_begun.callback(writer.transport.abort)
             command = (sys.executable, "-m", "amends.compensators.child", str(theirs.fileno()), str(leash_read))
             process = await asyncio.create_subprocess_exec(
                 *command,
@@ -66,26 +83,18 @@ class _Child:
                 # What was importable here must be so there, however it came to be.
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)},
             )
-        except BaseException:
-            ours.close()
-            os.close(leash_write)
-            raise
-        finally:
-            theirs.close()
-            os.close(leash_read)
-        reader, writer = await asyncio.open_unix_connection(sock=ours, limit=FRAME_BYTES_MAX)
-        child = cls(process, reader, writer, leash_write)
+            unless_begun.pop_all()
+        return cls(process, reader, writer, leash_write)
+
+    async def _come_up(self, modules: Sequence[str], needed: Mapping[HandlerName, str]) -> None:
         try:
             async with asyncio.timeout(START_MS / 1000):
-                said = await child._receive()
+                said = await self._receive()
         except (TimeoutError, EOFError, OSError) as error:
-            await child.kill()
             raise ModulesBroken(f"a process for handlers did not come up with {', '.join(modules)}: {error}") from error
         problem = _problem(said, modules, needed)
         if problem is not None:
-            await child.kill()
             raise ModulesBroken(problem)
-        return child
 
     @property
     def pid(self) -> int:
