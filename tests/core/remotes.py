@@ -64,7 +64,7 @@ def http_remote(tls: ssl.SSLContext | None = None) -> Iterator[Remote]:
             with contextlib.suppress(OSError):
                 self.wfile.write(remote.answer(remote.seen[-1]))
 
-        do_GET = do_POST = do_PATCH = do_DELETE = serve  # noqa: N815
+        do_GET = do_POST = do_PATCH = do_DELETE = serve  # noqa: N815 - http.server finds them by these names
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         if tls is not None:

@@ -224,7 +224,7 @@ def test_a_secret_is_not_encrypted_for_an_undo_that_the_overlay_has_taken_away(d
     @pay.undo(arguments={"card": "input.card"})
     def refund(card: str) -> None: ...
 
-    with memory_runtime() as memory:  # which has no key
+    with memory_runtime() as memory:
         memory.runtime.sources = Sources({"tools": {"shop.pay": description}})
         with workflow("w"):
             pay("4242")

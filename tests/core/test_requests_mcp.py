@@ -68,7 +68,7 @@ def test_a_call_is_undone_and_verified_as_its_server_says_in_its_listing(
             listed = (await client.list_tools()).tools
             names = {tool.name: default_runtime().sources.learn("shop", tool.name, tool.meta) for tool in listed}
             made = (await client.call_tool("order", {"item": "cup"})).structured_content
-        with pytest.raises(TimeoutError):  # noqa: PT012
+        with pytest.raises(TimeoutError):  # noqa: PT012 - it is the workflow's block that is to fail
             async with workflow("w"):
                 async with recorder.step(names["order"], {"item": "cup"}) as step:
                     step.succeed(made)

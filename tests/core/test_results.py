@@ -53,11 +53,14 @@ def test_a_result_is_kept_whole_up_to_one_limit_whoever_finds_it_out() -> None:
         assert found == encode_payload(largest)
 
 
-@pytest.mark.parametrize("find", FINDERS)
-def test_a_result_leaves_room_for_the_ids_beside_it(find: Callable[[object, Mapping[str, str]], Resolution]) -> None:
+@pytest.mark.parametrize(("find", "longest"), [(probed, 500), (called_back, 1_000)])
+def test_a_result_leaves_room_for_the_ids_beside_it(
+    find: Callable[[object, Mapping[str, str]], Resolution], longest: int
+) -> None:
     """A fact that is too large is written for ever, or its webhook sent for ever."""
-    ids = {f"{number:03}" + "\U0001f600" * 1_000: "\U0001f600" * 500 for number in range(100)}
+    ids = {f"{number:03}" + "\U0001f600" * 1_000: "\U0001f600" * longest for number in range(100)}
     fact = find("x" * (900 * 1024 - 2), ids)
+    assert list(fact.external_resource_ids.values()) == list(ids.values())
     assert fact.output_payload is not None
     assert is_cut(fact.output_payload)
     assert len(encode(fact)) <= FACT_BYTES_MAX

@@ -337,15 +337,19 @@ def test_who_gives_an_undo_other_arguments_need_not_know_its_secret(whole: Whole
 
 
 @pytest.mark.usefixtures("keys")
-@pytest.mark.parametrize("masked", [RootModel[SecretStr](SecretStr(TOKEN)), {SecretStr(TOKEN)}], ids=["root", "set"])
-def test_a_mask_is_taken_off_wherever_it_stands(whole: Whole, masked: object) -> None:
+@pytest.mark.parametrize(
+    ("masked", "bare"),
+    [(RootModel[SecretStr](SecretStr(TOKEN)), TOKEN), ({SecretStr(TOKEN)}, [TOKEN])],
+    ids=["root", "set"],
+)
+def test_a_mask_is_taken_off_wherever_it_stands(whole: Whole, masked: object, bare: object) -> None:
     seen: list[object] = []
     post = compensable("shop.post")(secret("token")(lambda token: None))
     post.undo(arguments={"token": "input.token"})(lambda token: seen.append(token))
     with whole.failing(post):
         post(masked)
     whole.work(5)
-    assert seen in ([TOKEN], [[TOKEN]])
+    assert seen == [bare]
 
 
 @pytest.mark.usefixtures("keys")
