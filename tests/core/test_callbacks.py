@@ -14,7 +14,6 @@ from pydantic import SecretStr, ValidationError
 from tests.core.ledger import Ledger, contract_of
 
 from amends.kafka.loading import load_settings
-from amends.producers import webhooks
 from amends.producers.callback_settings import CallbackSettings
 from amends.producers.callbacks import CallbackDoor, read_own
 from amends.producers.effects import Acknowledged, Uncertain, Unwritten, Write
@@ -23,7 +22,7 @@ from amends.producers.settling import AnswerUnfit
 from amends.schemas.codec import decode
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import ACCEPTED, Failure, Resolution, StepStatus, UndoEvent, UndoStatus, WorkflowStatus
-from amends.tools import Absent, ContractError, NotUndone, Present, RunningStep, Undone
+from amends.tools import Absent, ContractError, NotUndone, Present, RunningStep, Undone, webhooks
 from amends.tools.callbacks import (
     BASE_URL_VARIABLE,
     SECRETS_VARIABLE,

@@ -22,7 +22,7 @@ from amends.console.paging.settings import NotifierSettings
 from amends.console.paging.sinks import Slack
 from amends.console.paging.wording import text_of, title_of
 from amends.kafka.loading import load_settings
-from amends.producers.webhooks import verify
+from amends.tools.webhooks import verify
 
 TRIGGER = Page(opened("a"), Stage.TRIGGERING, 1, 10_000)
 RESOLVE = replace(TRIGGER, incident=closed(TRIGGER.incident), stage=Stage.RESOLVING)
@@ -191,7 +191,8 @@ def test_no_secret_of_a_sink_is_shown_with_the_settings(
         ({"PAGERDUTY_ROUTING_KEY": "geheim\n"}, "AMENDS_NOTIFIER__PAGERDUTY_ROUTING_KEY: it has a blank"),
         ({"SLACK_URL": "file:///geheim"}, "AMENDS_NOTIFIER__SLACK_URL: it is no http"),
         ({"WEBHOOK_URL": "https://example.com/geheim"}, "AMENDS_NOTIFIER__WEBHOOK_SECRET: set both or neither"),
-        ({"WEBHOOK_URL": "https://example.com", "WEBHOOK_SECRET": "geheim"}, "it is not whsec_"),
+        ({"WEBHOOK_URL": "https://example.com", "WEBHOOK_SECRET": "geheim"}, "a signing secret is whsec_"),
+        ({"WEBHOOK_URL": "https://example.com", "WEBHOOK_SECRET": "whsec_" + "A" * 28}, "24 to 64 bytes"),
     ],
 )
 def test_settings_by_which_nobody_would_be_paged_are_refused_by_name_and_not_shown(

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator
 
-from amends.producers import webhooks
+from amends.tools import webhooks
 from amends.tools.callbacks import check_secrets
 from amends.tools.errors import ContractError
 

@@ -21,12 +21,12 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from typing import Any, Protocol, cast
 
-from amends.producers import webhooks
 from amends.producers.callback_settings import CallbackSettings
 from amends.producers.effects import Acknowledged, Write
 from amends.producers.ledger import History, HistoryGone
 from amends.producers.settling import AnswerUnfit, CallbackAnswer, fact_of
 from amends.schemas.facts import Resolution, StepEvent, StepStatus, UndoEvent
+from amends.tools import webhooks
 from amends.tools.answers import Absent, NotUndone, Present, Undone
 from amends.tools.callbacks import PATH, CallbackToken, UnknownToken, read_token
 from amends.tools.errors import LedgerUnavailable

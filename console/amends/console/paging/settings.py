@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import re
 from typing import Self
 
@@ -10,9 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator, m
 
 from amends.console.paging.sinks import PagerDuty, Sink, Slack, Webhook
 from amends.kafka.errors import SettingsMisfit
-
-SIGNING_KEY_BYTES_MIN = 24
-"""As Standard Webhooks has it."""
+from amends.tools.webhooks import signing_key
 
 _URL = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:\d{1,5})?([/?][!-~]*)?", re.ASCII)
 
@@ -30,7 +27,7 @@ class NotifierSettings(BaseModel):
 
     webhook_url: SecretStr | None = None
     webhook_secret: SecretStr | None = None
-    """What requests are signed with: `whsec_` and base64."""
+    """What requests are signed with: `whsec_` and 24 to 64 bytes in base64."""
 
     slack_url: SecretStr | None = None
     """That of an incoming webhook."""
@@ -66,8 +63,8 @@ class NotifierSettings(BaseModel):
     @field_validator("webhook_secret")
     @classmethod
     def _is_key(cls, secret: SecretStr | None) -> SecretStr | None:
-        if secret is not None and len(_signing_key(secret)) < SIGNING_KEY_BYTES_MIN:
-            raise ValueError(f"it is not whsec_ and {SIGNING_KEY_BYTES_MIN} bytes or more in base64")
+        if secret is not None:
+            signing_key(secret.get_secret_value())
         return secret
 
     @model_validator(mode="after")
@@ -84,14 +81,7 @@ class NotifierSettings(BaseModel):
         if self.pagerduty_routing_key is not None:
             found.append(PagerDuty(source, self.pagerduty_url, self.pagerduty_routing_key.get_secret_value()))
         if self.webhook_url is not None and self.webhook_secret is not None:
-            found.append(Webhook(source, self.webhook_url.get_secret_value(), _signing_key(self.webhook_secret)))
+            found.append(Webhook(source, self.webhook_url.get_secret_value(), self.webhook_secret.get_secret_value()))
         if self.slack_url is not None:
             found.append(Slack(source, self.slack_url.get_secret_value()))
         return found
-
-
-def _signing_key(secret: SecretStr) -> bytes:
-    try:
-        return base64.b64decode(secret.get_secret_value().removeprefix("whsec_"), validate=True)
-    except ValueError:
-        return b""

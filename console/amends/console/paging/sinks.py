@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import hmac
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -11,6 +9,7 @@ from typing import ClassVar
 
 from amends.console.paging.page import Page
 from amends.console.paging.wording import text_of, title_of, within
+from amends.tools.webhooks import sign
 
 SLACK_CHARACTERS_MAX = 3_900
 """It splits what is longer than 4,000."""
@@ -70,15 +69,15 @@ class Webhook:
     name: ClassVar[str] = "webhook"
     source: str
     url: str
-    signing_key: bytes
+    secret: str
 
     def request(self, page: Page, now_ms: int) -> Request:
         key, event = key_of(page, self.source), "triggered" if page.triggers else "resolved"
         data = {"key": key, "source": self.source, "title": title_of(page), "text": text_of(page), **_fields(page)}
         body = _json({"type": f"page.{event}", "data": data})
-        name, at_s = f"{key}-{event}", str(now_ms // 1000)
-        signature = base64.b64encode(hmac.digest(self.signing_key, f"{name}.{at_s}.".encode() + body, "sha256"))
-        headers = {"webhook-id": name, "webhook-timestamp": at_s, "webhook-signature": f"v1,{signature.decode()}"}
+        name, at_s = f"{key}-{event}", now_ms // 1000
+        signature = sign(name, at_s, body, self.secret)
+        headers = {"webhook-id": name, "webhook-timestamp": str(at_s), "webhook-signature": signature}
         return Request(self.url, body, headers)
 
 
