@@ -53,6 +53,10 @@ def test_a_result_is_kept_whole_up_to_one_limit_whoever_finds_it_out() -> None:
         assert found == encode_payload(largest)
 
 
+def test_an_id_that_grows_too_long_by_being_escaped_is_left_out_and_not_cut() -> None:
+    assert called_back(None, {"odd": "\ud800" * 200, "plain": "7"}).external_resource_ids == {"plain": "7"}
+
+
 @pytest.mark.parametrize(("find", "longest"), [(probed, 500), (called_back, 1_000)])
 def test_a_result_leaves_room_for_the_ids_beside_it(
     find: Callable[[object, Mapping[str, str]], Resolution], longest: int

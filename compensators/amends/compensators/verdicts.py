@@ -24,6 +24,7 @@ from amends.compensators.effects import (
 )
 from amends.schemas.facts import ACCEPTED, NOT_UNDONE, Decision, Failure
 from amends.schemas.payload import encode_bounded, encode_result
+from amends.schemas.smaller import whole_ids
 from amends.tools.answers import (
     Absent,
     Accepted,
@@ -43,7 +44,6 @@ Answer = CallAnswer | VerifyAnswer | Comparison | ProbeAnswer
 
 MESSAGE_CHARACTERS_MAX = 500
 EVIDENCE_CHARACTERS_MAX = 1_000
-IDS_MAX = 100
 OUTPUT_BYTES_MAX = 8_192
 """Of what an undo returns: it is kept for people."""
 
@@ -164,9 +164,7 @@ def probe_answer(value: object) -> ProbeAnswer:
         return ProbeAnswer(Decision.UNKNOWN, error=odd)
     match value:
         case Present():
-            given = list(value.external_resource_ids.items())[:IDS_MAX]
-            said = {words_of(k, MESSAGE_CHARACTERS_MAX): words_of(v, MESSAGE_CHARACTERS_MAX + 1) for k, v in given}
-            ids = {name: id for name, id in said.items() if len(id) <= MESSAGE_CHARACTERS_MAX}  # cut, it is another
+            ids = whole_ids(value.external_resource_ids, MESSAGE_CHARACTERS_MAX, words_of)
             output = value.recorded_output(ids)
             return ProbeAnswer(Decision.PRESENT, _evidence(value.evidence), output, external_resource_ids=ids)
         case Absent(evidence=evidence):

@@ -20,7 +20,7 @@ from amends.schemas.encrypted import encrypted_among
 from amends.schemas.facts import ACCEPTED, Failure, StepEvent, StepStatus
 from amends.schemas.payload import RESULT_BYTES_MAX, Bounded, decode_payload, encode_bounded, encode_payload
 from amends.schemas.slots import quick
-from amends.schemas.smaller import without_output
+from amends.schemas.smaller import text_of, whole_ids, without_output
 from amends.tools.handlers import Handler
 from amends.tools.resolve import (
     MISSING,
@@ -37,7 +37,6 @@ from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 from amends.tools.secrecy import without
 
 MESSAGE_CHARACTERS_MAX = 2_000
-RESOURCE_IDS_MAX = 100
 _RUN = frozenset({dict, list, str, int, float, bool, type(None)})
 
 
@@ -258,7 +257,7 @@ def redacted(message: str, secrets: Collection[str]) -> str:
 def _succeeded(started: StepEvent, call: Call, result: Returned, limits: Limits, wall_ms: int) -> StepEvent:
     value, ids, written = result.value, None, MISSING
     if isinstance(value, Reported):
-        value, ids, written = value.value, _texts(value.external_resource_ids), value.written
+        value, ids, written = value.value, whole_ids(value.external_resource_ids, MESSAGE_CHARACTERS_MAX), value.written
     elif (failed := reported_error(value)) is not None:
         refusal = isinstance(value, BaseException) and refused(call.contract, value)
         status = StepStatus.FAILED if refusal else StepStatus.UNKNOWN
@@ -310,15 +309,8 @@ def _written(started: StepEvent, call: Call, output: object, told: object, limit
     return image if len(image) <= limits.captured_bytes_max else None
 
 
-def _texts(ids: Mapping[str, str]) -> dict[str, str]:
-    """Return ids as the ledger takes them, whatever came in their place: an id that is a number is still an id.
-    One that is too long is left out: cut, it would be another."""
-    given = list(ids.items())[:RESOURCE_IDS_MAX]
-    return {_text(name): _text(value) for name, value in given if len(str(value)) <= MESSAGE_CHARACTERS_MAX}
-
-
 def _text(value: object) -> str:
-    return str(value).encode("utf-8", "backslashreplace").decode("utf-8")[:MESSAGE_CHARACTERS_MAX]
+    return text_of(value, MESSAGE_CHARACTERS_MAX)
 
 
 def _not_yet_run(value: Any) -> bool:

@@ -22,6 +22,7 @@ from amends.schemas.facts import (
     UndoStatus,
 )
 from amends.schemas.payload import UnreadablePayload
+from amends.schemas.smaller import text_of, whole_ids
 from amends.tools.answers import (
     Absent,
     Accepted,
@@ -71,8 +72,7 @@ def fact_of(token: CallbackToken, answer: CallbackAnswer, started: StepEvent | N
 
 
 def _present(token: CallbackToken, answer: Present, started: StepEvent | None, by: str) -> Resolution:
-    told = list(answer.external_resource_ids.items())[:100]
-    ids = {_words(name): _words(value) for name, value in told if len(str(value)) <= WORDS_MAX}  # cut, it is another
+    ids = whole_ids(answer.external_resource_ids, WORDS_MAX)
     output = answer.recorded_output(ids)
     return Resolution(
         workflow_id=token.workflow_id,
@@ -158,4 +158,4 @@ def _undo_event(
 
 
 def _words(value: object) -> str:
-    return str(value).encode("utf-8", "backslashreplace").decode()[:WORDS_MAX]
+    return text_of(value, WORDS_MAX)

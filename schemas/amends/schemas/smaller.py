@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TypeVar
 
@@ -9,6 +10,8 @@ from amends.schemas.facts import Fact, Resolution, StepEvent, UndoEvent
 from amends.schemas.keys import digest
 
 _Fact = TypeVar("_Fact", bound=Fact)
+
+RESOURCE_IDS_MAX = 100
 
 
 def without_output(fact: _Fact) -> _Fact:
@@ -21,3 +24,18 @@ def without_output(fact: _Fact) -> _Fact:
             return replace(fact, output_payload=None)
         case _:
             return fact
+
+
+def text_of(value: object, characters_max: int) -> str:
+    """Return any value as text that a record can hold."""
+    return str(value).encode("utf-8", "backslashreplace").decode()[:characters_max]
+
+
+def whole_ids(
+    ids: Mapping[str, str], characters_max: int, said: Callable[[object, int], str] = text_of
+) -> dict[str, str]:
+    """Return ids as the ledger takes them, whatever came in their place: an id that is a number is still an id.
+    One that is too long is left out: cut, it would be another."""
+    given = list(ids.items())[:RESOURCE_IDS_MAX]
+    texts = {said(name, characters_max): said(value, characters_max + 1) for name, value in given}
+    return {name: text for name, text in texts.items() if len(text) <= characters_max}
