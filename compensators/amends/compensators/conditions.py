@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from jmespath.exceptions import JMESPathError
 from jmespath.visitor import TreeInterpreter
 
 from amends.schemas.payload import contains_not_kept
-from amends.tools.resolve import compile_expression, reads_of
+from amends.tools.resolve import SEARCH_ERRORS, compile_expression, is_true, reads_of
 
 
 def holds(condition: str, root: Mapping[str, Any]) -> bool:
@@ -21,8 +20,8 @@ def holds(condition: str, root: Mapping[str, Any]) -> bool:
     if not all(_is_there(root, path) for path in reads_of(condition)):
         return False
     try:
-        return _is_true(_Strict().visit(compile_expression(condition).parsed, dict(root)))
-    except (LookupError, JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError):
+        return is_true(_Strict().visit(compile_expression(condition).parsed, dict(root)))
+    except (LookupError, *SEARCH_ERRORS):
         return False
 
 
@@ -34,10 +33,6 @@ def _is_there(found: Any, path: tuple[str, ...]) -> bool:
             return False
         found = cast("dict[str, Any]", found)[name]
     return not contains_not_kept(found)
-
-
-def _is_true(found: object) -> bool:
-    return found is not None and found is not False and found not in ("", [], {})
 
 
 def _of_kind(kind: type, found: Any) -> Any:
@@ -78,7 +73,7 @@ class _Strict(TreeInterpreter):
         lacking = False
         for item in items:
             try:
-                if wanted is None or _is_true(self.visit(wanted, item)):
+                if wanted is None or is_true(self.visit(wanted, item)):
                     found.append(self.visit(each, item))
             except LookupError:
                 lacking = True

@@ -12,15 +12,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, cast
 
-from jmespath.exceptions import JMESPathError
 from pydantic_core import to_jsonable_python
 
 from amends.schemas.payload import contains_not_kept
 from amends.tools.request import Request, only_place_of, substituted
-from amends.tools.resolve import search
+from amends.tools.resolve import SEARCH_ERRORS, search
 from amends.tools.step import Step
+from amends.tools.urls import percent_encoded
 
-_RESERVED = re.compile(rb"[^A-Za-z0-9._~-]")  # RFC 3986, 2.3
 _ESCAPE = re.compile(r"%(?:25)*([0-9A-Fa-f]{2})")
 _CLIMBS = re.compile(r"(?:^|[/\\])\s*\.[.\s]*(?:$|[/\\;?#\x00])")
 _LINE = re.compile(r"[\x20-\x7e]*")
@@ -50,7 +49,7 @@ def found_by(text: str, root: Mapping[str, Any]) -> Any:
     """Return what an expression finds; None where that is nothing, it fails, or what it finds was not kept."""
     try:
         value = search(text, root)
-    except (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError):
+    except SEARCH_ERRORS:
         return None
     return None if contains_not_kept(value) else value
 
@@ -138,4 +137,4 @@ def _encoded(fields: Mapping[str, object]) -> str:
 
 
 def _escaped(text: str) -> str:
-    return _RESERVED.sub(lambda found: b"%%%02X" % ord(found[0]), text.encode("utf-8", "surrogatepass")).decode()
+    return percent_encoded(text.encode("utf-8", "surrogatepass"))

@@ -27,6 +27,8 @@ OUTCOME_ROOTS = frozenset({"output", "external_resource_ids"})
 ARGUMENTS_BYTES_MAX = 4_096
 WHOLE_STEP = "whole_step"
 """Contract attribute: the undo's handler reads the whole step, so it needs the outcome whatever its arguments are."""
+SEARCH_ERRORS = (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError)
+"""What an expression raises on data that it does not fit."""
 
 
 class Missing:
@@ -175,7 +177,7 @@ def resolve(
     for name, text in contract.undo.arguments.items():
         try:
             value = search(text, root)
-        except (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError) as error:
+        except SEARCH_ERRORS as error:
             return Unresolved(f"{name} = {text} fails on what was recorded: {type(error).__name__}")
         if value is None and name in contract.undo.optional_arguments:
             continue
@@ -206,7 +208,7 @@ def written_by_call(
     }
     try:
         value = compile_expression(contract.writes).search(root)
-    except (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError):
+    except SEARCH_ERRORS:
         return MISSING
     # Null is what a path finds too that leads nowhere: it tells nothing.
     return MISSING if value is None or contains_not_kept(value) else value
@@ -220,11 +222,16 @@ def is_accepted(contract: Contract, input: object, output: object) -> bool:
     root = {"input": decoded_form(input), "output": decoded_form(output)}
     try:
         said = compile_expression(contract.accepted_when).search(root)
-    except (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError):
+    except SEARCH_ERRORS:
         return True
     if any(_is_hidden(root, path) for path in reads_of(contract.accepted_when)):
         return True
-    return said is not None and said is not False and said not in ("", [], {})
+    return is_true(said)
+
+
+def is_true(found: object) -> bool:
+    """Tell whether JMESPath takes a value for true: it does 0."""
+    return found is not None and found is not False and found not in ("", [], {})
 
 
 def _is_hidden(found: object, path: tuple[str, ...]) -> bool:

@@ -15,11 +15,11 @@ from pydantic import BaseModel, RootModel, SecretBytes, SecretStr
 from amends.schemas.payload_values import DEPTH_MAX, fields_of
 from amends.tools.errors import ContractError
 from amends.tools.hints import evaluated
+from amends.tools.urls import percent_encoded
 
 AnyCallable = Callable[..., Any]
 _SHORT_MAX = 3
 _WORD_MIN = 12  # so long a word of a secret is one by itself: the token behind "Bearer"
-_RESERVED = re.compile(rb"[^\w.~-]")  # what a URL spells with a percent sign: RFC 3986, 2.3
 
 
 class Secret:
@@ -114,7 +114,7 @@ def _parts_of(value: object) -> Iterable[object] | None:
 
 
 def _spellings(text: str) -> set[str]:
-    in_url = _RESERVED.sub(lambda found: b"%%%02X" % ord(found[0]), text.encode("utf-8", "replace")).decode()
+    in_url = percent_encoded(text.encode("utf-8", "replace"))
     in_form = in_url.replace("%20", "+")
     quoted = (repr(text)[1:-1], json.dumps(text)[1:-1])
     words = (word for word in text.split() if len(word) >= _WORD_MIN)

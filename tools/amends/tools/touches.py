@@ -12,12 +12,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from uuid import UUID
 
-from jmespath.exceptions import JMESPathError
-
 from amends.schemas.contract import Contract
 from amends.schemas.data_flow import UNKNOWN_ID, bounded, id_digest
 from amends.schemas.payload import canonical, contains_not_kept, decoded_form
-from amends.tools.resolve import compile_expression
+from amends.tools.resolve import SEARCH_ERRORS, compile_expression
 
 
 def touches_of(contract: Contract, arguments: Mapping[str, Any]) -> tuple[str, ...]:
@@ -31,7 +29,7 @@ def touches_of(contract: Contract, arguments: Mapping[str, Any]) -> tuple[str, .
 def _keys(text: str, root: Mapping[str, Any]) -> Iterator[str]:
     try:
         value = compile_expression(text).search(root)
-    except (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError):
+    except SEARCH_ERRORS:
         value = None
     found: list[Any] = value if isinstance(value, list) else [value]
     for item in found or [None]:
