@@ -189,11 +189,11 @@ def _is_commanded(step: Step) -> bool:
     return step.undo_arguments is not None and undo is not None and undo.state in (UndoState.DUE, UndoState.OPEN)
 
 
-def with_trouble(step: Step, kind: str, reason: str, offset: int, at_ms: int) -> Step:
+def with_trouble(step: Step, kind: str, reason: str, offset: int, at_ms: int, *, version_min: int = 1) -> Step:
     """Return the step with an open incident of `kind`; one that is open already stays as it is."""
     if open_trouble(step.troubles, kind) is not None:
         return step
-    version = 1 + max((t.version for t in step.troubles if t.kind == kind), default=0)
+    version = max([version_min, *(t.version + 1 for t in step.troubles if t.kind == kind)])
     kept = tuple(t for t in step.troubles if t.kind != kind)
     return replace(step, troubles=(*kept, Trouble(kind, version, reason, offset, at_ms)))
 

@@ -25,11 +25,12 @@ from amends.processors.state import (
     Step,
     arguments_of,
     asked_from_ms,
+    may_be_done_until_ms,
     settles_at_ms,
     standing,
 )
 from amends.processors.windows import warned_at_ms
-from amends.schemas.contract import COMPARE, NO_RESEND, Contract, Effect, Idempotency, does_calls_later
+from amends.schemas.contract import COMPARE, NO_RESEND, Contract, Effect, Idempotency
 
 RESENDS_MAX = 3
 """Re-sends that were made and brought no answer; after them the next rung."""
@@ -64,7 +65,7 @@ def climb(step: Step, what: Standing, contract: Contract | None, *, condemned: b
     if condemned and _can_resend(step, contract, now_ms):
         return Climb(Rung.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
     if what is Standing.UNKNOWN:
-        settled_ms = max(settled_ms, _may_be_done_until_ms(step, contract))
+        settled_ms = max(settled_ms, may_be_done_until_ms(step, contract))
     if (
         condemned
         and what is Standing.UNKNOWN
@@ -90,14 +91,6 @@ def span_of(step: Step, contract: Contract | None, now_ms: int) -> tuple[int, in
 def last_end_offset(step: Step) -> int:
     """Where the last of the step's attempts ended: the fact that arms the ladder's timer."""
     return max((attempt.ended_offset for attempt in step.attempts), default=NOWHERE)
-
-
-def _may_be_done_until_ms(step: Step, contract: Contract) -> int:
-    """Return until when a remote may do what it took by an answer that was lost; 0 if it does nothing later."""
-    if not does_calls_later(contract):
-        return 0
-    lost = (a for a in step.attempts if a.state is AttemptState.UNKNOWN and not a.absent)
-    return max((attempt.ended_at_ms + contract.call.accepted_ms for attempt in lost), default=0)
 
 
 def _can_resend(step: Step, contract: Contract, now_ms: int) -> bool:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from amends.schemas.approvals import Approval
 from amends.schemas.commands import Phase
-from amends.schemas.contract import COMPARE, CallTerms, Contract, Effect, Idempotency, UndoTerms
+from amends.schemas.contract import COMPARE, CallTerms, Contract, Effect, Idempotency, UndoTerms, does_calls_later
 
 NOWHERE = -1
 """An offset that is not known."""
@@ -483,6 +483,12 @@ def settles_at_ms(step: Step, contract: Contract | None) -> int:
 def asked_from_ms(step: Step, contract: Contract) -> int:
     """When a probe can first tell: `settles_at_ms`, and no later for what a remote took to do it later."""
     return _settled_ms(step, contract.call.settle_ms, contract.call.settle_ms)
+
+
+def may_be_done_until_ms(step: Step, contract: Contract) -> int:
+    """Until when a remote may do what it took by an answer that was lost; 0 if it does nothing later."""
+    accepted_ms = contract.call.accepted_ms
+    return _settled_ms(step, accepted_ms, accepted_ms) if does_calls_later(contract) else 0
 
 
 def _settled_ms(step: Step, settle_ms: int, accepted_ms: int) -> int:

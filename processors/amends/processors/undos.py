@@ -157,11 +157,9 @@ def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) 
     undo = step.undo or Undo()
     is_news = kind != "unknown" or open_trouble(step.troubles, kind) is None  # else a ruling under way still fits
     dead = replace(undo, state=UndoState.DEAD, version=undo.version + is_news, last_error=reason)
-    step = with_trouble(replace(step, undo=dead), kind, reason, offset, at_ms)
-    if kind != "unknown" or not is_news:
-        return step
-    told = step.troubles[-1]  # it keeps the version that people see: the undo may be dropped, see `_first_undo`
-    return replace(step, troubles=(*step.troubles[:-1], replace(told, version=max(told.version, dead.version))))
+    # The incident keeps the version that people see: the undo may be dropped, see `_first_undo`.
+    version_min = dead.version if kind == "unknown" else 1
+    return with_trouble(replace(step, undo=dead), kind, reason, offset, at_ms, version_min=version_min)
 
 
 def fold_ruling(step: Step, fact: Resolution, contract: Contract | None, offset: int, at_ms: int) -> Step:
