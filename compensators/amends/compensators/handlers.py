@@ -34,6 +34,7 @@ from amends.compensators.threads import NotingExecutor, noting, wait_for_threads
 from amends.compensators.verdicts import Answer, failure_of, not_begun, not_deployed
 from amends.compensators.watchdog import LoopWatchdog
 from amends.schemas.commands import UndoCommand, UndoEntry
+from amends.schemas.contract import PYTHON
 from amends.schemas.encrypted import Purpose, encrypted_among, encrypted_parameters
 from amends.schemas.facts import Failure, Resolution, StepEvent
 from amends.schemas.keys import forward_key
@@ -42,7 +43,6 @@ from amends.schemas.slots import quick
 from amends.tools.errors import NoHandler
 from amends.tools.handlers import Role
 from amends.tools.registry import HandlerRegistry
-from amends.tools.request import PYTHON
 from amends.tools.runner import RunningStep
 from amends.tools.secrecy import texts_of
 from amends.tools.step import Step, step_from_facts

@@ -10,11 +10,11 @@ from amends.compensators.clock import lease_clock_ms
 from amends.compensators.connections import Connection
 from amends.compensators.filling import Unfit, filled, http_message, root_of, values_of
 from amends.compensators.replies import Said, answer_to
-from amends.schemas.contract import Contract
+from amends.schemas.contract import HTTP, Contract
 from amends.tools.answers import NotUndone, Unknown
 from amends.tools.errors import ContractError, NoHandler
 from amends.tools.handlers import Role
-from amends.tools.request import HTTP, KEY_PLACE, Request, request_of
+from amends.tools.request import KEY_PLACE, Request, request_of
 
 if TYPE_CHECKING:
     from amends.compensators.invocation import Invocation

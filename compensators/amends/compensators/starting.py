@@ -22,11 +22,10 @@ from amends.compensators.registry import NoRegistry, Registry
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import KafkaSettings
-from amends.schemas.contract import lane_of
+from amends.schemas.contract import MCP, lane_of
 from amends.schemas.encrypted import encrypted_parameters
 from amends.tools.errors import NoHandler
 from amends.tools.registry import HandlerRegistry
-from amends.tools.request import MCP
 
 log = logging.getLogger(__name__)
 

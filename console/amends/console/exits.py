@@ -12,6 +12,7 @@ FAILED = 1  # amends could not do it: Kafka does not answer, topics are missing,
 USAGE = 2  # the command, an option or a setting is wrong
 NOT_FOUND = 3  # there is no such workflow, incident or dead letter
 NEEDS_ATTENTION = 4  # what it found needs a person: a topic is wrong, an incident is open, a decision comes too late
+NO_ANSWER = 75  # of a part that serves: Kafka is away, start it again (EX_TEMPFAIL)
 INTERRUPTED = 130
 
 

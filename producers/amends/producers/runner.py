@@ -28,8 +28,8 @@ from amends.producers.flow import call_flow, observed_flow
 from amends.producers.outcome import Call, ended
 from amends.producers.scope import Scope
 from amends.schemas.commands import Phase
+from amends.schemas.contract import PYTHON
 from amends.schemas.facts import LATE, StepEvent, StepStatus
-from amends.tools.request import PYTHON
 from amends.tools.runner import BoundCall, KeepsSecrets, KnowsSources, Runner, RunningStep, fresh_key, running
 
 logger = logging.getLogger(__name__)

@@ -11,6 +11,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+PYTHON, HTTP, MCP = "python", "http", "mcp"
+"""Kinds of a handler: code, or a request that is data alone."""
+
 PLAIN, COMPARE = "plain", "compare"
 """Values of `Contract.restores`."""
 
@@ -85,7 +88,7 @@ class UndoTerms:
 
     handler: str  # the name a compensator finds it by; for kind python the tool's name
     lane: str  # the team with the credentials
-    kind: str = "python"  # python, http or mcp; the last two are data alone (specification)
+    kind: str = PYTHON  # or HTTP or MCP, which are data alone (specification)
     arguments: Mapping[str, str] = field(default_factory=dict)  # parameter -> JMESPath over the step
     idempotency: Idempotency = Idempotency.NEITHER
     key_ttl_ms: int | None = None
@@ -119,7 +122,7 @@ class ProbeTerms:
     """Terms of the question "did the call happen?"."""
 
     handler: str
-    kind: str = "python"
+    kind: str = PYTHON
     lease_ms: int = 30_000
     attempts_max: int = 5
     backoff_ms: int = 1_000
@@ -132,7 +135,7 @@ class VerifyTerms:
     """Terms of the question "did the undo take?"."""
 
     handler: str
-    kind: str = "python"
+    kind: str = PYTHON
     specification: bytes | None = None
 
 

@@ -17,8 +17,11 @@ from amends.schemas.contract import (
     ALLOW,
     COMPARE,
     DECLARED,
+    HTTP,
+    MCP,
     NO_RESEND,
     PLAIN,
+    PYTHON,
     REQUESTS,
     RESULT,
     STRICT,
@@ -47,10 +50,7 @@ from amends.tools.options import (
 )
 from amends.tools.request import (
     CONNECTION_NAME,
-    HTTP,
     KEY_PLACE,
-    MCP,
-    PYTHON,
     Remote,
     Request,
     checked_expression,

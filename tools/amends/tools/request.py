@@ -15,19 +15,16 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, cast
+from typing import Any, cast
 
 from jmespath.exceptions import JMESPathError
 
+from amends.schemas.contract import HTTP, MCP
 from amends.tools.errors import ContractError
 from amends.tools.foresight import wrong_function_of
 from amends.tools.handlers import Role
 from amends.tools.options import refuse_unknown
 from amends.tools.resolve import ROOTS, reads_of
-
-PYTHON: Final = "python"
-HTTP: Final = "http"
-MCP: Final = "mcp"
 
 BASE, KEY_PLACE, BODY = "{base}", "key", "body"
 

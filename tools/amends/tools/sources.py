@@ -15,13 +15,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.schemas.codec import encode
-from amends.schemas.contract import Contract, Effect, Idempotency, ProbeTerms, UndoTerms, VerifyTerms
+from amends.schemas.contract import HTTP, Contract, Effect, Idempotency, ProbeTerms, UndoTerms, VerifyTerms
 from amends.tools.declaration import Tool
 from amends.tools.described import CREDENTIALS, contract_from, requests_of
 from amends.tools.errors import ContractError
 from amends.tools.foresight import is_cheap
 from amends.tools.handlers import Role
-from amends.tools.request import CONNECTION_NAME, HTTP, KEY_PLACE, keys_of, mapping_of
+from amends.tools.request import CONNECTION_NAME, KEY_PLACE, keys_of, mapping_of
 
 log = logging.getLogger(__name__)
 

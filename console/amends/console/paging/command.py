@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from amends.console.exits import FAILED, USAGE, Stop
+from amends.console.exits import FAILED, NO_ANSWER, USAGE, Stop
 from amends.console.options import Kafka
 from amends.console.paging.notifier import serve
 from amends.console.paging.pace import Verdict
@@ -26,9 +26,6 @@ from amends.kafka.servers import kafka_of_settings
 from amends.kafka.settings import KafkaSettings, load_settings
 
 app = typer.Typer(help="Page people when an incident opens, and resolve the page when it closes.")
-
-NO_ANSWER = 75
-"""How it ends where no broker answers at the start, as the other parts do: start it again."""
 
 
 @app.callback(invoke_without_command=True)
