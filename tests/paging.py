@@ -5,11 +5,12 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
-import threading
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
+
+from tests.serving import served
 
 from amends.schemas.commands import Incident, IncidentState
 
@@ -73,13 +74,8 @@ def serving() -> Iterator[Service]:
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         service.url = f"http://127.0.0.1:{server.server_address[1]}/geheim"
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
-        try:
+        with served(server):
             yield service
-        finally:
-            server.shutdown()
-            thread.join()
 
 
 def variables_of(pagerduty: Service, webhook: Service, slack: Service) -> dict[str, str]:

@@ -7,13 +7,14 @@ import socket
 import ssl
 import subprocess
 import sys
-import threading
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from json import dumps
 from pathlib import Path
+
+from tests.serving import served
 
 TOKEN = "tok_5ec/re+t"
 DEADLINE_S = 120
@@ -70,13 +71,8 @@ def http_remote(tls: ssl.SSLContext | None = None) -> Iterator[Remote]:
         if tls is not None:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
         remote.url = f"http{'s' if tls else ''}://127.0.0.1:{server.server_port}"
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
-        try:
+        with served(server):
             yield remote
-        finally:
-            server.shutdown()
-            thread.join()
 
 
 @contextlib.contextmanager

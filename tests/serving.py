@@ -1,0 +1,19 @@
+"""An HTTP server of the standard library, served for the length of a block."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator
+from http.server import HTTPServer
+
+
+@contextlib.contextmanager
+def served(server: HTTPServer) -> Iterator[None]:
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+    thread.start()
+    try:
+        yield
+    finally:
+        server.shutdown()
+        thread.join()
