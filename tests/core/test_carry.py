@@ -243,11 +243,14 @@ def test_a_start_that_resumed_begins_nothing_where_the_ledger_has_forgotten_what
     assert anew.commanded() == ledger.commanded() == [[("pay2", 0, 0), ("pay1", 0, 0), ("pay0", 0, 0)]]
 
 
-def test_a_start_that_was_refused_for_what_the_ledger_has_forgotten_hides_no_later_instance() -> None:
+@pytest.mark.parametrize("heartbeats", [0, 2])
+def test_a_start_that_was_refused_for_what_the_ledger_has_forgotten_hides_no_later_instance(heartbeats: int) -> None:
     ledger = Ledger(TERMS)
     ledger.start()
     ledger.said(WorkflowStatus.FAILED)
     ledger.ledger_start = ledger.start()
+    for _ in range(heartbeats):  # its answer is late
+        ledger.said(WorkflowStatus.HEARTBEAT)
     ledger.now_ms += TERMS.grace_ms + 1
     start = ledger.start()
     ledger.started("pay", PAY, workflow_offset=start)

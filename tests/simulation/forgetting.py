@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import dropwhile
 
 from tests.simulation.case import Case, fold_one, instances_of
 
@@ -20,7 +21,8 @@ def unknowable(case: Case, owner: Partition, terms: Terms, workflow_ids: Iterabl
     Either the instance had closed, and its start was forgotten before somebody woke and wrote to it: the owner tells a
     person that. Or it follows such a one, of which the ledger still held a STARTED that had been refused: for the owner
     that began an instance, which this one's STARTED resumed, and which has closed since. Or it is that one, of
-    which the whole ledger knows by the owner's Carry alone.
+    which the whole ledger knows by the owner's Carry alone. Or who woke opened it again on the whole ledger, so that a
+    STARTED resumes it there which began an instance for the owner: from that one on the two part.
     """
     found: set[int] = set()
     for workflow_id in workflow_ids:
@@ -45,6 +47,9 @@ def unknowable(case: Case, owner: Partition, terms: Terms, workflow_ids: Iterabl
             resumed = [h for h in begun if h.started_offset < at and h.phase in CLOSED and h.closed_at_ms > at_ms]
             if had_closed or (resumed and earlier and all(earlier) and not is_begun):
                 found.add(at)
+            if had_closed:
+                later = [w.header.started_offset for w in told if w.header.started_offset > at]
+                found.update(dropwhile(case.begun.__contains__, later))
     return found
 
 

@@ -97,6 +97,8 @@ def of_the_owner(case: Case, owner: Partition, beliefs: dict[str, Belief], *, go
         families = (workflow.header.family for started, workflow in told.items() if started not in there)
         forgotten = {at for family in families if family is not None for at in family.announced}
         for held in [slots.hot(slot) for slot in slots.of(workflow_id.encode()) if slot.parked is None]:
+            if held.header.phase not in (*CLOSED, Phase.NONE) and not held.open_troubles():  # of the unknowable, too
+                broken.append(Broken(6, f"its owner holds {workflow_id} {held.header.phase}, and nobody is told"))
             expected = told.get(held.header.started_offset)
             if expected is None or (gone and held.header.phase is Phase.NONE and expected.header.phase in CLOSED):
                 continue

@@ -158,6 +158,11 @@ MENDED = {
     100367864: "a call whose approval had not held was sent again past a pivot, in an epoch that told nothing of it",
     100420675: "a person had an undo tried again whose last attempt its remote had taken, and was still at: twice",
     100533924: "append time went back into the grace of what was just dropped: a STARTED began what it had resumed",
+    113537552: "a late fact opened a workflow again ahead of the STARTED that had begun the next, which waited",
+    113707560: "who woke behind a retention opened again, on the whole ledger, what was gone (the judge's fault)",
+    113733727: "a heartbeat kept a refused STARTED from being known for one: a success behind it was undone",
+    113766655: "so did others, and a later STARTED was refused for the sake of a workflow that never was",
+    113839572: "a workflow that closed while an older one was folded again was not there for the STARTED that met it",
 }
 """Seeds beyond those below that broke a promise once."""
 

@@ -24,7 +24,7 @@ from amends.processors.state import Header, Step
 from amends.processors.timers import Silences
 from amends.processors.workflow import Workflow
 from amends.schemas.codec import UnreadableRecord, decode
-from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Fact
+from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Fact, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import digest
 
 PART_BYTES_MAX = 600_000
@@ -126,7 +126,7 @@ class Recalled:
     first_at_ms: int = 0
     """When the oldest record was appended."""
     refused: set[int] = field(default_factory=set)
-    """Where STARTEDs stand that began no instance."""
+    """Where STARTEDs stand that began no instance, and the heartbeats of who waited for their answer."""
     _carries: dict[tuple[bytes, int], Carries] = field(default_factory=dict)
     _unnamed: dict[bytes, list[int]] = field(default_factory=dict)  # STARTEDs that no fact has named so far
 
@@ -149,6 +149,8 @@ class Recalled:
         named = fact.workflow_offset
         if asking.may_begin(fact):
             self._unnamed.setdefault(key, []).append(offset)
+        elif named == UNKNOWN_OFFSET and isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.HEARTBEAT:
+            self._unnamed.get(key, []).append(offset)  # of one who waits for the answer to its STARTED, whatever it is
         elif named == UNKNOWN_OFFSET:  # it may speak of any of them
             self._unnamed.pop(key, None)
         elif named in self._unnamed.get(key, ()):

@@ -33,6 +33,7 @@ from amends.schemas.facts import (
 from amends.schemas.keys import MENDED_PREFIX
 
 _NEW: Final = Place.NEW
+_WAITING: Final = Place.WAITING
 _CHILD_STARTED: Final = WorkflowStatus.CHILD_STARTED
 _UNDO_STARTED: Final = UndoStatus.STARTED
 _NO_STEPS: Final[Sequence[Step]] = ()
@@ -66,7 +67,7 @@ class Folding:
         self.touched: list[Slot] = []
         """Instances changed beside the one returned; for the caller to take."""
         self.refused: Set[int] = frozenset()
-        """Where STARTEDs stand that are known to have begun nothing, though nothing is held that refused them."""
+        """Where STARTEDs, and their heartbeats, stand that began nothing, though nothing is held that refused them."""
 
     def fold(self, record: LedgerRecord) -> Slot | Place | None:
         """Fold a record; return the instance that it changed, where it belongs instead, or None if nobody can tell."""
@@ -76,10 +77,12 @@ class Folding:
             return self._unread(record, str(error))
         key = record.key or b""
         found = place_of(self.slots, key, fact, record.offset, record.appended_at_ms, self._terms.grace_ms)
+        if record.offset in self.refused and found in (_NEW, Place.NOBODY):
+            return None
         if found is _NEW:
-            if record.offset in self.refused:
-                return None
             found = self._begun(key, record.offset)
+        elif found is _WAITING and asking.may_begin(fact):
+            self._supersede(key)  # now: what names that one does not wait, and may open it again before this is folded
         if isinstance(found, Slot):
             if record.offset <= self.slots.hot(found).header.folded_to:  # a Carry holds it already
                 return found
@@ -130,13 +133,17 @@ class Folding:
             saga.born_turned(workflow, self.slots.hot(asked).header, record.offset, record.appended_at_ms)
 
     def _begun(self, key: bytes, offset: int) -> Slot:
-        """Make room for a new instance. The one before it is the newest no more."""
+        """Make room for a new instance."""
+        self._supersede(key)
+        return self.slots.add(key, offset)
+
+    def _supersede(self, key: bytes) -> None:
+        """A STARTED stands behind the grace of the newest instance, which is the newest no more."""
         before = newest_of(self.slots, key)
         if before is not None:
             workflow = self.slots.hot(before)
             workflow.put_header(replace(workflow.header, superseded=True))
             self.touched.append(before)
-        return self.slots.add(key, offset)
 
     def _fold_into(self, slot: Slot, fact: Fact, record: LedgerRecord) -> None:
         workflow = slot.workflow or self.slots.hot(slot)

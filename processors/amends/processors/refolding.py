@@ -66,6 +66,8 @@ class Gathering:
         self.slots = Slots(self.contracts, lambda _: Sent())
         self.unplaced: list[LedgerRecord] = []
         """Records since the instance was parked that belong to none of the instances gathered."""
+        self.of_others: list[tuple[int, LedgerRecord]] = []
+        """Records since then that belong to instances which began before, each with where that did."""
         self.named_by: LedgerRecord | None = None
         """The record that named the instance."""
         self.carries = Carries(key, parked.workflow_offset)
@@ -152,8 +154,12 @@ class Gathering:
             self._folding.dead.clear()  # they were sent when the partition met them
             self._folding.nobodys.clear()
             self._folding.touched.clear()
-        if not isinstance(found, Slot) and record.offset >= self.parked.since_offset:
+        if record.offset < self.parked.since_offset:
+            return
+        if not isinstance(found, Slot):
             self.unplaced.append(record)
+        elif self.parked.workflow_offset != found.started < self.parked.since_offset:
+            self.of_others.append((found.started, record))
 
     def _fold_start(self, record: LedgerRecord) -> Slot | Place | None:
         """An instance begins. What seemed to begin before, is in its way and was named by nobody was refused. One that

@@ -10,7 +10,7 @@ from amends.processors.contracts import ContractBook
 from amends.processors.emission import LedgerRecord
 from amends.processors.outbox import Sent
 from amends.processors.parked import Parked
-from amends.processors.placing import is_forgotten, is_parked
+from amends.processors.placing import is_parked
 from amends.processors.reading import read_fact
 from amends.processors.refolding import GATHERINGS_MAX, Gathering, Refolding, request_of
 from amends.processors.slots import Slot, Slots
@@ -155,7 +155,7 @@ class Refolds:
                 continue
             if found.started == parked.started:
                 slot = parked
-            elif self._began_since(gathering, found) and self._is_ours(found, workflow, at_ms):
+            elif self._began_meanwhile(gathering, found):
                 slot = self._slots.add(found.workflow_key, found.started)
             elif (unborn := self._unborn_behind(found, workflow)) is not None:
                 slot = unborn
@@ -178,9 +178,7 @@ class Refolds:
                 continue
             family = workflow.header.family
             is_child = family is not None and not family.unborn and asking.is_asked(family, request)
-            if not self._is_answering(found, is_child=is_child) and not (
-                self._began_since(gathering, found) and self._is_ours(found, workflow, at_ms)
-            ):
+            if not self._is_answering(found, is_child=is_child) and not self._began_meanwhile(gathering, found):
                 continue
             is_found = is_found or is_child
             slot = self._slots.add(found.workflow_key, found.started)
@@ -265,8 +263,9 @@ class Refolds:
         return False
 
     def followers(self, gathering: Gathering) -> list[LedgerRecord]:
-        """Return the records that waited, in order."""
-        return [*gathering.unplaced, *gathering.parked.waiting]
+        """Return the records that waited, in order: of an owner that died, too, and for another that is forgotten."""
+        unheard = (record for started, record in gathering.of_others if not self._slots.find(gathering.key, started))
+        return [*sorted((*gathering.unplaced, *unheard), key=lambda record: record.offset), *gathering.parked.waiting]
 
     def looked_for(self, gathering: Gathering, record: LedgerRecord) -> int | None:
         """Return the instance that a record which waited is to be folded into, where a look for its start found none:
@@ -290,21 +289,16 @@ class Refolds:
         held = self._slots.of(gathering.key)
         return next((s for s in held if s.parked is gathering.parked), None) if is_parked(held) else None
 
-    @staticmethod
-    def _began_since(gathering: Gathering, found: Slot) -> bool:
-        """Whether an instance began behind the fact that parked the one that is looked for. What began before, and is
-        not held, was forgotten."""
-        return found.started > gathering.parked.since_offset
-
     def _is_answering(self, found: Slot, *, is_child: bool) -> bool:
         """Whether it is the child that is asked for. Closed and forgotten long ago it answers all the same, for nothing
         else says whether with a loss; then it is forgotten again."""
         return is_child and self._slots.find(found.workflow_key, found.started) is None
 
-    def _is_ours(self, found: Slot, workflow: Workflow, at_ms: int) -> bool:
-        """Whether another instance of the id began while this one was parked."""
-        held = self._slots.find(found.workflow_key, found.started)
-        return held is None and not is_forgotten(workflow, at_ms, self._terms.grace_ms)
+    def _began_meanwhile(self, gathering: Gathering, found: Slot) -> bool:
+        """Whether another instance of the id began while this one was parked, and the pass alone has folded it. Its
+        grace may be over by now, and was not for what waits. What began before, and is not held, was forgotten."""
+        is_held = self._slots.find(found.workflow_key, found.started) is not None
+        return not is_held and found.started > gathering.parked.since_offset
 
     def _unborn_behind(self, found: Slot, workflow: Workflow) -> Slot | None:
         """Return what is held of a child that was asked for before it began, if its parent was heard to ask again in
