@@ -63,12 +63,33 @@ def test_an_incident_of_a_later_version_wins_at_the_same_offset() -> None:
     assert [row.state for row in table.rows()] == [IncidentState.CLOSED]
 
 
-def test_the_next_outage_of_a_tool_is_shown_though_its_version_is_lower() -> None:
+OUTAGE = dataclasses.replace(
+    least(Incident), kind="breaker_open", state=IncidentState.OPEN, version=5, partition=0, opened_at_ms=2_000
+)
+ITS_END = dataclasses.replace(OUTAGE, state=IncidentState.CLOSED, opened_at_ms=0, closed_at_ms=3_000)
+
+
+def shown_after(*words: Incident) -> list[tuple[int, IncidentState]]:
     table = Latest(Incident)
-    opened = dataclasses.replace(least(Incident), kind="breaker_open", state=IncidentState.OPEN, version=5)
-    table.fold(said(dataclasses.replace(opened, version=9, state=IncidentState.CLOSED), "i"))
-    table.fold(said(opened, "i"))
-    assert table.rows() == [opened]
+    for word in words:
+        table.fold(said(word, "i"))
+    return [(row.partition, row.state) for row in table.rows()]
+
+
+def test_the_next_outage_of_a_tool_is_shown_though_its_version_is_lower() -> None:
+    the_next = dataclasses.replace(OUTAGE, version=1, opened_at_ms=4_000)
+    assert shown_after(OUTAGE, ITS_END, the_next) == [(0, IncidentState.OPEN)]
+
+
+def test_a_breaker_is_shown_open_while_that_of_any_partition_is() -> None:
+    beside = dataclasses.replace(OUTAGE, partition=1)
+    assert shown_after(OUTAGE, beside, ITS_END) == [(1, IncidentState.OPEN)]
+    [(_, state)] = shown_after(OUTAGE, beside, ITS_END, dataclasses.replace(ITS_END, partition=1))
+    assert state is IncidentState.CLOSED
+
+
+def test_a_zombie_does_not_open_a_breaker_again() -> None:
+    assert shown_after(OUTAGE, ITS_END, OUTAGE) == [(0, IncidentState.CLOSED)]
 
 
 def test_a_tombstone_takes_the_row_away() -> None:

@@ -1,7 +1,8 @@
 """Records folded into the rows that people look at. Pure: `reading` brings the records, `output` shows the rows.
 
 A table keeps, of one key, what the processor said last, that is with the highest `folded_to`: a zombie may write an
-older word later. A value nobody can read is a row of its own kind and never hides the others.
+older word later. Of a breaker every partition speaks (`order`). A value nobody can read is a row of its own kind and
+never hides the others.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Generic, Protocol, TypeVar
 
+from amends.console.order import later, standing
 from amends.schemas.codec import UnreadableRecord, decode, decode_as
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.decisions import BREAKER_OPEN
@@ -58,6 +60,7 @@ class Latest(Generic[Row]):
 
     kind: type[Row]
     _rows: dict[bytes, Row] = field(default_factory=dict)
+    _breakers: dict[bytes, dict[int, Incident]] = field(default_factory=dict)  # by the partition that spoke
     unreadable: list[Unreadable] = field(default_factory=list)
 
     def fold(self, record: Stored) -> None:
@@ -65,6 +68,7 @@ class Latest(Generic[Row]):
         key = record.key or b""
         if record.value is None:
             self._rows.pop(key, None)
+            self._breakers.pop(key, None)
             return
         try:
             said = decode_as(self.kind, record.value, record)
@@ -72,7 +76,12 @@ class Latest(Generic[Row]):
             self.unreadable.append(_unreadable(record, error))
             return
         before = self._rows.get(key)
-        if before is None or _is_later(said, before):
+        if isinstance(said, Incident) and said.kind == BREAKER_OPEN:
+            words = self._breakers.setdefault(key, {})
+            word = words.setdefault(said.partition, said)
+            words[said.partition] = later(said, word) or word
+            self._rows[key] = standing(words.values())  # pyright: ignore[reportArgumentType] - here `Row` is that
+        elif before is None or _is_later(said, before):
             self._rows[key] = said
 
     def rows(self) -> list[Row]:
@@ -84,8 +93,6 @@ class Latest(Generic[Row]):
 
 def _is_later(said: WorkflowEcho | Incident, before: WorkflowEcho | Incident) -> bool:
     if isinstance(said, Incident) and isinstance(before, Incident):
-        if said.kind == BREAKER_OPEN:  # folded from no one place, and its versions begin anew with each outage
-            return True
         return (said.folded_to, said.version) >= (before.folded_to, before.version)
     return said.folded_to >= before.folded_to
 

@@ -4,7 +4,6 @@ Records are not passed on one by one. What is owed is the difference between how
 so repeats, history and whatever was compacted away cost nothing.
 
 Rules
-- An incident is open while the last word of any partition says so; only of breakers do several speak.
 - Pages wait in a line for each kind, tool and lane, those of closed incidents apart, and the lines take turns. A page
   that was not taken goes to the end, and so holds up no other.
 - A page that was refused is put aside, never dropped. Those whose time has come are one more line.
@@ -15,8 +14,8 @@ from __future__ import annotations
 from collections import OrderedDict
 from dataclasses import replace
 
+from amends.console.order import is_open, later, standing
 from amends.console.paging.lines import Lines
-from amends.console.paging.order import is_open, later
 from amends.console.paging.page import Page, owed
 from amends.console.read_model import Stored
 from amends.schemas.codec import UnreadableRecord, decode_as
@@ -116,7 +115,7 @@ class Book:
         return None if self.is_kept(page) else page
 
     def _standing(self, name: str) -> Incident:
-        return max(self._words[name].values(), key=lambda word: (is_open(word), word.closed_at_ms or 0))
+        return standing(self._words[name].values())
 
     def _owed(self, name: str) -> Page | None:
         incident = self._standing(name)

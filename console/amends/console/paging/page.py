@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from amends.console.paging.order import is_open
+from amends.console.order import is_open
 from amends.schemas.codec import UnreadableRecord, decode_as, encode
 from amends.schemas.commands import Incident
 from amends.schemas.decisions import BREAKER_OPEN

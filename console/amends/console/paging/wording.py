@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 
-from amends.console.paging.order import is_open
+from amends.console.order import is_open
 from amends.console.paging.page import Page
 from amends.console.phrases import safe
 from amends.schemas.commands import Incident, IncidentState
