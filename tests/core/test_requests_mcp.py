@@ -44,6 +44,10 @@ class Server:
         """But for one that hangs, which may arrive when its test is over."""
         return [line for line in self._calls.read_text().splitlines() if line != "hangs"]
 
+    @property
+    def hangs(self) -> bool:
+        return "hangs" in self._calls.read_text()
+
     def connection(self, path: str = "/mcp", token: str = TOKEN) -> Connection:
         return Connection(url=self.url + path, kind="mcp", token=SecretStr(token))
 
@@ -106,7 +110,11 @@ def test_a_reply_without_bound_is_none_and_the_call_is_not_made_again(server: Se
 
 
 def test_a_call_that_is_not_answered_in_its_time_may_have_happened(server: Server) -> None:
-    assert isinstance(odd(server.connection(), "hangs", end_within_ms=200), NoReply)
+    for within_ms in (200, 2_000, 20_000):  # on a busy machine the shorter ones end before it has arrived
+        assert isinstance(odd(server.connection(), "hangs", end_within_ms=within_ms), NoReply)
+        if server.hangs:
+            break
+    assert server.hangs
 
 
 def test_where_no_session_begins_nothing_was_sent_and_no_redirect_is_followed(server: Server) -> None:

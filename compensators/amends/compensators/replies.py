@@ -13,6 +13,7 @@ Evidence names the status and the case, and never what a remote wrote: that may 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, cast
@@ -83,6 +84,8 @@ def _is_plain_success(reply: Reply) -> bool:
 def _casts_doubt(body: object) -> bool:
     """Many remotes answer 200 whatever happened. No code stands between that would raise, so their usual forms are
     known here. One that is taken amiss costs a question, and `undone_when` ends that."""
+    if isinstance(body, str):  # a server of MCP wraps the text that a tool returns, which is often JSON again
+        return _casts_doubt(_json_in(body))
     if isinstance(body, list):
         return any(_casts_doubt(part) for part in cast("list[object]", body) if isinstance(part, dict))
     if not isinstance(body, dict):
@@ -95,6 +98,15 @@ def _casts_doubt(body: object) -> bool:
         or str(fields.get("status")).lower() in _NOT_DONE
         or _casts_doubt(fields.get("result"))  # as JSON-RPC and servers of MCP wrap what was returned
     )
+
+
+def _json_in(text: str) -> object:
+    try:
+        return json.loads(text)
+    except ValueError:
+        return None
+    except RecursionError:
+        return False  # it may say anything
 
 
 def _holds(case: Case, reply: Reply, root: Mapping[str, Any]) -> bool:
