@@ -149,6 +149,23 @@ def test_the_echo_names_what_was_sent_again_behind_the_savepoint_and_still_stand
     assert ledger.of(WorkflowEcho)[-1].spared == ()
 
 
+@pytest.mark.parametrize("written", [True, False])
+def test_the_echo_names_what_stands_though_its_agent_cannot_place_one_of_its_intents(
+    ledger: Ledger, written: bool
+) -> None:
+    """Seen by the simulation (seed 113568562): without an acknowledgement the intent may stand behind the savepoint."""
+    keyed = contract_of("charge", call=Idempotency.KEY)
+    ledger.start()
+    ledger.started("charge", keyed)
+    if written:
+        ledger.started("charge", keyed, attempt="unacknowledged")
+    ledger.ended("charge", StepStatus.NOT_EXECUTED, attempt="unacknowledged")
+    ledger.ended("charge", StepStatus.SUCCEEDED)
+    ledger.savepoint("paid")
+    ledger.undo_to("paid")
+    assert ledger.of(WorkflowEcho)[-1].spared == (ledger.step("charge").step_id,)
+
+
 def test_each_effect_of_two_tries_is_undone_once(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")

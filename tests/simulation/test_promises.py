@@ -157,6 +157,7 @@ MENDED = {
     100353421: "an intent that was never written counted as behind another process's savepoint: the call was made anew",
     100367864: "a call whose approval had not held was sent again past a pivot, in an epoch that told nothing of it",
     100420675: "a person had an undo tried again whose last attempt its remote had taken, and was still at: twice",
+    113568562: "an intent that was never written was placed at its agent's savepoint, behind the one that counted",
     100533924: "append time went back into the grace of what was just dropped: a STARTED began what it had resumed",
     113537552: "a late fact opened a workflow again ahead of the STARTED that had begun the next, which waited",
     113707560: "who woke behind a retention opened again, on the whole ledger, what was gone (the judge's fault)",

@@ -433,8 +433,11 @@ def is_condemned(step: Step, turns: tuple[Turn, ...]) -> bool:
 
 def is_spared(step: Step, turns: tuple[Turn, ...]) -> bool:
     """Whether a call that no turn condemned was sent again behind where one went back to, which added nothing to it.
-    Who only sees where it was sent would take it for condemned."""
+    Who only sees where it was sent would take it for condemned. So may an agent of which a send was given up: without
+    an acknowledgement it does not know on which side of a savepoint that intent stands, if at all."""
     for attempt in step.attempts:
+        if attempt.state is AttemptState.NOT_EXECUTED and any(attempt.epoch <= turn.epoch for turn in turns):
+            return standing(step) is not ABSENT and not is_condemned(step, turns)
         if attempt.repeats:
             at = attempt.ended_offset if attempt.started_offset == NOWHERE else attempt.started_offset
             if any(at > turn.offset and attempt.epoch <= turn.epoch for turn in turns):

@@ -195,7 +195,7 @@ class WorkflowEcho:
     steps: tuple[ToldStep, ...] = ()  # what the last turn condemned, newest first, while the workflow goes on
     approvals: tuple[ToldApproval, ...] = ()  # of calls that a person was asked for and that were not made
     scope: str = ""  # the mark of the scope whose STARTED began the workflow
-    spared: tuple[str, ...] = ()  # steps sent again behind where a turn went back to, and not condemned for that
+    spared: tuple[str, ...] = ()  # steps that may seem sent behind where a turn went back to, and are not condemned
     vacant_since_ms: int = 0  # past its pivot its agent failed, and it waits for one that finishes it; 0: it does not
     owner: str = ""  # the instance that claims success or failure; told once a second STARTED has come
     parent_workflow_id: str | None = None  # "" where it stands alone; None: the processor does not say
