@@ -16,7 +16,7 @@ from amends.processors.runs import BOUNDS, RUN_MAX
 from amends.schemas.commands import UndoCommand
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.data_flow import RULES, id_digest, values_in
-from amends.schemas.facts import Decision, Party, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import Decision, Party, StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import Policy, encode_policy
 
 LANES = ("default", "other")
@@ -133,6 +133,28 @@ def test_what_is_told_is_kept_to() -> None:
     did(on, "a", ["x-1"])
     did(on, "b", ["y-1"], after=("a",))
     fail(on)
+    assert commanded(on) == [["b", "a"]]
+
+
+@pytest.mark.parametrize("is_ordered_before", [False, True])
+def test_what_is_told_is_kept_to_by_a_call_that_was_asked_for_before_its_base(is_ordered_before: bool) -> None:
+    """Seen by the simulation (seed 113241823): steps are numbered when they are first seen, not when they start."""
+    on = ledger()
+    on.start()
+    on.savepoint("begun")
+    if is_ordered_before:
+        did(on, "x", ["x-2"])
+        did(on, "y", ["y-2"])
+        on.undo_to("begun")
+        on.undone("x")
+        on.undone("y")
+    epoch = int(is_ordered_before)
+    on.append(StepEvent("w", "b", "p1", epoch, StepStatus.REQUESTED, "b"))
+    for name, after in (("a", ()), ("b", ("a",))):
+        begin(on, name, [f"{name}-1"], after=after, epoch=epoch)
+        on.ended(name, StepStatus.SUCCEEDED, data_flow=RULES, epoch=epoch)
+    on.sent.clear()
+    on.said(WorkflowStatus.FAILED, epoch=epoch)
     assert commanded(on) == [["b", "a"]]
 
 

@@ -199,7 +199,7 @@ class Dependencies:
         """Take all steps of a workflow: (step, those it was built on as told, whether it is to be undone, when the
         window for that closes)."""
         self._names, self._nodes, self.ready = {}, {}, {}
-        for step, told, pending, closes_at_ms in steps:
+        for step, told, pending, closes_at_ms in sorted(steps, key=lambda each: each[0].first_offset):  # bases first
             node = self._node(step, closes_at_ms)
             node.claims, node.pending = self._claims(step), pending
             self._add(node.place, node.claims)

@@ -266,7 +266,7 @@ class Workflow:
                 (step, self._told(step), self._holds(step), self._closes_at_ms(step)) for step in self.steps
             )
         else:
-            for number in sorted(self._moved):
+            for number in sorted(self._moved, key=lambda n: (self.steps[n].first_offset, n)):  # bases first
                 step = self.steps[number]
                 self._dependencies.put(step, self._told(step), self._holds(step), self._closes_at_ms(step))
             if self._kept_back is not None:
