@@ -80,10 +80,12 @@ def fold_one(fold: Partition, record: StoredRecord, ledger: list[StoredRecord], 
 
 
 class Case:
-    """The ledger of one partition. An instance of a workflow is known by where it began. `reached` are the deliveries
-    of undos that came to ask a remote: the others were stale, lost or late, and left it alone."""
+    """The ledger of one partition. An instance of a workflow is known by where it began. `reached` are the undos,
+    by delivery and step, that came to ask a remote: the others were stale, lost, late or cut off, and left it alone."""
 
-    def __init__(self, ledger: list[StoredRecord], terms: Terms, reached: Set[str], number: int = 0) -> None:
+    def __init__(
+        self, ledger: list[StoredRecord], terms: Terms, reached: Set[tuple[str, str]], number: int = 0
+    ) -> None:
         self.number = number
         self.fold = Partition(number, terms)
         self.steps: dict[str, str] = {}  # forward key -> step
@@ -192,7 +194,7 @@ class Case:
             self.undo_started[fact.step_id].append((offset, fact.owner, fact.generation))
             if self._is_dead(fact.step_id):
                 self.begun_dead.add((fact.step_id, fact.owner))
-        if attempt not in self._under_way and fact.owner not in self._reached:
+        if attempt not in self._under_way and (fact.owner, fact.step_id) not in self._reached:
             self._ended.add(attempt)  # it is his, though who comes later may reach a remote for another of its run
         if attempt in self._ended or attempt[:2] in self._undone:
             return  # nothing is under way where no remote was asked: places are what a remote bears (decision 0027)
