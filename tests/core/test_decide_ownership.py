@@ -11,6 +11,7 @@ from tests.core.stage import AS_OF, WORKFLOW_OFFSET, entry, resend, run_of
 from amends.compensators.attempt import Member
 from amends.compensators.effects import LedgerFact
 from amends.compensators.ownership import Lost, Owned, Released, resend_is_void, standing_of_undo
+from amends.schemas.commands import UndoCommand
 from amends.schemas.facts import (
     Decision,
     Fact,
@@ -208,3 +209,19 @@ def test_of_an_undo_and_one_that_may_cover_it_the_first_runs_unless_they_are_one
 
     assert standing_behind(first, "other") is Released
     assert standing_behind(first, "me") is standing_behind("else", "other") is Owned
+
+
+@pytest.mark.parametrize("end", [undo_timeout(2), undo_event(UndoStatus.UNKNOWN)])
+def test_a_run_that_the_fold_took_for_stopped_does_not_go_on_behind_a_late_undone(end: Fact) -> None:
+    """Seen by the simulation (seed 113201990): its place had been given to another workflow."""
+    following = entry("s2")
+
+    def standing(command: UndoCommand, *facts: Fact) -> type:
+        placed = [LedgerFact(AS_OF + 1 + at, fact) for at, fact in enumerate(facts)]
+        return type(standing_of_undo(command, following, "me", AS_OF + 9, placed))
+
+    started, undone = undo_event(UndoStatus.STARTED), undo_event(UndoStatus.UNDONE)
+    assert standing(run_of(OWN, following), started, end, undone) is Released
+    assert standing(run_of(OWN, following), started, undone) is Owned
+    assert standing(run_of(replace(OWN, attempt=3), following), end, undone) is Owned
+    assert standing(run_of(following, OWN), started, end) is Owned

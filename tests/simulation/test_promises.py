@@ -160,6 +160,7 @@ MENDED = {
     113568562: "an intent that was never written was placed at its agent's savepoint, behind the one that counted",
     113241823: "a call that was asked for before its base, and started behind it, lost what it was told to be after",
     113236651: "an undo that its killed owner had only STARTED was taken to be under way (the judge's fault)",
+    113201990: "a run went on behind a Timeout and a late UNDONE, though its place had been given to another",
     100533924: "append time went back into the grace of what was just dropped: a STARTED began what it had resumed",
     113537552: "a late fact opened a workflow again ahead of the STARTED that had begun the next, which waited",
     113707560: "who woke behind a retention opened again, on the whole ledger, what was gone (the judge's fault)",

@@ -8,8 +8,8 @@ An undo, from the facts of its workflow between the command's `as_of` and one's 
   was announced (it may be built on this one), more of the workflow may have been condemned (what goes before this one),
   the time in which it can be undone ran out, a person decided on this undo, or had another run or done (it may cover
   this one), an earlier generation turned out to be done after all, an earlier attempt turned out to have failed (the
-  budget may be spent, and the undo a person's), it was heard that the remote does an earlier attempt later, or
-  somebody else is at an undo that may cover this one, or that this one may cover.
+  budget may be spent, and the undo a person's), it was heard that the remote does an earlier attempt later,
+  somebody else is at an undo that may cover this one, or that this one may cover, or its run has stopped before it.
 - *owned* otherwise.
 
 A record nobody can read may be another's STARTED, so the attempt counts as lost: writing RELEASED for an attempt that
@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 
 from amends.compensators.effects import LedgerFact
 from amends.schemas.commands import ResendCommand, UndoCommand, UndoEntry
@@ -84,7 +85,7 @@ def standing_of_undo(
     if any(_takes(fact, entry, owner) for fact in before):
         return Lost(closed=False)
     reasons = (_moves(fact, command, entry) or _overlaps(fact, entry, owner) for fact in before)
-    reason = next((reason for reason in reasons if reason), None)
+    reason = next((reason for reason in reasons if reason), None) or _stopped(before, command, entry)
     return Owned() if reason is None else Released(reason)
 
 
@@ -144,6 +145,27 @@ def _overlaps(fact: Fact | None, entry: UndoEntry, owner: str) -> str | None:
     if entry.step_id in fact.attributes.get(COVERED_BY, "").split():
         return f"the undo of step {fact.step_id} ({fact.tool_name}), which this one may cover, came first"
     return None
+
+
+def _stopped(before: Sequence[Fact | None], command: UndoCommand, entry: UndoEntry) -> str | None:
+    """Where an attempt of a run ends and does not close, the fold gives the places of the rest to others. That its
+    undo turns out to be done after all does not bring them back."""
+    ended = {_unclosed(fact) for fact in before}
+    for earlier in takewhile(lambda each: each.step_id != entry.step_id, command.entries):
+        if (earlier.step_id, earlier.generation, earlier.attempt) in ended:
+            return f"its run had stopped at the undo of step {earlier.step_id} ({earlier.tool_name})"
+    return None
+
+
+def _unclosed(fact: Fact | None) -> tuple[str | None, int | None, int | None] | None:
+    """Return step, generation and attempt of the undo that a fact ends without closing it."""
+    match fact:
+        case UndoEvent() if fact.status is not UndoStatus.STARTED and fact.status not in CLOSING:
+            return fact.step_id, fact.generation, fact.attempt
+        case Timeout(kind=TimeoutKind.UNDO):
+            return fact.step_id, fact.generation, fact.undo_attempt
+        case _:
+            return None
 
 
 def _may_condemn(fact: WorkflowEvent | StepEvent | Timeout, command: UndoCommand) -> bool:
