@@ -223,5 +223,6 @@ def test_a_run_that_the_fold_took_for_stopped_does_not_go_on_behind_a_late_undon
     started, undone = undo_event(UndoStatus.STARTED), undo_event(UndoStatus.UNDONE)
     assert standing(run_of(OWN, following), started, end, undone) is Released
     assert standing(run_of(OWN, following), started, undone) is Owned
+    assert standing(run_of(OWN, following), started, undone, end) is Owned
     assert standing(run_of(replace(OWN, attempt=3), following), end, undone) is Owned
     assert standing(run_of(following, OWN), started, end) is Owned

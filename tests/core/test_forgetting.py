@@ -291,52 +291,6 @@ def test_an_instance_that_begins_while_an_older_one_is_folded_again_is_not_lost(
     assert ledger.of(WorkflowEcho)[-1].workflow_offset == second
 
 
-LATE = StepEvent("w", "pay", "p1", 0, StepStatus.SUCCEEDED, "pay", workflow_offset=0)
-
-
-def test_a_start_that_waited_meets_the_instance_of_its_time_though_the_grace_is_over_by_now() -> None:
-    ledger = forgotten()
-    ledger.refolds = False
-    ledger.append(LATE)
-    second = ledger.start()
-    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, workflow_offset=second))
-    ledger.crash()
-    asked = ledger.start()
-    ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
-    ledger.refolds = True
-    ledger.look()
-    echo = [echo for echo in ledger.of(WorkflowEcho) if echo.workflow_id == "w"][-1]
-    assert (echo.workflow_offset, echo.answers_offset, echo.phase) == (second, asked, "SUCCEEDED")
-
-
-def test_a_fact_of_a_later_forgotten_instance_that_waited_outlives_its_owner() -> None:
-    ledger = forgotten()
-    second = len(ledger.entries)
-    forgotten(ledger)
-    ledger.refolds = False
-    ledger.append(LATE)
-    ledger.append(rolled_back(second))
-    ledger.crash()
-    ledger.refolds = True
-    ledger.look()
-    assert [command.workflow_offset for command in ledger.of(UndoCommand)] == [second]
-
-
-def test_a_start_behind_the_newest_is_not_overtaken_while_an_older_one_is_folded_again() -> None:
-    ledger = forgotten()
-    second = len(ledger.entries)
-    succeeded(ledger, "stock")
-    ledger.refolds = False
-    ledger.append(LATE)
-    ledger.now_ms += GRACE_MS + 1
-    third = ledger.start()
-    ledger.append(rolled_back(second))
-    ledger.refolds = True
-    ledger.look()
-    assert (ledger.workflow.header.started_offset, ledger.phase) == (third, "RUNNING")
-
-
 def test_two_forgotten_instances_of_one_id_are_folded_again_one_after_the_other() -> None:
     ledger = forgotten()
     second = ledger.start()

@@ -33,7 +33,7 @@ KEPT = (
 )
 """What stands in the changelog, by position."""
 
-LAYOUTS = {2: "f9ac4797e98634ab"}
+LAYOUTS = {2: "00df6b51720db515"}
 """Of the names of all fields. A line for each layout; those of releases are never changed."""
 
 

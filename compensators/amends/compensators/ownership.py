@@ -150,17 +150,18 @@ def _overlaps(fact: Fact | None, entry: UndoEntry, owner: str) -> str | None:
 def _stopped(before: Sequence[Fact | None], command: UndoCommand, entry: UndoEntry) -> str | None:
     """Where an attempt of a run ends and does not close, the fold gives the places of the rest to others. That its
     undo turns out to be done after all does not bring them back."""
-    ended = {_unclosed(fact) for fact in before}
     for earlier in takewhile(lambda each: each.step_id != entry.step_id, command.entries):
-        if (earlier.step_id, earlier.generation, earlier.attempt) in ended:
+        name = earlier.step_id, earlier.generation, earlier.attempt
+        first_end = next((fact for fact in before if _ended(fact) == name), None)
+        if first_end is not None and not (isinstance(first_end, UndoEvent) and first_end.status in CLOSING):
             return f"its run had stopped at the undo of step {earlier.step_id} ({earlier.tool_name})"
     return None
 
 
-def _unclosed(fact: Fact | None) -> tuple[str | None, int | None, int | None] | None:
-    """Return step, generation and attempt of the undo that a fact ends without closing it."""
+def _ended(fact: Fact | None) -> tuple[str | None, int | None, int | None] | None:
+    """Return step, generation and attempt of the undo that a fact ends."""
     match fact:
-        case UndoEvent() if fact.status is not UndoStatus.STARTED and fact.status not in CLOSING:
+        case UndoEvent() if fact.status is not UndoStatus.STARTED:
             return fact.step_id, fact.generation, fact.attempt
         case Timeout(kind=TimeoutKind.UNDO):
             return fact.step_id, fact.generation, fact.undo_attempt

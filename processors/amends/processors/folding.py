@@ -81,8 +81,8 @@ class Folding:
             return None
         if found is _NEW:
             found = self._begun(key, record.offset)
-        elif found is _WAITING and asking.may_begin(fact):
-            self._supersede(key)  # now: what names that one does not wait, and may open it again before this is folded
+        elif found is _WAITING and asking.may_begin(fact) and record.offset not in self.refused:
+            self._supersede(key, record.offset)  # now: what names that one does not wait, and may open it again
         if isinstance(found, Slot):
             if record.offset <= self.slots.hot(found).header.folded_to:  # a Carry holds it already
                 return found
@@ -134,15 +134,15 @@ class Folding:
 
     def _begun(self, key: bytes, offset: int) -> Slot:
         """Make room for a new instance."""
-        self._supersede(key)
+        self._supersede(key, offset)
         return self.slots.add(key, offset)
 
-    def _supersede(self, key: bytes) -> None:
+    def _supersede(self, key: bytes, offset: int) -> None:
         """A STARTED stands behind the grace of the newest instance, which is the newest no more."""
-        before = newest_of(self.slots, key)
+        before = newest_of(self.slots, key, offset)
         if before is not None:
             workflow = self.slots.hot(before)
-            workflow.put_header(replace(workflow.header, superseded=True))
+            workflow.put_header(replace(workflow.header, superseded=True, superseded_offset=offset))
             self.touched.append(before)
 
     def _fold_into(self, slot: Slot, fact: Fact, record: LedgerRecord) -> None:
@@ -189,7 +189,7 @@ class Folding:
         if key is None or not is_workflow_key(key):
             self.nobodys.append((record, reason))
             return None
-        found = place_of_unread(self.slots, key, record.appended_at_ms, self._terms.grace_ms)
+        found = place_of_unread(self.slots, key, record.offset, record.appended_at_ms, self._terms.grace_ms)
         if isinstance(found, Slot):
             saga.fold_unread(self.slots.hot(found), record.offset, record.appended_at_ms, reason)
         return found

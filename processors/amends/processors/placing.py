@@ -18,7 +18,7 @@ from enum import Enum
 from amends.processors import asking
 from amends.processors.saga import is_last_part
 from amends.processors.slots import Slot, Slots
-from amends.processors.state import CLOSED_PHASES, NOWHERE
+from amends.processors.state import CLOSED_PHASES, NOWHERE, Header
 from amends.processors.workflow import Workflow
 from amends.schemas.commands import Phase
 from amends.schemas.facts import (
@@ -91,16 +91,15 @@ def place_of(slots: Slots, key: bytes, fact: Fact, offset: int, at_ms: int, grac
         if ruled is not None:
             return ruled
     if named == UNKNOWN_OFFSET or starts:
-        found = _newest(slots, held, at_ms, grace_ms)
-        return Place.NEW if found is Place.NOBODY and starts else found
+        return _newest(slots, key, offset, at_ms, grace_ms, starts=starts)
     if is_parked(held):
         return Place.WAITING
     return Place.FORGOTTEN if 0 <= named < offset else Place.NOBODY
 
 
-def place_of_unread(slots: Slots, key: bytes, at_ms: int, grace_ms: int) -> Slot | Place:
+def place_of_unread(slots: Slots, key: bytes, offset: int, at_ms: int, grace_ms: int) -> Slot | Place:
     """Return the instance that a record nobody can read is taken for: the newest."""
-    return _newest(slots, slots.of(key), at_ms, grace_ms)
+    return _newest(slots, key, offset, at_ms, grace_ms, starts=False)
 
 
 def place_of_redriven(slots: Slots, key: bytes, unread_offset: int) -> Slot | None:
@@ -108,14 +107,18 @@ def place_of_redriven(slots: Slots, key: bytes, unread_offset: int) -> Slot | No
     return _with_unread(slots, slots.of(key), unread_offset)
 
 
-def newest_of(slots: Slots, key: bytes) -> Slot | None:
-    """Return the newest instance of an id if it is held, closed or not."""
+def newest_of(slots: Slots, key: bytes, offset: int) -> Slot | None:
+    """Return the newest instance of an id if it is held, closed or not. For a record that is placed again it is the one
+    that was not superseded yet at its `offset`."""
     for slot in reversed(slots.of(key)):
-        if slot.parked is None and slot.started != NOWHERE:
-            header = slots.hot(slot).header
-            if header.phase is not Phase.NONE and not header.superseded:
-                return slot
+        if slot.parked is None and slot.started != NOWHERE and is_in_use_at(slots.hot(slot).header, offset):
+            return slot
     return None
+
+
+def is_in_use_at(header: Header, offset: int) -> bool:
+    """Whether an instance has begun, and no other of its id behind it up to `offset`."""
+    return header.phase is not Phase.NONE and (not header.superseded or offset < header.superseded_offset)
 
 
 def is_parked(held: tuple[Slot, ...]) -> bool:
@@ -142,11 +145,14 @@ def _asked_of(slots: Slots, held: tuple[Slot, ...], request: WorkflowEvent) -> S
     return Place.WAITING if parked else Place.UNSEEN
 
 
-def _newest(slots: Slots, held: tuple[Slot, ...], at_ms: int, grace_ms: int) -> Slot | Place:
-    newest = newest_of(slots, held[0].workflow_key) if held else None
-    if newest is None or is_forgotten(slots.hot(newest), at_ms, grace_ms):  # whether or not it has been dropped yet
-        return Place.WAITING if is_parked(held) else Place.NOBODY
-    return newest
+def _newest(slots: Slots, key: bytes, offset: int, at_ms: int, grace_ms: int, *, starts: bool) -> Slot | Place:
+    newest = newest_of(slots, key, offset)
+    if newest is not None and not is_forgotten(slots.hot(newest), at_ms, grace_ms):  # dropped or not, it is the same
+        return newest
+    # Behind the grace of the newest a fact is surely nobody's. If it waited, that one might be open again by its turn.
+    if is_parked(slots.of(key)) and (starts or newest is None):
+        return Place.WAITING
+    return Place.NEW if starts else Place.NOBODY
 
 
 def _with_unread(slots: Slots, held: tuple[Slot, ...], unread_offset: int) -> Slot | None:

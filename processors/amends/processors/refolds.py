@@ -10,7 +10,7 @@ from amends.processors.contracts import ContractBook
 from amends.processors.emission import LedgerRecord
 from amends.processors.outbox import Sent
 from amends.processors.parked import Parked
-from amends.processors.placing import is_parked
+from amends.processors.placing import is_in_use_at, is_parked
 from amends.processors.reading import read_fact
 from amends.processors.refolding import GATHERINGS_MAX, Gathering, Refolding, request_of
 from amends.processors.slots import Slot, Slots
@@ -53,13 +53,14 @@ class Refolds:
         return self._reading is None and bool(self._wanted or self._alone)
 
     def park(self, record: LedgerRecord) -> Slot:
-        """Park the instance that a record names, to be folded again up to this record."""
+        """Park the instance that a record names, to be folded again up to this record; where that has waited, up to
+        the start of the newest that is held by now, which superseded it."""
         key, named = record.key or b"", read_fact(record).workflow_offset
         held = self._slots.find(key, named)
         slot = self._slots.add(key, named) if held is None else held
         slot.workflow, slot.header, slot.sent = None, None, None
         slot.parked = Parked(named, record.offset, was_gone=held is not None)
-        self.want(slot, record.offset)
+        self.want(slot, max(record.offset, self._slots.of(key)[-1].started))
         return slot
 
     def park_child(self, record: LedgerRecord) -> Slot:
@@ -155,7 +156,7 @@ class Refolds:
                 continue
             if found.started == parked.started:
                 slot = parked
-            elif self._began_meanwhile(gathering, found):
+            elif self._began_meanwhile(gathering, found) and not self._is_refused(found):
                 slot = self._slots.add(found.workflow_key, found.started)
             elif (unborn := self._unborn_behind(found, workflow)) is not None:
                 slot = unborn
@@ -254,13 +255,9 @@ class Refolds:
         return gathering.named_by, request
 
     def _is_refused(self, found: Slot) -> bool:
-        """Whether a STARTED that seemed to begin an instance was refused: the id was in use, as it still is."""
-        for slot in self._slots.of(found.workflow_key):
-            if slot.parked is None and slot.started < found.started:
-                header = self._slots.hot(slot).header
-                if header.phase is not Phase.NONE and not header.superseded:
-                    return True
-        return False
+        """Whether a STARTED that seemed to begin an instance was refused, or resumed another: the id was in use."""
+        before = (s for s in self._slots.of(found.workflow_key) if s.parked is None and s.started < found.started)
+        return any(is_in_use_at(self._slots.hot(slot).header, found.started) for slot in before)
 
     def followers(self, gathering: Gathering) -> list[LedgerRecord]:
         """Return the records that waited, in order: of an owner that died, too, and for another that is forgotten."""

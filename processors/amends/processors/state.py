@@ -317,6 +317,7 @@ class Header:
     scope: str = ""  # the mark of the scope whose STARTED began it
     unconfirmed: tuple[Unconfirmed, ...] = ()  # oldest first
     resumptions: tuple[tuple[str, int], ...] = ()  # (agent, when it last resumed it), oldest first
+    superseded_offset: int = NOWHERE  # where the STARTED stands that began the next instance
 
 
 # --- what follows from a record --------------------------------------------------------------------------------------
