@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from random import Random
 from typing import Any
 
 import pytest
-from tests.core.ledger import Ledger
+from tests.core.ledger import Entry, Ledger
 from tests.core.test_forgetting import GRACE_MS, PAY, TERMS, forgotten, other_fact, rolled_back, succeeded
 
 from amends.processors import parked
-from amends.schemas.commands import UndoCommand, WorkflowEcho
-from amends.schemas.facts import Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.processors.placing import is_forgotten
+from amends.schemas.commands import Incident, UndoCommand, WorkflowEcho
+from amends.schemas.facts import Party, StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.family import CHILD_STARTED_OFFSET, SINCE_MS
 
 
@@ -179,3 +181,89 @@ def test_a_resume_begins_nothing_while_a_start_that_is_none_is_looked_for(passes
     ledger.append(late(1))
     passes.read(ledger)
     assert echo_of(ledger) == (start, "RUNNING")
+
+
+def test_a_stray_is_told_of_though_the_pass_has_opened_its_workflow_again_behind_it(passes: Passes) -> None:
+    ledger = forgotten()
+    passes.hold(ledger)
+    ledger.append(late(0))
+    ledger.said(WorkflowStatus.HEARTBEAT)
+    ledger.append(rolled_back(0))
+    passes.read(ledger)
+    assert ledger.incidents() == {"stray": "OPEN"}
+
+
+# --- any ledger -------------------------------------------------------------------------------------------------------
+
+LEDGERS = 2_000
+HAPPENS = {"start": 4, "success": 4, "late": 3, "turn": 1, "undone": 1, "stray": 1, "time": 4, "other": 2}
+"""What is written next, and how often."""
+
+
+def _lives_of_one_id(chance: Random) -> Ledger:
+    """Return a ledger of which every pass was read at once."""
+    ledger = Ledger(TERMS)
+    starts = [ledger.start(lease_ms=1_000 * GRACE_MS)]
+    for what in chance.choices(list(HAPPENS), list(HAPPENS.values()), k=chance.randint(4, 22)):
+        named = chance.choice(starts)
+        match what:
+            case "start":
+                at = ledger.start(lease_ms=1_000 * GRACE_MS, on_existing=chance.choice(("resume", "refuse")))
+                if ledger.workflow.header.started_offset == at:
+                    starts.append(at)
+                    ledger.started(f"pay{at}", PAY, workflow_offset=at)
+                    ledger.ended(f"pay{at}", StepStatus.SUCCEEDED, workflow_offset=at)
+            case "success":
+                ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, workflow_offset=starts[-1]))
+            case "late":
+                ledger.append(WorkflowEvent("w", 0, WorkflowStatus.HEARTBEAT, workflow_offset=named))
+            case "turn":
+                ledger.append(rolled_back(named))
+            case "undone" if named:
+                ledger.undo(f"pay{named}", UndoStatus.UNDONE, workflow_offset=named)
+            case "stray":
+                ledger.said(WorkflowStatus.HEARTBEAT)
+            case "time":
+                ledger.now_ms += chance.choice((GRACE_MS // 2, GRACE_MS + 1))
+            case _:
+                other_fact(ledger)
+    return ledger
+
+
+def _folded_with_mishaps(entries: list[Entry], chance: Random) -> Ledger:
+    """Fold the same records while passes take their time and owners die."""
+    ledger, stretch = Ledger(TERMS, refolds=False), None
+    reads, dies = chance.choice((0.0, 0.1, 0.3)), chance.choice((0.0, 0.1, 0.3))
+    for entry in entries:
+        ledger.now_ms = entry.appended_at_ms
+        ledger.append(None, raw=entry.value, key=entry.key)
+        if chance.random() < dies:
+            ledger.crash(checkpoint=chance.random() < 0.7)
+            stretch = None
+        stretch = stretch or (ledger.partition.refolding() if chance.random() < 0.5 else None)
+        if stretch is not None and (chance.random() < reads or entry is entries[-1]):
+            for each in ledger.entries[stretch.from_offset : stretch.to_offset + 1]:
+                stretch.take(each)
+            ledger.partition.refolded(stretch)
+            stretch = None
+    ledger.refolds = True
+    ledger.look()
+    return ledger
+
+
+def _outcome(ledger: Ledger) -> tuple[object, ...]:
+    """Return all but what is past its grace, which may or may not have been dropped: state, echo and incidents."""
+    slots, at_ms = ledger.partition._slots, ledger.entries[-1].appended_at_ms
+    held = (slots.hot(slot) for slot in slots.of(b"w"))
+    state = {w.header.started_offset: (w.header, w.steps) for w in held if not is_forgotten(w, at_ms, GRACE_MS)}
+    echo = echo_of(ledger)
+    incidents = {incident.incident_id: incident.state.value for incident in ledger.of(Incident)}
+    return state, echo if echo and echo[0] in state else None, {id for id, said in incidents.items() if said == "OPEN"}
+
+
+def test_what_is_held_follows_from_the_ledger_whenever_passes_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    for seed in range(LEDGERS):
+        chance = Random(seed)
+        monkeypatch.setattr(parked, "WAITING_MAX", chance.choice((1_000, 1, 0)))
+        at_once = _lives_of_one_id(chance)
+        assert _outcome(_folded_with_mishaps(at_once.entries, chance)) == _outcome(at_once), f"seed {seed}"

@@ -20,7 +20,7 @@ from amends.processors.folding import Folding
 from amends.processors.hearing import Heard
 from amends.processors.outbox import Sent
 from amends.processors.parked import Parked
-from amends.processors.placing import Place, is_forgotten
+from amends.processors.placing import Place, is_forgotten, newest_of
 from amends.processors.reading import read_fact
 from amends.processors.slots import Slot, Slots
 from amends.processors.terms import Terms
@@ -66,6 +66,8 @@ class Gathering:
         self.slots = Slots(self.contracts, lambda _: Sent())
         self.unplaced: list[LedgerRecord] = []
         """Records since the instance was parked that belong to none of the instances gathered."""
+        self.strays: set[int] = set()
+        """Where those of them stand that came behind the grace of the newest: they are nobody's, whatever is held."""
         self.of_others: list[tuple[int, LedgerRecord]] = []
         """Records since then that belong to instances which began before, each with where that did."""
         self.named_by: LedgerRecord | None = None
@@ -158,6 +160,8 @@ class Gathering:
             return
         if not isinstance(found, Slot):
             self.unplaced.append(record)
+            if found is Place.NOBODY and newest_of(self.slots, self.key, record.offset) is not None:
+                self.strays.add(record.offset)
         elif self.parked.workflow_offset != found.started < self.parked.since_offset:
             self.of_others.append((found.started, record))
 

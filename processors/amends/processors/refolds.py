@@ -266,10 +266,13 @@ class Refolds:
 
     def looked_for(self, gathering: Gathering, record: LedgerRecord) -> int | None:
         """Return the instance that a record which waited is to be folded into, where a look for its start found none:
-        the one whose start is gone, or NOWHERE if there never was one. None: it is placed like any other."""
+        the one whose start is gone, or NOWHERE if there never was one, and for a stray. None: it is placed like any
+        other."""
         started = gathering.parked.workflow_offset
         if gathering.parked.from_ms is not None:
             return None
+        if record.offset in gathering.strays:
+            return NOWHERE
         if record.offset > gathering.to_offset and gathering.is_gone:
             return None
         if not gathering.is_gone and gathering.slots.find(gathering.key, started) is not None:
