@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 from tests.core.families import BOOK, PAY, SHIP, TOPICS, Families
-from tests.core.ledger import contract_of
+from tests.core.ledger import Ledger, contract_of
 
 from amends.processors.terms import Terms
 from amends.schemas.codec import encode
@@ -243,6 +243,20 @@ def test_an_answer_older_than_what_is_known_says_nothing() -> None:
     made.add(zombie)
     made.settle()
     assert made.phase("p") == "TURNED"
+
+
+@pytest.mark.parametrize("unborn_first", [False, True])
+def test_that_nothing_began_does_not_outweigh_a_child_that_waits_for_people(unborn_first: bool) -> None:
+    """Seen beside seed 117309158: the child was resumed behind the request, and both answer its repeats."""
+    parent = Ledger()
+    parent.start()
+    announced = parent.append(WorkflowEvent("w", 0, WorkflowStatus.CHILD_STARTED, child_workflow_id="d"))
+    parent.said(WorkflowStatus.FAILED)
+    answers = [("TURNED", {"as_of": "45"}), ("COMPENSATED", {"as_of": "54", "unborn": "true"})]
+    for closed_as, told in reversed(answers) if unborn_first else answers:
+        answer = WorkflowEvent("w", 0, WorkflowStatus.CHILD_CLOSED, writer=Party.PROCESSOR, child_workflow_id="d")
+        parent.append(replace(answer, closed_as=closed_as, attributes={CHILD_STARTED_OFFSET: str(announced), **told}))
+    assert (parent.phase, parent.incidents()) == ("TURNED", {"child_waits": "OPEN"})
 
 
 def test_a_request_of_somebody_who_is_not_its_parent_turns_nobody() -> None:

@@ -460,7 +460,7 @@ def _is_a_persons_behind(case: Case, workflow: Workflow, step: Step) -> bool:
     if workflow.header.phase is not Phase.SUCCEEDED or step.undo is None or step.undo.state is not UndoState.DEAD:
         return False
     succeeded_at = case.succeeded[workflow.header.started_offset]
-    was_closed = step.child is not None and any(at < succeeded_at for at, _ in case.answers[step.first_offset])
+    was_closed = step.child is not None and any(at <= succeeded_at for at, _ in case.answers[step.first_offset])
     was_heard_late = step.undo.floor > 0 and any(at > succeeded_at for at in case.present[step.step_id])
     return (step.first_offset > succeeded_at or was_closed or was_heard_late) and _is_incident(step)
 
@@ -511,8 +511,8 @@ def _of_belief(case: Case, world: World, workflow: Workflow, belief: Belief) -> 
 
 
 def _was_taken_back(case: Case, world: World, workflow: Workflow, subject: str, belief: Belief) -> bool:
-    """Whether another process of the workflow has had a call undone since: who was told was told the truth."""
-    done = (d for d in world.deeds if d.call == subject and d.undone)
+    """Whether another process of the workflow has had a call condemned since: who was told was told the truth."""
+    done = (d for d in world.deeds if d.call == subject)
     return belief.processes > 1 and any(case.is_condemned(workflow, case.steps[d.reference]) for d in done)
 
 

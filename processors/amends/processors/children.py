@@ -16,7 +16,8 @@ Rules
   for an earlier use of the id is not taken for this one.
 - An answer says as of which place of the child's partition it is true. One that is older than what is known is that of
   a processor that was replaced, and says nothing.
-- Where nothing began under an announcement (its agent died, or was refused the id), there was NOTHING to undo.
+- Where nothing began under an announcement (its agent died, or was refused the id), there was NOTHING to undo. That
+  is said also after a child was resumed under it: the answer of one that began counts for more, whenever it was given.
 - A child that failed by itself says nothing to its parent, which decides for itself; nor does a parent's success wait
   for its children.
 """
@@ -99,11 +100,12 @@ def answered(workflow: Workflow, fact: WorkflowEvent, offset: int, at_ms: int) -
     end, as_of = _ENDS.get(fact.closed_as or ""), number_of(fact, AS_OF)
     if step is None or step.child is None or step.number not in workflow.condemned or end is None:
         return None
-    if as_of < step.child.as_of:
-        return None
     if end is UndoState.UNDONE and UNBORN in fact.attributes:
         end = UndoState.NOTHING
     undo, before = step.undo or Undo(), step.child.closed_as
+    had_begun = bool(before) and (undo.state is not UndoState.NOTHING or before != Phase.COMPENSATED.value)
+    if (end is not UndoState.NOTHING, as_of) < (had_begun, step.child.as_of):
+        return None
     said = replace(step, child=step.child._replace(closed_as=fact.closed_as or "", as_of=as_of))
     if end is undo.state:
         return said
