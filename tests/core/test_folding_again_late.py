@@ -13,7 +13,7 @@ from tests.core.test_forgetting import GRACE_MS, PAY, TERMS, forgotten, other_fa
 from amends.processors import parked
 from amends.processors.placing import is_forgotten
 from amends.schemas.commands import Incident, UndoCommand, WorkflowEcho
-from amends.schemas.facts import Party, StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import FENCE, Party, StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.family import CHILD_STARTED_OFFSET, SINCE_MS
 
 
@@ -191,6 +191,24 @@ def test_a_stray_is_told_of_though_the_pass_has_opened_its_workflow_again_behind
     ledger.append(rolled_back(0))
     passes.read(ledger)
     assert ledger.incidents() == {"stray": "OPEN"}
+
+
+@pytest.mark.parametrize(("asked_for", "phase"), [("20", "TURNED"), ("15", "RUNNING")])
+def test_a_child_passes_no_fence_while_a_request_that_may_mean_it_waits(
+    passes: Passes, asked_for: str, phase: str
+) -> None:
+    """Seen by the simulation (seed 117442914): it was told to go on, and made a call that can't be undone."""
+    ledger = Ledger(TERMS)
+    of: dict[str, Any] = {"parent_workflow_id": "p", "parent_workflow_offset": 7, "child_started_at_ms": ledger.now_ms}
+    started, asks = WorkflowStatus.STARTED, WorkflowStatus.ROLLBACK_REQUESTED
+    start = ledger.append(WorkflowEvent("w", 0, started, attributes={CHILD_STARTED_OFFSET: "11"}, **of))
+    passes.hold(ledger)
+    ledger.append(WorkflowEvent("w", 0, asks, writer=Party.PARENT, attributes={CHILD_STARTED_OFFSET: asked_for}, **of))
+    resumes = {CHILD_STARTED_OFFSET: "20", "on_existing": "resume"}
+    ledger.append(WorkflowEvent("w", 0, started, attributes=resumes, **of))
+    call = ledger.started("wire", PAY, workflow_offset=start, attributes={FENCE: "strict"})
+    passes.read(ledger)
+    assert {echo.phase.value for echo in ledger.of(WorkflowEcho) if echo.folded_to >= call} == {phase}
 
 
 # --- any ledger -------------------------------------------------------------------------------------------------------

@@ -168,6 +168,7 @@ MENDED = {
     113766655: "so did others, and a later STARTED was refused for the sake of a workflow that never was",
     117309158: "a parent succeeded by the very answer that a late child then took back (the judge's fault)",
     117368746: "a call that was done, and condemned by another process, was left as a loss (the judge's fault)",
+    117442914: "a child passed a strict fence while the request that turned it waited for a look at the ledger",
     113839572: "a workflow that closed while an older one was folded again was not there for the STARTED that met it",
 }
 """Seeds beyond those below that broke a promise once."""

@@ -19,6 +19,7 @@ from amends.processors.alarms import Alarms
 from amends.processors.breakers import Breaker
 from amends.processors.carrying import Recalled, carries_of
 from amends.processors.contracts import ContractBook
+from amends.processors.echoing import echoed
 from amends.processors.emission import Emission, LedgerRecord
 from amends.processors.folding import Folding
 from amends.processors.outbox import Outbox, Sent, dead_record
@@ -192,7 +193,10 @@ class Partition:
                     self._touch(child)
                 else:
                     self._fold(record)
-            self._touched.update(dict.fromkeys(self._slots.of(gathering.key)))  # the grace of some may be over
+            for slot in self._slots.of(gathering.key):  # the grace of some may be over, the echo of one kept back
+                self._touched[slot] = None
+                if slot.parked is None and _is_running_child(self._slots.hot(slot)) and slot.sent is not None:
+                    slot.sent.echo = None
 
     # --- what is sent -----------------------------------------------------------------------------------------------
 
@@ -220,6 +224,9 @@ class Partition:
             return
         sent = slot.sent
         assert sent is not None
+        if _is_running_child(workflow) and is_parked(self._slots.of(slot.workflow_key)):
+            # It may have been resumed behind a request that waits, and so have turned: no fence is passed until then.
+            sent.echo = echoed(workflow)
         made = None
         if workflow.owing or workflow.header.phase is _FINISHING or workflow.header.is_vacant:
             made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands)
@@ -386,6 +393,10 @@ class Partition:
     def held(self) -> int:
         """Return how many instances are held, in whatever phase."""
         return len(self._slots)
+
+
+def _is_running_child(workflow: Workflow) -> bool:
+    return workflow.header.family is not None and workflow.header.phase is Phase.RUNNING
 
 
 def _changes_of(slot: Slot) -> list[tuple[bytes, bytes | None]]:
