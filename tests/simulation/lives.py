@@ -111,6 +111,7 @@ class Agent:
         self._scope = scope
         self._process = process
         self._ids: dict[int, str] = {}  # what calls have returned
+        self._done_with: dict[str, dict[str, Any]] = {}  # the arguments of each call that it was told is done
         self._went: set[int] = set()  # which changes of mind are over
         self._troubles = 0
         self._parent = parent
@@ -292,16 +293,17 @@ class Agent:
                 calls[call_id] = Told.UNKNOWN
                 return True
             if isinstance(result, Returned):
-                calls[call_id] = Told.DONE
+                calls[call_id], self._done_with[call_id] = Told.DONE, given
                 self._ids[number] = result.value["id"]
                 if number in self._script.doubles:
                     yield from self._plan_again(number, tool, given)
                 return True
             refused = isinstance(result, Raised) and isinstance(result.error, Declined)
             known_before = calls.get(call_id)
+            is_another = known_before is Told.DONE and self._done_with.get(call_id, given) != given  # decision 0024
             if not refused:
                 calls[call_id] = Told.UNKNOWN
-            elif known_before is not Told.UNKNOWN:
+            elif known_before is not Told.UNKNOWN and not is_another:
                 calls[call_id] = Told.REFUSED
         return False
 

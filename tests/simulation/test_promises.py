@@ -169,6 +169,7 @@ MENDED = {
     117309158: "a parent succeeded by the very answer that a late child then took back (the judge's fault)",
     117368746: "a call that was done, and condemned by another process, was left as a loss (the judge's fault)",
     117442914: "a child passed a strict fence while the request that turned it waited for a look at the ledger",
+    117498440: "the refusal of a call with other arguments was taken for that of one that stood (the harness's fault)",
     113839572: "a workflow that closed while an older one was folded again was not there for the STARTED that met it",
 }
 """Seeds beyond those below that broke a promise once."""
