@@ -171,7 +171,7 @@ def test_what_comes_from_a_record_cannot_move_the_cursor_of_the_reader() -> None
 
 @pytest.mark.parametrize("record", [full(DeadLetter), least(WorkflowEcho), full(Incident)])
 def test_every_row_is_json(record: Record) -> None:
-    json.dumps(as_json(record))
+    assert json.loads(json.dumps(as_json(record))) == as_json(record)
 
 
 def test_bytes_are_shown_as_what_they_say() -> None:

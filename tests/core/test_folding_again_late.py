@@ -44,6 +44,13 @@ def late(start: int) -> StepEvent:
     return StepEvent("w", "pay", "p1", 0, StepStatus.SUCCEEDED, "pay", workflow_offset=start)
 
 
+def two_forgotten() -> tuple[Ledger, int]:
+    """Return a ledger with two forgotten instances of one id, and where the second began."""
+    ledger = forgotten()
+    second = len(ledger.entries)
+    return forgotten(ledger), second
+
+
 def echo_of(ledger: Ledger) -> tuple[int, str] | None:
     """Return what the compacted topic holds."""
     last = [e for e in ledger.raw if e.topic == "amends.workflows" and e.key == b"w"][-1]
@@ -68,9 +75,7 @@ def test_a_start_that_waited_meets_the_instance_of_its_time_though_the_grace_is_
 
 
 def test_a_fact_of_a_later_forgotten_instance_is_not_lost(passes: Passes) -> None:
-    ledger = forgotten()
-    second = len(ledger.entries)
-    forgotten(ledger)
+    ledger, second = two_forgotten()
     passes.hold(ledger)
     ledger.append(late(0))
     ledger.append(rolled_back(second))
@@ -107,9 +112,7 @@ def test_a_refused_start_that_is_placed_again_begins_nothing(passes: Passes) -> 
 
 @pytest.mark.parametrize("undone", [False, True])
 def test_an_instance_folded_again_second_knows_of_the_one_that_began_meanwhile(passes: Passes, undone: bool) -> None:
-    ledger = forgotten()
-    second = len(ledger.entries)
-    forgotten(ledger)
+    ledger, second = two_forgotten()
     passes.hold(ledger)
     ledger.append(late(0))
     ledger.append(late(second))

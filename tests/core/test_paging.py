@@ -27,7 +27,7 @@ GAP_MS, STALL_MS = 1_000, 120_000
 A, B = opened("a"), opened("b")
 
 
-class Killed(Exception):  # noqa: N818 - what it is
+class Killed(Exception):  # noqa: N818 - it stands for a kill, which is no error
     """The notifier, in the middle of a request."""
 
 

@@ -103,8 +103,9 @@ def answered(workflow: Workflow, fact: WorkflowEvent, offset: int, at_ms: int) -
     if end is UndoState.UNDONE and UNBORN in fact.attributes:
         end = UndoState.NOTHING
     undo, before = step.undo or Undo(), step.child.closed_as
-    had_begun = bool(before) and (undo.state is not UndoState.NOTHING or before != Phase.COMPENSATED.value)
-    if (end is not UndoState.NOTHING, as_of) < (had_begun, step.child.as_of):
+    was_unborn = undo.state is UndoState.NOTHING and before == Phase.COMPENSATED.value
+    has_begun, had_begun = end is not UndoState.NOTHING, bool(before) and not was_unborn
+    if (has_begun, as_of) < (had_begun, step.child.as_of):  # who began counts for more, then what is newer
         return None
     said = replace(step, child=step.child._replace(closed_as=fact.closed_as or "", as_of=as_of))
     if end is undo.state:

@@ -162,7 +162,7 @@ class Gathering:
             self.unplaced.append(record)
             if found is Place.NOBODY and newest_of(self.slots, self.key, record.offset) is not None:
                 self.strays.add(record.offset)
-        elif self.parked.workflow_offset != found.started < self.parked.since_offset:
+        elif found.started < self.parked.since_offset and found.started != self.parked.workflow_offset:
             self.of_others.append((found.started, record))
 
     def _fold_start(self, record: LedgerRecord) -> Slot | Place | None:
