@@ -7,16 +7,13 @@ ledger offset applied when it was computed. A stale copy therefore fails the own
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from enum import StrEnum
 
-from amends.schemas._fast_init import fast_init
+from amends.schemas._record import Record, field
 from amends.schemas.contract import Idempotency
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class UndoEntry:
+class UndoEntry(Record):
     """One undo in an `UndoCommand`."""
 
     step_id: str
@@ -44,9 +41,7 @@ class UndoEntry:
     """A later call to the same resource awaits an operator and may have written the before-image."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class UndoCommand:
+class UndoCommand(Record):
     """A batch of one or more undos of one workflow and lane, in the order in which they must run."""
 
     workflow_id: str
@@ -58,13 +53,11 @@ class UndoCommand:
     at_once: bool = False  # All the services are idempotent, so all entries may be STARTED at once.
     timestamp_ms: int = 0
     traceparent: str | None = None
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
     whole: bool = False  # The whole workflow is marked for compensation, so no later event can widen the rollback.
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ProbeCommand:
+class ProbeCommand(Record):
     """A command to probe whether the listed attempts of a step took effect. The `Resolution` lists them again."""
 
     workflow_id: str
@@ -84,13 +77,11 @@ class ProbeCommand:
     kind: str = "python"
     timestamp_ms: int = 0
     traceparent: str | None = None
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
     outcome_offset: int = -1  # The offset of the service's "accepted" response, or -1 if there is none.
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ResendCommand:
+class ResendCommand(Record):
     """A command to re-send the call of a step that is marked for compensation.
 
     The re-send uses the same key and is a new attempt, with its own STARTED, ownership check and outcome.
@@ -113,7 +104,7 @@ class ResendCommand:
     tool_version: str = ""
     timestamp_ms: int = 0
     traceparent: str | None = None
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
     not_after_ms: int | None = None  # When the service forgets the key, by the compensator's clock. None: never.
 
 
@@ -129,27 +120,21 @@ class Phase(StrEnum):
     CLOSED_WITH_LOSS = "CLOSED_WITH_LOSS"
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Resumption:
+class Resumption(Record):
     """The time at which an agent last resumed a workflow."""
 
     agent_id: str
     at_ms: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class EndedEpoch:
+class EndedEpoch(Record):
     """A rollback, described so that the agent can tell which calls it marked for compensation."""
 
     epoch: int  # The last epoch that the rollback ended.
     offset: int  # Steps STARTED after this offset are marked. -1 means the whole workflow.
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ToldStep:
+class ToldStep(Record):
     """What happened to one step in a rollback, as published to the agent."""
 
     step_id: str
@@ -160,9 +145,7 @@ class ToldStep:
     residue: str = ""  # What even a successful undo leaves behind.
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ToldApproval:
+class ToldApproval(Record):
     """The status of a call's approval, as published to the agent."""
 
     step_id: str
@@ -175,9 +158,7 @@ class ToldApproval:
     until_ms: int = 0  # When the request or grant expires, by the broker's clock.
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class WorkflowEcho:
+class WorkflowEcho(Record):
     """A workflow's status record, for its agent and for operators. Readers drop one with an older `folded_to`."""
 
     workflow_id: str
@@ -191,7 +172,7 @@ class WorkflowEcho:
     started_at_ms: int = 0
     answers_offset: int = -1  # The offset of the latest workflow STARTED, which this record answers.
     timestamp_ms: int = 0
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
     open_undos: int = 0  # Marked steps that are being resolved automatically.
     dead_undos: int = 0  # Marked steps that wait for an operator.
     savepoint: str = ""  # The target of the last rollback, or "" for the whole workflow.
@@ -215,9 +196,7 @@ class IncidentState(StrEnum):
     CLOSED = "CLOSED"
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Incident:
+class Incident(Record):
     """A problem that needs an operator's attention or decision."""
 
     incident_id: str
@@ -237,12 +216,10 @@ class Incident:
     opened_at_ms: int = 0
     closed_at_ms: int | None = None
     closed_by: str = ""
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class DeadLetter:
+class DeadLetter(Record):
     """An undo that was abandoned. `text` is for operators, and `original` is the last command, byte for byte."""
 
     workflow_id: str
@@ -262,7 +239,7 @@ class DeadLetter:
     last_error: str = ""
     folded_to: int = -1
     timestamp_ms: int = 0
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
 
 
 Command = UndoCommand | ProbeCommand | ResendCommand

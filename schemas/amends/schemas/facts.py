@@ -9,10 +9,9 @@ from the broker's append timestamps.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from enum import StrEnum
 
-from amends.schemas._fast_init import fast_init
+from amends.schemas._record import Record, field
 from amends.schemas.contract import Effect
 
 UNKNOWN_OFFSET = -1
@@ -96,18 +95,14 @@ class TimeoutKind(StrEnum):
     WINDOW = "window"  # A step's undo window is about to close, or has closed.
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Failure:
+class Failure(Record):
     """A recorded error: the qualified name of its type, and its message with secrets removed."""
 
     type: str
     message: str
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ApprovalTerms:
+class ApprovalTerms(Record):
     """A request to approve one call with specific arguments."""
 
     argument_digest: str  # The digest of the tool's name and its complete canonical arguments.
@@ -157,9 +152,7 @@ CHANGED_SINCE = "amends.ChangedSince"
 """The `Failure.type` of an undo that was not run because the value has changed since the call."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class StepEvent:
+class StepEvent(Record):
     """The approval request, start, heartbeat or outcome of one attempt of a tool call."""
 
     workflow_id: str
@@ -177,7 +170,7 @@ class StepEvent:
     input_payload: bytes | None = None
     output_payload: bytes | None = None
     payload_digest: str | None = None  # The digest of the whole output, if it was truncated.
-    external_resource_ids: Mapping[str, str] = field(default_factory=dict[str, str])
+    external_resource_ids: Mapping[str, str] = field(default_factory=dict)
     error: Failure | None = None
     contract: bytes | None = None  # STARTED: the encoded `Contract`.
     undo_arguments: bytes | None = None  # A JSON object of at most 4 kB, set as soon as it can be resolved.
@@ -186,7 +179,7 @@ class StepEvent:
     lease_ms: int | None = None  # Overrides the contract's lease for this attempt.
     timestamp_ms: int = 0
     traceparent: str | None = None
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
     written: bytes | None = None  # SUCCEEDED: the after-image.
     call_digest: str = ""  # STARTED: the digest of the tool's name and canonical arguments. Equal for equal calls.
     data_flow: int = 0  # The `data_flow.RULES` version of `uses`, `touches` and `makes`. 0: not computed.
@@ -196,9 +189,7 @@ class StepEvent:
     approval: ApprovalTerms | None = None  # Set on REQUESTED, and on the STARTED of an approved call.
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class WorkflowEvent:
+class WorkflowEvent(Record):
     """An event about a workflow as a whole, such as its start, a heartbeat or a rollback request."""
 
     workflow_id: str
@@ -222,13 +213,11 @@ class WorkflowEvent:
     closed_as: str | None = None  # CHILD_CLOSED: the child's last phase.
     timestamp_ms: int = 0
     traceparent: str | None = None
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
     policy: bytes | None = None  # STARTED: the encoded `Policy`, or None for the default.
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class UndoEvent:
+class UndoEvent(Record):
     """The start or outcome of one attempt of an undo. `generation` is the version of its idempotency key."""
 
     workflow_id: str
@@ -248,21 +237,17 @@ class UndoEvent:
     error: Failure | None = None
     timestamp_ms: int = 0
     traceparent: str | None = None
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ShownUndo:
+class ShownUndo(Record):
     """An undo, with the version that the operator saw."""
 
     step_id: str
     version: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Resolution:
+class Resolution(Record):
     """Evidence about a call, from a probe or callback, or an operator's decision."""
 
     workflow_id: str
@@ -279,12 +264,12 @@ class Resolution:
     evidence: str = ""
     output_payload: bytes | None = None
     undo_arguments: bytes | None = None
-    external_resource_ids: Mapping[str, str] = field(default_factory=dict[str, str])
+    external_resource_ids: Mapping[str, str] = field(default_factory=dict)
     unread_offset: int | None = None  # The offset of the unreadable record that the decision is about.
     error: Failure | None = None
     timestamp_ms: int = 0
     traceparent: str | None = None
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
     data_flow: int = 0  # present: the `data_flow.RULES` version of `makes`. 0: not computed.
     makes: tuple[str, ...] = ()  # present: digests of the possible ids in the output.
     step_epoch: int | None = None  # approve, reject: the epoch of the request.
@@ -293,9 +278,7 @@ class Resolution:
     shown: tuple[ShownUndo, ...] = ()  # replay_plan: exactly the undos to retry.
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Timeout:
+class Timeout(Record):
     """A proposal that a timer has expired. The processor accepts it if it is past due and was not renewed."""
 
     workflow_id: str
@@ -309,12 +292,10 @@ class Timeout:
     generation: int | None = None  # Set for UNDO.
     undo_attempt: int | None = None  # Set for UNDO.
     timestamp_ms: int = 0
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Carry:
+class Carry(Record):
     """A state snapshot of an open workflow, written before retention deletes its start from the ledger."""
 
     workflow_id: str
@@ -322,7 +303,7 @@ class Carry:
     folded_to: int
     state: bytes
     timestamp_ms: int = 0
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str])
+    attributes: Mapping[str, str] = field(default_factory=dict)
 
 
 Fact = StepEvent | WorkflowEvent | UndoEvent | Resolution | Timeout | Carry

@@ -9,13 +9,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, cast
 
 from pydantic_core import to_json
 
-from amends.schemas._fast_init import fast_init
+from amends.schemas._record import Record
 from amends.schemas.payload.canonical import canonical_value, nfc
 from amends.schemas.payload.json_writer import json_writer
 from amends.schemas.payload.placeholders import FORM, Cut, NotKept, Opaque, SecretDigest, UnreadablePayload
@@ -136,9 +135,7 @@ def opaque_in(value: object) -> Iterator[Opaque]:
 # --- bounded --------------------------------------------------------------------------------------------------------
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Bounded:
+class Bounded(Record):
     """A payload within a size limit. `digest` is that of the whole payload if it was truncated, otherwise None."""
 
     data: bytes

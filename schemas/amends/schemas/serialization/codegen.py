@@ -130,17 +130,9 @@ def reader_of(record: type) -> Reader:
         _read(source, 2, target, inner)
         source.add(1, "elif n == 0:", f"    {target} = None")
         source.add(1, "else:", f"    raise ValueError('no such branch of {field.name}')")
-    _construct(source, record)
+    values = ", ".join(f"f{index}" for index in range(len(dataclasses.fields(record))))
+    source.add(1, f"return {source.bind(record)}({values}), at")
     return typing.cast(Reader, source.compiled("read"))
-
-
-def _construct(source: _Source, record: type) -> None:
-    """Add the lines that build the record. Setting its slots directly is twice as fast as a frozen constructor."""
-    assert not hasattr(record, "__post_init__"), f"the __post_init__ of {record.__name__} would be skipped"
-    source.add(1, f"m = {source.bind(object.__new__)}({source.bind(record)})")
-    for index, field in enumerate(dataclasses.fields(record)):
-        source.add(1, f"{source.bind(getattr(record, field.name).__set__)}(m, f{index})")
-    source.add(1, "return m, at")
 
 
 def _read(source: _Source, depth: int, target: str, hint: Any) -> None:
