@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
-from amends.schemas._fast_init import fast_init
+from amends.schemas._record import Record
 
 Headers = Sequence[tuple[str, bytes]]
 
@@ -31,9 +30,7 @@ class LedgerRecord(Protocol):
         ...
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class OutputRecord:
+class OutputRecord(Record, gc=False):
     """A record to send as an ordinary acknowledged write. If `partition` is None, the key selects it (murmur2)."""
 
     topic: str

@@ -3,8 +3,7 @@
 - Records are immutable. An event typically replaces the header and one step.
 - Derived values are not stored. `step_queries` computes a step's status from its attempts, and what remains to be
   undone from its attempts and its undo.
-- The records that events replace have no slots, so that `replace` can copy their dict. Replacing records was measured
-  at half of the state machine's time.
+- Records hold only immutable values, so they cannot form cycles and the garbage collector need not track them.
 - Offsets refer to the workflow's ledger partition. Times are the broker's append times in ms. Payloads stay in the
   ledger, and the state keeps their offsets.
 - Records are stored by field position (`store/changelog.py`). Append new fields, and never reorder them.
@@ -12,49 +11,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
+from amends.schemas._record import Record
+from amends.schemas._record import replace as replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.rules.approvals import Approval
 
 NOWHERE = -1
 """An unknown or unset offset. Also used for unset step and attempt numbers."""
-
-
-_R = TypeVar("_R")
-_new, _set = object.__new__, object.__setattr__
-
-if TYPE_CHECKING:
-    from dataclasses import replace as replace
-else:
-
-    def replace(record: _R, **changes: Any) -> _R:
-        """Do what `dataclasses.replace` does, ten times as fast, by copying the dict of a record without slots.
-
-        This is the state machine's hot spot. Type checkers see the real function, so they still check `changes`.
-        """
-        made = _new(record.__class__)
-        _set(made, "__dict__", record.__dict__ | changes)
-        return made
-
-
-def _with_own_keys(record: _R) -> _R:
-    """Return a copy of `record` whose dict is compact and does not share its keys with other instances.
-
-    Copies of it inherit this. CPython 3.11 reads such a dict twice as fast as a key-sharing one. Steps are the most
-    numerous records, so they keep key-sharing dicts, which are smaller.
-    """
-    return record_from(record.__class__, {**record.__dict__})
-
-
-def record_from(kind: type[_R], values: dict[str, Any]) -> _R:
-    """Create a record without slots that takes ownership of `values`, which must contain every field."""
-    made = _new(kind)
-    _set(made, "__dict__", values)
-    return made
 
 
 class AttemptState(StrEnum):
@@ -111,8 +78,7 @@ TURNED_PHASES = frozenset({Phase.TURNED, Phase.COMPENSATED, Phase.CLOSED_WITH_LO
 CLOSED_PHASES = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
 
 
-@dataclass(frozen=True)
-class Attempt:
+class Attempt(Record, array_like=True, gc=False):
     """One send of a step."""
 
     name: str
@@ -129,8 +95,7 @@ class Attempt:
     repeats: bool = False  # the call had already taken effect, and the service deduplicates this send
 
 
-@dataclass(frozen=True)
-class Undo:
+class Undo(Record, array_like=True, gc=False):
     """The undo of one step. Attempts count from 0 within a generation."""
 
     state: UndoState = UndoState.DUE
@@ -168,8 +133,7 @@ class Undo:
     made_again_by: int = NOWHERE  # the last later step that it would also revert, as reported (`repeated_calls`)
 
 
-@dataclass(frozen=True)
-class StoredIncident:
+class StoredIncident(Record, array_like=True, gc=False):
     """An incident, as stored in a step or header."""
 
     kind: str
@@ -203,8 +167,7 @@ class Child(NamedTuple):
     as_of: int = NOWHERE  # the offset on the child's partition at which that answer was true
 
 
-@dataclass(frozen=True)
-class Step:
+class Step(Record, array_like=True, gc=False):
     """One tool call, which has at most one effect, or one child workflow."""
 
     number: int  # its index in the workflow, in order of first appearance
@@ -290,8 +253,7 @@ class ParentLink(NamedTuple):
     unborn: bool = False  # a placeholder: no STARTED was found, so the request's offset serves as its start
 
 
-@dataclass(frozen=True)
-class Header:
+class Header(Record, array_like=True, gc=False):
     """The state of a workflow as a whole."""
 
     workflow_id: str
@@ -348,11 +310,8 @@ INTERRUPTED: Final = "the agent was interrupted by "
 PAUSE: Final = "paused: "
 
 
-# Templates for `replace`. A constructor sets each field separately, which takes about six times as long.
-BLANK_HEADER: Final = _with_own_keys(Header(""))
 BLANK_STEP: Final = Step(0, "", "", 0, NOWHERE)
-BLANK_ATTEMPT: Final = _with_own_keys(Attempt("", AttemptState.OPEN, 0))
-BLANK_UNDO: Final = _with_own_keys(Undo())
+BLANK_UNDO: Final = Undo()
 
 
 STORED_TEXT_MAX = 500

@@ -25,7 +25,6 @@ from amends.processors.model.state import (
     ATTEMPT_OPEN,
     ATTEMPT_SUCCEEDED,
     ATTEMPT_UNKNOWN,
-    BLANK_ATTEMPT,
     CLOSED_UNDO,
     DEFAULT_STEP_LEASE_MS,
     DRAFT,
@@ -351,9 +350,9 @@ def _apply_started(
 ) -> Attempt:
     lease_ms = event.lease_ms or (contract.call.lease_ms if contract is not None else DEFAULT_STEP_LEASE_MS)
     if attempt is None:
-        return replace(
-            BLANK_ATTEMPT,
+        return Attempt(
             name=event.attempt,
+            state=ATTEMPT_OPEN,
             epoch=event.epoch,
             started_offset=offset,
             armed_offset=offset,

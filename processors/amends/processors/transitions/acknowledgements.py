@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
-
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Step, StoredIncident, replace, truncate_text
 from amends.processors.model.step_queries import find_open_incident
@@ -42,7 +40,7 @@ def acknowledge_page(workflow: Workflow, event: Resolution) -> None:
         name = incident_id(header.workflow_id, header.started_offset, incident.kind, step.step_id if step else "")
         if incident.closed_by or named != (name, str(incident_version(step, incident))):
             continue
-        noted = dataclasses.replace(incident, closed_by=truncate_text(event.by))
+        noted = replace(incident, closed_by=truncate_text(event.by))
         incidents = tuple(noted if each is incident else each for each in (step or header).incidents)
         if step is None:
             workflow.put_header(replace(header, incidents=incidents))

@@ -21,7 +21,6 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state import (
     ABSENT,
-    BLANK_STEP,
     NOT_STARTED,
     NOWHERE,
     RUNNING,
@@ -228,8 +227,7 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     if step is None:
         if event.status is _HEARTBEAT:
             return
-        step = replace(
-            BLANK_STEP,
+        step = Step(
             number=len(workflow.steps),
             step_id=event.step_id,
             tool_name=truncate_text(event.tool_name),
