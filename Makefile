@@ -55,8 +55,9 @@ check: $(STAMP)
 
 # ENGINE=faust selects the Faust engine, here and for `make chaos`; see docs/operations/faust.md.
 ENGINE ?= transactions
+# PEERS=1 compares amends with Restate and DBOS instead. ARGS="--peers restate --jobs H --rounds 2" selects a part.
 bench: $(STAMP)
-	$(BIN)/python -m bench $(if $(filter-out transactions,$(ENGINE)),--engine $(ENGINE)) $(ARGS)
+	$(BIN)/python -m bench $(if $(filter-out 0,$(PEERS)),peers) $(if $(filter-out transactions,$(ENGINE)),--engine $(ENGINE)) $(ARGS)
 
 # Seeded runs of the whole pipeline in virtual time, on all cores. A failing run is shrunk and printed.
 N ?= 10000

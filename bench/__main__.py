@@ -8,6 +8,7 @@ python -m bench [--seconds 6] [--loads 1,32,256,200/s,400/s] [--only kafka|embed
     [--engine transactions|faust]
 python -m bench console [--workflows 1000000]: the console's pages, memory and ingest (`bench/console.py`)
 python -m bench drain [--workflows 10000]: a mass rollback while new work continues (`bench/drain.py`)
+python -m bench peers [--peers restate,dbos] [--jobs S,H] [--rounds 3]: ratios to other engines (`bench/peers/`)
 python -m bench protect [--only overhead|tasks]: what `protect` costs and prevents (`bench/protect/`)
 python -m bench read-back [--lanes 10]: the ownership check, by tailing or by seeking (`bench/read_back.py`)
 python -m bench restore [--steps 1000000]: restoring a large state from the changelog (`bench/restore.py`)
@@ -33,15 +34,17 @@ from amends.local.supervision.components import ManagedProcesses, environment
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from bench import alone, console, drain, floors, read_back, recovery, restore, takeover
 from bench.loads import Agent
+from bench.peers import command as peers
 from bench.place import ENGINE
 from bench.processes import cpu_s, memory_mb
 from bench.protect import command as protect
-from bench.report import Figures, comparison, percentile, table, verdicts
+from bench.report import Figures, comparison, percentile, table
 from bench.tools import LANE
 
 COMMANDS = {
     "console": console.main,
     "drain": drain.main,
+    "peers": peers.main,
     "protect": protect.main,
     "read-back": read_back.main,
     "restore": restore.main,
@@ -185,7 +188,6 @@ def main() -> int:
     options.json.parent.mkdir(parents=True, exist_ok=True)
     options.json.write_text(json.dumps(figures, indent=1), encoding="utf-8")
     print(table(figures))
-    print("\nTargets:\n" + "\n".join(verdicts(figures)))
     print(f"\nwritten to {options.json}\n", flush=True)
     beside = options.json.with_stem(f"{options.json.stem}-protect")
     return protect.main(["--json", str(beside), *(["--embedded"] if options.only == "embedded" else [])])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import json
 import random
 import sys
@@ -18,12 +19,50 @@ import uvloop
 
 from amends.producers import workflow
 from amends.producers.execution.default_runtime import default_runtime
-from amends.producers.model.ledger import Ledger
 from amends.schemas.commands import Phase, WorkflowEcho
-from bench.tools import FourthFailed, step
+from bench.tools import StepRefusedError, step
+from bench.workload.jobs import Job, S
 
 CLOSED_WITHIN_S = 60
+SWITCH_INTERVAL_S = 0.0003
+"""Lets the Kafka clients' threads take the GIL sooner than after Python's default of 5 ms."""
 _CLOSED = (Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS)
+
+
+async def run_workflow(job: Job, workflow_id: str, fails: bool) -> list[int]:
+    """Run a workflow until it is closed, and return the duration of each step in microseconds."""
+    if not fails:  # the scope itself waits until the processor has closed the workflow
+        return await _run_steps(job, workflow_id, fails)
+    loop = asyncio.get_running_loop()
+    closed: asyncio.Future[None] = loop.create_future()
+
+    def on_status(echo: WorkflowEcho) -> None:  # runs in the status reader's thread
+        if echo.phase in _CLOSED:
+            loop.call_soon_threadsafe(_settle, closed)
+
+    # Reuse the runtime's status reader, because the cost of an extra consumer would be attributed to amends.
+    unfollow = await default_runtime().ledger.follow_async(workflow_id, on_status)
+    step_us = await _run_steps(job, workflow_id, fails)
+    try:
+        async with asyncio.timeout(CLOSED_WITHIN_S):
+            await closed
+    except TimeoutError:
+        raise SystemExit(f"STUCK {workflow_id} was not closed within {CLOSED_WITHIN_S} s") from None
+    unfollow()
+    return step_us
+
+
+async def _run_steps(job: Job, workflow_id: str, fails: bool) -> list[int]:
+    step_us = []
+    with contextlib.suppress(StepRefusedError):
+        async with workflow(workflow_id, agent="bench"):
+            for index in range(job.steps):
+                began = time.perf_counter_ns()
+                try:
+                    await step(index, fails and index == job.steps - 1)
+                finally:
+                    step_us.append((time.perf_counter_ns() - began) // 1_000)
+    return step_us
 
 
 @dataclass
@@ -31,39 +70,16 @@ class Load:
     """Runs workflows and records the duration of their steps."""
 
     name: str
-    ledger: Ledger
+    job: Job
     step_us: list[int] = field(default_factory=list)
     done: int = 0
     measuring: bool = False
 
     async def one(self, number: int) -> None:
-        workflow_id = f"{self.name}-{number}"
-        loop = asyncio.get_running_loop()
-        closed: asyncio.Future[None] = loop.create_future()
-
-        def heard(echo: WorkflowEcho) -> None:  # runs in the status reader's thread
-            if echo.phase in _CLOSED:
-                loop.call_soon_threadsafe(_settle, closed)
-
-        # Reuse the runtime's status reader, because the cost of an extra consumer would be attributed to amends.
-        unfollow = await self.ledger.follow_async(workflow_id, heard)
-        try:
-            async with workflow(workflow_id, agent="bench"):
-                for index in range(4):
-                    began = time.perf_counter_ns()
-                    try:
-                        await step(index)
-                    finally:
-                        if self.measuring and index > 0:  # the first step waits for the first status record
-                            self.step_us.append((time.perf_counter_ns() - began) // 1_000)
-        except FourthFailed:
-            pass
-        try:
-            async with asyncio.timeout(CLOSED_WITHIN_S):
-                await closed
-        except TimeoutError:
-            raise SystemExit(f"STUCK {workflow_id} was not closed within {CLOSED_WITHIN_S} s") from None
-        unfollow()
+        measured = self.measuring
+        step_us = await run_workflow(self.job, f"{self.name}-{number}", self.job.fails(number))
+        if measured:
+            self.step_us += step_us[1:]  # the first step waits for the first status record
         self.done += 1
 
     async def closed_loop(self, in_flight: int, until: float) -> None:
@@ -89,7 +105,7 @@ class Load:
 
 
 async def run(options: argparse.Namespace) -> None:
-    load = Load(options.name, default_runtime().ledger)
+    load = Load(options.name, S)
     until = time.monotonic() + options.warm_s + options.seconds
 
     def measure() -> None:
@@ -125,7 +141,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--warm-s", type=float, default=2.0)
     parser.add_argument("--seed", type=int, default=1)
-    sys.setswitchinterval(0.0003)
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:  # the loop that uvicorn gives to agents
         runner.run(run(parser.parse_args()))
     return 0

@@ -27,7 +27,8 @@ from bench import recovery
 from bench.loads import Agent
 from bench.place import measure, place
 from bench.report import Figures, percentile
-from bench.tools import LANE, RESULT, step
+from bench.tools import LANE, step
+from bench.workload.service import RESULT
 
 STEPS = 3
 PREFIX = "mass-"

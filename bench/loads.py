@@ -7,19 +7,12 @@ import time
 from amends.local.supervision.components import ManagedProcess, ManagedProcesses
 
 
-class Agent:
-    """A running load generator (`bench/agent.py`) and the lines that it has printed."""
+class Generator:
+    """A running load generator and the lines that it has printed."""
 
-    def __init__(self, parts: ManagedProcesses, name: str, load: str, seconds: float, warm_s: float) -> None:
-        per_second, in_flight = (load.removesuffix("/s"), "1") if load.endswith("/s") else ("0", load)
+    def __init__(self, parts: ManagedProcesses, name: str, module: str, *arguments: str) -> None:
         self._lines: list[str] = []
-        self.part: ManagedProcess = parts.python(
-            name,
-            "bench.agent",
-            *("--name", name, "--in-flight", in_flight, "--per-second", per_second),
-            *("--seconds", str(seconds), "--warm-s", str(warm_s)),
-            on_line=self._lines.append,
-        )
+        self.part: ManagedProcess = parts.python(name, module, *arguments, on_line=self._lines.append)
 
     def wait_for(self, prefix: str, within_s: float) -> str:
         until = time.monotonic() + within_s
@@ -33,3 +26,17 @@ class Agent:
                     break
             time.sleep(0.05)
         raise SystemExit(f"the load generator exited early or timed out:\n{self.part.log_tail(30)}")
+
+
+class Agent(Generator):
+    """A generator of job S at a steady load (`bench/agent.py`)."""
+
+    def __init__(self, parts: ManagedProcesses, name: str, load: str, seconds: float, warm_s: float) -> None:
+        per_second, in_flight = (load.removesuffix("/s"), "1") if load.endswith("/s") else ("0", load)
+        super().__init__(
+            parts,
+            name,
+            "bench.agent",
+            *("--name", name, "--in-flight", in_flight, "--per-second", per_second),
+            *("--seconds", str(seconds), "--warm-s", str(warm_s)),
+        )

@@ -14,7 +14,7 @@ from pathlib import Path
 from amends.kafka.admin.topics import create_topics
 from amends.kafka.errors import KafkaFault
 from amends.kafka.settings import KafkaSettings
-from amends.local.servers.provision import servers
+from amends.local.servers.provision import Servers, servers
 from amends.local.supervision.child_process import make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcesses, environment
 from amends.schemas.topics import TRANSACTIONS
@@ -32,6 +32,7 @@ class BenchEnvironment:
 
     settings: KafkaSettings
     parts: ManagedProcesses
+    servers: Servers
 
 
 @contextlib.contextmanager
@@ -54,7 +55,7 @@ def place(purpose: str, partitions: int, engine: str = TRANSACTIONS) -> Iterator
         folder = make_folder(purpose)
         parts = ManagedProcesses({**environment(settings, found.redis.url), ENGINE: engine}, folder)
         try:
-            yield BenchEnvironment(settings, parts)
+            yield BenchEnvironment(settings, parts, found)
         except SystemExit:
             for part in parts.running:
                 print(f"--- {part.name}\n{part.log_tail(12)}", file=sys.stderr)

@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import psutil
 
 
 def cpu_s(pid: int) -> float:
-    """Return the CPU time that a process has spent. Raises psutil.Error if it is gone."""
-    return sum(sum(process.cpu_times()[:2]) for process in _family(pid))
+    """Return the CPU time of a process and its children, also ended ones. Raises psutil.Error if it is gone."""
+    process = psutil.Process(pid)
+    total = sum(process.cpu_times()[:4])
+    for child in process.children(recursive=True):
+        with contextlib.suppress(psutil.NoSuchProcess):
+            total += sum(child.cpu_times()[:4])
+    return total
 
 
 def memory_mb(pid: int) -> float:
     """Return the resident memory of a process. Raises psutil.Error if it is gone."""
-    return sum(process.memory_info().rss for process in _family(pid)) / 1e6
-
-
-def _family(pid: int) -> list[psutil.Process]:
     process = psutil.Process(pid)
-    return [process, *process.children(recursive=True)]
+    return sum(member.memory_info().rss for member in (process, *process.children(recursive=True))) / 1e6
+
+
+def machine_cpu_s() -> float:
+    """Return the time for which the machine's cores were busy, or were withheld by its host."""
+    times = psutil.cpu_times()
+    return sum(getattr(times, kind, 0.0) for kind in ("user", "nice", "system", "irq", "softirq", "steal"))

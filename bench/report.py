@@ -1,4 +1,4 @@
-"""Format the figures of a run as a table, check them against targets, and compare two runs."""
+"""Format the figures of a run as a table, and compare two runs."""
 
 from __future__ import annotations
 
@@ -6,15 +6,6 @@ from collections.abc import Sequence
 from typing import Any
 
 Figures = dict[str, Any]
-
-TARGETS: dict[str, Figures] = {
-    "1": {"step_ms": (1.0, 2.0), "recovery_ms": 7, "workflows_s": 90},
-    "32": {"step_ms": (7, 16), "recovery_ms": 35, "workflows_s": 450},
-    "256": {"step_ms": (25, 65), "recovery_ms": 200, "workflows_s": 700, "cpu_ms": 3.0},
-    "200/s": {"step_ms": (2, 8), "recovery_p": (15, 60)},
-    "400/s": {"step_ms": (10, 25), "recovery_p": (50, 200)},
-}
-FOLD_FACTS_S, CLAIM_MS = 20_000, 0.2
 
 
 def percentile(values: Sequence[float], share: float) -> float:
@@ -48,32 +39,6 @@ def table(figures: Figures) -> str:
         f"{alone['claim_p50_ms']:.3f}/{alone['claim_p99_ms']:.3f} ms ({alone['registry']})"
     )
     return "\n".join(lines)
-
-
-def verdicts(figures: Figures) -> list[str]:
-    """Return lines that compare the Apache Kafka figures with their targets."""
-    lines = []
-    for broker, found in figures["brokers"].items():
-        if "apache" not in broker:
-            continue
-        for load, row in found["loads"].items():
-            target = TARGETS.get(load, {})
-            said = []
-            if "step_ms" in target:
-                p50, p99 = target["step_ms"]
-                said.append(f"step {met(row['step_p50_ms'], p50)} {met(row['step_p99_ms'], p99)}")
-            if "recovery_ms" in target:
-                said.append(f"recovery {met(row['recovery_p50_ms'], target['recovery_ms'])}")
-            if "recovery_p" in target:
-                p50, p99 = target["recovery_p"]
-                said.append(f"recovery {met(row['recovery_p50_ms'], p50)} {met(row['recovery_p99_ms'], p99)}")
-            if "workflows_s" in target:
-                said.append(f"rate {met(row['workflows_s'], target['workflows_s'], least=True)}")
-            if "cpu_ms" in target:
-                said.append(f"CPU {met(row['cpu_ms'], target['cpu_ms'])}")
-            lines.append(f"{load:>8}: " + " · ".join(said))
-    fold = met(figures["alone"]["fold_facts_s"], FOLD_FACTS_S, least=True)
-    return [*lines, f"{'alone':>8}: state machine {fold} · claim {met(figures['alone']['claim_p50_ms'], CLAIM_MS)}"]
 
 
 def met(found: float, target: float, *, least: bool = False) -> str:

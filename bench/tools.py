@@ -1,27 +1,28 @@
-"""The standard workload's tool. It returns 1 KB, and neither it nor its undo does any work, so only amends is timed."""
+"""The jobs' tool. It returns 1 KB, and neither it nor its undo does any work, so only amends is timed."""
 
 from __future__ import annotations
 
 import asyncio
 
 from amends.tools import compensable
+from bench.workload.service import SERVICE
 
 LANE = "bench"
-RESULT = "x" * 1_000
 
 
-class FourthFailed(Exception):  # noqa: N818 - named after the condition
-    """What the fourth step always raises."""
+class StepRefusedError(Exception):
+    """What the last step of a failing workflow raises."""
 
 
-@compensable("bench.step", refused_by=(FourthFailed,))
-async def step(number: int) -> dict[str, object]:
+@compensable("bench.step", refused_by=(StepRefusedError,))
+async def step(number: int, fails: bool = False) -> dict[str, object]:
     await asyncio.sleep(0)
-    if number == 3:
-        raise FourthFailed("the fourth step always fails")
-    return {"id": f"r-{number}", "data": RESULT}
+    if fails:
+        raise StepRefusedError("this step was asked to fail")
+    return SERVICE.do(number)
 
 
 @step.undo(arguments={"id": "output.id"}, idempotency="natural", commutes=True, lane=LANE)
 async def undo_step(id: str) -> None:
     await asyncio.sleep(0)
+    SERVICE.undo()

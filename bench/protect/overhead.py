@@ -19,7 +19,8 @@ from amends.producers import workflow
 from amends.tools import compensable, contract
 from bench.protect.model import ScriptedModel, Turn
 from bench.report import Figures
-from bench.tools import LANE, RESULT
+from bench.tools import LANE
+from bench.workload.service import RESULT
 
 CALLS = 10
 WARM_ROUNDS = 2
