@@ -37,11 +37,9 @@ def run_window(engine: Engine, idle: Sequence[Engine], job: Job, load: str, seco
         *("--engine", engine.name, "--address", engine.address, "--job", job.name, "--name", name),
         *("--in-flight", load, "--seconds", str(seconds), "--pids", json.dumps({**engine.pids, **idle_pids})),
     )
-    found = json.loads(generator.wait_for('{"warm_workflows"', seconds + FINISH_WITHIN_S))
+    found = json.loads(generator.wait_for('{"finished"', seconds + FINISH_WITHIN_S))
     generator.part.child.stop()
-    check_counts(
-        engine.name, job, (found["warm_workflows"], found["workflows"]), before, read_counters(engine.counters)
-    )
+    check_counts(engine.name, job, found["finished"], before, read_counters(engine.counters))
     spent_s = found.pop("spent_s")
     own_s = {part: spent_s[part] for part in ("generator", *engine.pids)}
     idle_s = sum(spent_s[part] for part in idle_pids)
@@ -59,13 +57,13 @@ def run_window(engine: Engine, idle: Sequence[Engine], job: Job, load: str, seco
     }
 
 
-def check_counts(engine: str, job: Job, runs: Sequence[int], before: Sequence[int], after: Sequence[int]) -> None:
-    """Exit unless the counts of effects and undos grew by what `runs` of that many workflows each must cause."""
-    expected = [sum(counts) for counts in zip(*map(job.expected, runs), strict=True)]
+def check_counts(engine: str, job: Job, workflows: int, before: Sequence[int], after: Sequence[int]) -> None:
+    """Exit unless the counts of effects and undos grew by what that many workflows must cause."""
+    expected = list(job.expected(workflows))
     seen = [now - then for then, now in zip(before, after, strict=True)]
     if seen != expected:
         raise SystemExit(
-            f"{engine} finished {sum(runs)} workflows of job {job.name}, which should cause {expected[0]} effects and "
+            f"{engine} finished {workflows} workflows of job {job.name}, which should cause {expected[0]} effects and "
             f"{expected[1]} undos, but the tools saw {seen[0]} and {seen[1]}. The run is invalid."
         )
 
@@ -151,7 +149,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--jobs", type=_some_of(JOBS), default=",".join(JOBS), help=jobs)
     parser.add_argument("--loads", type=_loads, default="1,32,256", help="numbers of workflows in flight")
     parser.add_argument("--rounds", type=_positive(int), default=3)
-    parser.add_argument("--seconds", type=_positive(float), default=5.0, help="how long a window starts workflows")
+    parser.add_argument("--seconds", type=_positive(float), default=4.0, help="the least length of a window")
     parser.add_argument("--warm", type=float, default=60.0, help="seconds of load on Kafka before the first round")
     parser.add_argument("--engine", choices=(TRANSACTIONS, FAUST), default=TRANSACTIONS, help="processor engine")
     options, figures = measure(parser, arguments, run)

@@ -1,7 +1,6 @@
 """The jobs on Restate: a service, which Hypercorn runs as `app`, and a client that calls it through the server."""
 
-from __future__ import annotations
-
+# No postponed annotations here: the SDK would evaluate them again for every step.
 import contextlib
 import time
 from collections.abc import AsyncIterator

@@ -14,6 +14,11 @@ class Job:
     fails_every: int
     description: str
 
+    @property
+    def calls(self) -> float:
+        """The mean number of effects and undos of a workflow."""
+        return sum(self.expected(self.fails_every)) / self.fails_every
+
     def fails(self, number: int) -> bool:
         # The middle of each cycle fails, so that a short run has neither too many nor too few failures on average.
         return number % self.fails_every == self.fails_every // 2

@@ -27,6 +27,10 @@ class Service:
         self._counts = memoryview(memory).cast("q")
         self._lock = threading.Lock()
 
+    @property
+    def calls(self) -> int:
+        return self._counts[_EFFECTS] + self._counts[_UNDOS]
+
     def do(self, number: int) -> dict[str, object]:
         with self._lock:
             self._counts[_EFFECTS] += 1

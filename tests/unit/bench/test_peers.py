@@ -2,7 +2,7 @@
 
 import pytest
 from bench.peers import command, engines, ratios
-from bench.peers.window import closed_loop
+from bench.peers.window import ClosedLoop
 from bench.workload.jobs import H, S
 from bench.workload.service import Service, create_counters, read_counters
 
@@ -26,6 +26,7 @@ def window(engine, number, workflows_s, step_p50_ms=1.0, **changes):
 def test_every_workflow_of_job_s_and_one_in_fifty_of_job_h_is_rolled_back():
     assert S.expected(10) == (30, 30)
     assert H.expected(1_000) == (9_980, 180)
+    assert (S.calls, H.calls) == (6, 10.16)
 
 
 def test_the_counters_are_visible_outside_the_service(tmp_path):
@@ -37,14 +38,14 @@ def test_the_counters_are_visible_outside_the_service(tmp_path):
     assert read_counters(path) == (2, 1)
 
 
-def test_counts_are_checked_over_the_warm_up_and_the_window():
-    command.check_counts("amends", H, (30, 30), (5, 5), (5 + 598, 5 + 18))
+def test_counts_are_checked_relative_to_the_start_of_the_generator():
+    command.check_counts("amends", H, 60, (5, 5), (5 + 599, 5 + 9))
 
 
 @pytest.mark.parametrize("seen", [(30, 29), (30, 31), (29, 30), (31, 30)])
 def test_a_missing_or_repeated_call_fails_the_run(seen):
     with pytest.raises(SystemExit, match=f"30 effects and 30 undos, but the tools saw {seen[0]} and {seen[1]}"):
-        command.check_counts("restate", S, (10,), (0, 0), seen)
+        command.check_counts("restate", S, 10, (0, 0), seen)
 
 
 async def test_the_loop_fails_exactly_the_workflows_that_the_check_expects():
@@ -52,10 +53,12 @@ async def test_the_loop_fails_exactly_the_workflows_that_the_check_expects():
 
     async def run(job, workflow_id, fails):
         failed.append(fails)
+        load.stopping = len(failed) >= 130
         return [1] * job.steps
 
-    samples = await closed_loop(run, H, "w", 4, 0.01)
-    assert H.expected(len(samples.workflow_us))[1] == 9 * sum(failed)
+    load = ClosedLoop(run, H, "w", 4)
+    await load.until_stopped()
+    assert H.expected(len(load.workflow_us))[1] == 9 * sum(failed) == 27
 
 
 def test_ratios_are_taken_within_each_round():
