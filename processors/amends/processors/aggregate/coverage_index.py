@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from amends.processors.model.state import (
     Step,
@@ -178,6 +179,10 @@ class CoverageIndex:
     def bases_of(self, call: Step) -> set[int]:
         """Return the steps that a call may undo or be covered by. It depends on them even if no id shows that."""
         return self.meant_by(call) | self._aimed.named_by(call)
+
+
+NO_COVERAGE: Final = CoverageIndex()
+"""The shared, always empty index of workflows that have not needed one."""
 
 
 def _enter(names: _Names, tool: str, named: Iterable[str], step: Step) -> None:

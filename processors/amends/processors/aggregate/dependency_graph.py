@@ -69,7 +69,7 @@ def claims_of(step: Step) -> frozenset[Claim]:
     if step.undo is None and call_status(step) is ABSENT:
         return frozenset()
     flow = step.flow
-    if flow is None or not _is_known(flow):
+    if flow is None or not may_be_independent(flow):
         return _BARRIER
     made = flow.makes or ()
     given = _READS if flow.touches else _WRITES
@@ -81,9 +81,13 @@ def claims_of(step: Step) -> frozenset[Claim]:
     return frozenset(claims)
 
 
-def _is_known(flow: DataFlow) -> bool:
-    named = (*flow.uses, *flow.touches)
-    return any(name[:1] != VALUE for name in named) and UNKNOWN_ID not in named
+def may_be_independent(flow: DataFlow) -> bool:
+    """Whether a step names ids or resources, and all are known. Otherwise it is ordered against every other step."""
+    named = flow.uses + flow.touches
+    for name in named:
+        if name[:1] != VALUE:
+            return UNKNOWN_ID not in named
+    return False
 
 
 @dataclass(slots=True)

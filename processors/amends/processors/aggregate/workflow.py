@@ -1,21 +1,22 @@
 """The aggregate that the state machine updates: one workflow's header and steps, with their indexes.
 
 Replacing a step costs the same whether the workflow has three steps or two thousand. The indexes hold step numbers, and
-only the entries of the changed step are updated.
+only the entries of the changed step are updated. The indexes that serve compensation stay empty until a rollback.
 """
 
 from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Container, Sequence
-from dataclasses import dataclass, field
 from typing import Protocol
 
+from msgspec import Struct, field
+
 from amends.processors.aggregate.agent_undo import may_have_undone
-from amends.processors.aggregate.coverage_index import CoverageIndex
+from amends.processors.aggregate.coverage_index import NO_COVERAGE, CoverageIndex
 from amends.processors.aggregate.covered_order import HeldBackSteps
 from amends.processors.aggregate.covered_steps import is_covered_by_another, waits_for_covering_undo
-from amends.processors.aggregate.dependency_graph import WINDOW_OPEN, DependencyGraph
+from amends.processors.aggregate.dependency_graph import WINDOW_OPEN, DependencyGraph, may_be_independent
 from amends.processors.aggregate.linear_order import STEPS_MAX, LinearOrder
 from amends.processors.aggregate.reconciliation_schedule import NOTHING_DUE, ReconciliationSchedule
 from amends.processors.aggregate.repeated_calls import undo_target_key
@@ -26,11 +27,13 @@ from amends.processors.model.state import (
     CLOSED_UNDO,
     OPEN,
     PRESENT,
+    RUNNING,
     TURNED_PHASES,
     UNDO_DEAD,
     UNDO_DUE,
     UNDO_OPEN,
     UNKNOWN,
+    CallStatus,
     Header,
     Step,
     StoredIncident,
@@ -63,6 +66,7 @@ _SETS = ("live", "unsure", "undoing", "with_incidents", "asked", "marked", "outs
     _SPARED,
 ) = (1 << bit for bit in range(len(_SETS)))
 _LEASED = _LIVE | _UNDOING
+_IN_FLIGHT = _LIVE | _UNSURE
 _SETS_BY_BITS = [
     [(1 << bit, name) for bit, name in enumerate(_SETS) if marks >> bit & 1] for marks in range(1 << len(_SETS))
 ]
@@ -75,8 +79,7 @@ class Contracts(Protocol):
     def get(self, digest: str, /) -> Contract | None: ...
 
 
-@dataclass(slots=True)
-class Workflow:
+class Workflow(Struct):
     """One workflow run: its header, its steps, and indexes derived from them.
 
     `changed` lists the records that the changelog must write: None for the header, or a step's number.
@@ -105,12 +108,27 @@ class Workflow:
     _dependencies: DependencyGraph | None = None
     _kept_back: HeldBackSteps | None = None
     _moved: set[int] = field(default_factory=set)  # steps that changed since the undo order was last computed
-    _names_data: bool = False  # whether any step has a data flow, in which case the order may not be a chain
-    coverage: CoverageIndex = field(default_factory=CoverageIndex)  # covering undos and the agent's own undos
+    _names_data: bool = False  # whether data flow affects the undo order, which may then not be a chain
+    coverage: CoverageIndex = NO_COVERAGE  # covering undos and the agent's own undos
     # steps that rollbacks kept; some may be marked since
     kept_by_target: dict[UndoTargetKey, set[int]] = field(default_factory=dict)
     order: list[tuple[int, int]] = field(default_factory=list)  # (first offset, number), ascending
     changed: set[int | None] = field(default_factory=set)
+    is_quiet: bool = False
+    """Whether only its leases need attention. The partition sets this once a healthy workflow's output is complete.
+
+    Any change clears it, other than `put_progress` and the start or definite outcome of an ordinary call.
+    """
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether it is running with no rollback, pause, parent, incident, approval or unknown outcome."""
+        header = self.header
+        if header.phase is not RUNNING or header.rollbacks or header.rollback_reason or header.family is not None:
+            return False
+        return not (header.incidents or self.with_incidents or self.asked or self.reconciliations.known)
+
+    guest_shards: frozenset[int] = frozenset()  # see `status_shards`
 
     @property
     def is_rolled_back(self) -> bool:
@@ -151,42 +169,51 @@ class Workflow:
         return has_note(step, OUTCOME_WANTED) and step.probes - step.probes_before < contract.probe.attempts_max
 
     def contract_of(self, step: Step) -> Contract | None:
-        return self.contracts.get(step.contract) if step.contract else None
+        return self.contracts.get(step.contract)
 
     def find(self, step_id: str) -> Step | None:
         number = self.by_id.get(step_id)
         return None if number is None else self.steps[number]
 
     def put_header(self, header: Header) -> None:
+        self.header, self.is_quiet = header, False
+        self.changed.add(None)
+
+    def put_progress(self, header: Header) -> None:
+        """Store a header that differs only in the last offset applied, the lease's start or the number of steps."""
         self.header = header
         self.changed.add(None)
 
     def put(self, step: Step) -> None:
         """Replace the step with this number, or append it, and update the indexes."""
-        if step.number == len(self.steps):
-            self.steps.append(step)
-            self.by_id[step.step_id] = step.number
-            insort(self.order, (step.first_offset, step.number))
-            self.put_header(replace(self.header, steps=len(self.steps)))
+        number, steps = step.number, self.steps
+        if number == len(steps):
+            steps.append(step)
+            self.by_id[step.step_id] = number
+            insort(self.order, (step.first_offset, number))
+            self.put_progress(replace(self.header, steps=number + 1))
         else:
-            before = self.steps[step.number]
+            before = steps[number]
             if before is step:
                 return
             if before.first_offset != step.first_offset:
-                self.order.remove((before.first_offset, step.number))
-                insort(self.order, (step.first_offset, step.number))
-            self.steps[step.number] = step
-        self.changed.add(step.number)
+                self.order.remove((before.first_offset, number))
+                insort(self.order, (step.first_offset, number))
+            steps[number] = step
+        self.changed.add(number)
         self.index(step)
 
     def index(self, step: Step) -> None:
         """Update the indexes for one step."""
-        undo = step.undo
+        number, undo, rollbacks = step.number, step.undo, self.header.rollbacks
         what = call_status(step)
-        if what is PRESENT and self._is_unknown_again(step):
-            what = UNKNOWN
+        remaining = None  # what is left to undo, if the step is marked for compensation
+        if rollbacks and is_marked(step, rollbacks):
+            remaining = outstanding_status(step, self.contract_of(step))
+            if remaining is UNKNOWN and what is PRESENT and undo is not None and undo.state in CLOSED_UNDO:
+                what = UNKNOWN  # its effect was undone, but a later attempt has an unknown outcome
         if what is OPEN:
-            marks = _LIVE | _UNSURE
+            marks = _IN_FLIGHT
         elif what is PRESENT:
             marks = _LIVE if has_open_attempt(step) else 0
         else:  # with an open attempt, the status would be OPEN
@@ -197,21 +224,15 @@ class Workflow:
             marks |= _WITH_INCIDENTS
         if step.approval is not None:
             marks |= _ASKED
-        if self.header.rollbacks:
-            marks |= self._index_marked(step, marks)
-        if step.flow is not None:
-            self._names_data = True
-        self._mark(step.number, marks)
+        if rollbacks:
+            marks |= self._index_marked(step, marks, remaining)
+        if marks and marks != _IN_FLIGHT:
+            self.is_quiet = False
+        self._mark(number, marks)
         if marks & _LEASED or self.leases.entries:
-            self.leases.set(step.number, lease_ends_ms(step) if marks & _LEASED else None)
-        if what is UNKNOWN or marks & _TIMER_DRIVEN or step.number in self.reconciliations.known:
-            self._index_due(step.number, what is UNKNOWN, marks)
-
-    def _is_unknown_again(self, step: Step) -> bool:
-        """Whether the step's effect was undone, but a later attempt has an unknown outcome."""
-        if step.undo is None or step.undo.state not in CLOSED_UNDO or not is_marked(step, self.header.rollbacks):
-            return False
-        return outstanding_status(step, self.contract_of(step)) is UNKNOWN
+            self.leases.set(number, lease_ends_ms(step) if marks & _LEASED else None)
+        if what is UNKNOWN or marks & _TIMER_DRIVEN or number in self.reconciliations.known:
+            self._index_due(number, what is UNKNOWN, marks)
 
     def _index_due(self, number: int, is_unknown: bool, marks: int) -> None:
         """Add a step to the probe and reconciliation schedules, or remove it from them."""
@@ -228,20 +249,25 @@ class Workflow:
         else:
             self.reconciliations.drop(number)
 
-    def _index_marked(self, step: Step, marks: int) -> int:
+    def _index_marked(self, step: Step, marks: int, remaining: CallStatus | None) -> int:
         """Update the indexes that exist only after a rollback, and return the step's bits for their sets.
 
         This runs for every undo event, so a feature that the contract does not declare must cost only one check.
         """
         number, contract = step.number, self.contract_of(step)
-        marked = is_marked(step, self.header.rollbacks)
-        outstanding = marked and outstanding_status(step, contract) is not ABSENT
+        marked = remaining is not None
+        outstanding = marked and remaining is not ABSENT
         terms = contract.undo if contract is not None else None
         if terms is not None and (terms.covers or (marked and terms.agent_tool)):
+            if self.coverage is NO_COVERAGE:
+                self.coverage = CoverageIndex()
             changes_order = self.coverage.note(step, terms, self.steps, marked=marked)
             if changes_order:
                 self._dependencies = self._kept_back = None
-        self.coverage.note_use(step)
+        if self.coverage.is_used:
+            self.coverage.note_use(step)
+        if not self._names_data and step.flow is not None:
+            self._names_data = self.coverage.is_used or may_be_independent(step.flow)
         more = (_MARKED if marked else 0) | (_OUTSTANDING if outstanding else 0)
         if not marked and is_spared(step, self.header.rollbacks):
             more |= _SPARED
@@ -276,7 +302,7 @@ class Workflow:
         """Rebuild every index, after a restore or a rollback."""
         self.by_id = {step.step_id: step.number for step in self.steps}
         self.order = sorted((step.first_offset, step.number) for step in self.steps)
-        self._dependencies, self._kept_back, self.coverage = None, None, CoverageIndex()
+        self._dependencies, self._kept_back, self.coverage = None, None, NO_COVERAGE
         for step in self.steps:
             self.index(step)
 

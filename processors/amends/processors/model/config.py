@@ -46,6 +46,7 @@ class PartitionConfig:
     group: str = "amends-processor"  # named in dead letters
     breaker: BreakerConfig = field(default_factory=BreakerConfig)
     partitions: int = 1  # the ledger's partition count, by which the limits below are divided
+    status_shards: int = 0  # how many shards status records can be sent to
     lane_undos_max: int = 4_096  # concurrent undos per lane, over all partitions
     tool_undos_max: int = 2_048  # concurrent undos per tool, over all partitions
     lane_undos_per_minute: int | None = None  # undos started per lane; None: unlimited

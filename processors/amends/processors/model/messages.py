@@ -38,3 +38,4 @@ class OutputRecord(Record, gc=False):
     value: bytes | None
     partition: int | None = None
     headers: Headers = ()
+    may_wait: bool = False  # it may be delayed, and replaced by a later record with its key (`output.held_records`)

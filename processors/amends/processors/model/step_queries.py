@@ -235,4 +235,7 @@ def is_key_remembered(terms: CallTerms | UndoTerms, first_at_ms: int, now_ms: in
 
 
 def find_open_incident(incidents: tuple[StoredIncident, ...], kind: str) -> StoredIncident | None:
-    return next((t for t in incidents if t.kind == kind and t.closed_at_ms is None), None)
+    for incident in incidents:
+        if incident.kind == kind and incident.closed_at_ms is None:
+            return incident
+    return None

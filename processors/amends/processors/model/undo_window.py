@@ -7,7 +7,8 @@ undo is still waiting when a quarter of the window remains. Both are triggered b
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from amends.processors.model.state import CLOSED_UNDO, Step, StoredIncident, UndoState
 from amends.processors.model.step_queries import find_open_incident
@@ -66,8 +67,7 @@ def armed_offset(step: Step) -> int:
     return step.first_offset if warned is None else warned.opened_offset
 
 
-@dataclass(slots=True)
-class Timetable:
+class Timetable(Struct, gc=False):
     """Step numbers sorted by due time, with at most one entry per step."""
 
     entries: list[tuple[int, int]] = field(default_factory=list)  # (at_ms, number)

@@ -48,7 +48,6 @@ _CHILD_STARTED: Final = WorkflowStatus.CHILD_STARTED
 _UNDO_STARTED: Final = UndoStatus.STARTED
 _COMPENSATOR: Final = Party.COMPENSATOR
 _PERSON: Final = Party.PERSON
-_WITH_WRITER: Final = (StepEvent, Resolution)
 _NO_STEPS: Final[Sequence[Step]] = ()
 
 
@@ -96,20 +95,22 @@ class EventApplier:
             return self._handle_unreadable(record, str(error))
         key = record.key or b""
         found = route_event(self.slots, key, event, record.offset, record.appended_at_ms, self._terms.grace_ms)
-        if record.offset in self.refused and found in (_NEW, Unrouted.NOBODY):
-            return None
-        if found is _NEW:
-            found = self._add_run(key, record.offset)
-        elif found is _WAITING and child_side.may_begin(event) and record.offset not in self.refused:
-            # Supersede at once: events that name the old run do not wait for the replay and could reopen it.
-            self._supersede(key, record.offset)
-        if isinstance(found, Slot):
-            if record.offset <= self.slots.hot(found).header.folded_to:  # the run's snapshot already includes it
+        if not isinstance(found, Slot):
+            if record.offset in self.refused:
+                return None if found in (_NEW, Unrouted.NOBODY) else found
+            if found is _WAITING and child_side.may_begin(event):
+                # Supersede at once: events that name the old run do not wait for the replay and could reopen it.
+                self._supersede(key, record.offset)
+            if found is not _NEW:
                 return found
-            if isinstance(event, WorkflowEvent) and event.parent_workflow_id is not None:
-                self._apply_child_event(found, event, record)
-            else:
-                self._apply_to_run(found, event, record)
+            found = self._add_run(key, record.offset)
+        workflow = found.workflow or self.slots.hot(found)
+        if record.offset <= workflow.header.folded_to:  # the run's snapshot already includes it
+            return found
+        if type(event) is WorkflowEvent and event.parent_workflow_id is not None:
+            self._apply_child_event(found, event, record)
+        else:
+            self._apply_to_run(found, event, record)
         return found
 
     def begin(self, record: LedgerRecord) -> Slot:
@@ -174,16 +175,20 @@ class EventApplier:
 
     def _apply_to_run(self, slot: Slot, event: Fact, record: LedgerRecord) -> None:
         workflow = slot.workflow or self.slots.hot(slot)
-        if isinstance(event, WorkflowEvent) and event.status is _CHILD_STARTED:
-            original = original_offset(record)
-            event = event if original is None else parent_side.redriven(event, original)
         before, steps, contract, decided = workflow.header, _NO_STEPS, "", None
-        if not isinstance(event, StepEvent):
-            steps = _steps_with_affected_undos(workflow, event)
-            if isinstance(event, (Resolution, WorkflowEvent)) and event.writer is _PERSON:
-                decided = event, open_incident_keys(workflow)
-        elif event.contract is not None:
-            contract = self.contracts.of(event.contract)
+        if isinstance(event, StepEvent):
+            concerns_lanes = event.writer is _COMPENSATOR
+            if event.contract is not None:
+                contract = self.contracts.of(event.contract)
+        elif isinstance(event, (UndoEvent, Timeout)):
+            concerns_lanes, steps = True, _steps_with_affected_undos(workflow, event)
+        else:
+            if isinstance(event, WorkflowEvent) and event.status is _CHILD_STARTED:
+                original = original_offset(record)
+                event = event if original is None else parent_side.redriven(event, original)
+            concerns_lanes = type(event) is Resolution and event.writer is _COMPENSATOR
+            if isinstance(event, (WorkflowEvent, Resolution)) and event.writer is _PERSON:
+                steps, decided = _steps_with_affected_undos(workflow, event), (event, open_incident_keys(workflow))
         try:
             reducer.apply_event(workflow, event, contract, record.offset, record.appended_at_ms, self.silences)
         except Exception as error:  # a bug must not stop the partition, so the workflow gets an incident instead
@@ -191,12 +196,10 @@ class EventApplier:
                 before, workflow, record, f"the processor raised {type(error).__name__}: {error}"
             )
             return
-        if self._admission is not None:
+        if steps and self._admission is not None:
             for step in steps:
                 self._report_undo_outcome(self._admission, slot, workflow, step, event, record.appended_at_ms)
-        if self._lanes is not None and (
-            event.writer is _COMPENSATOR if isinstance(event, _WITH_WRITER) else isinstance(event, (UndoEvent, Timeout))
-        ):
+        if concerns_lanes and self._lanes is not None:
             self._lanes.observe(slot, event, record)
         if decided is not None and self._lanes is not None:
             self._lanes.observe_operator(slot, *decided, record.appended_at_ms)
@@ -207,7 +210,7 @@ class EventApplier:
         self, admission: UndoOutcomeListener, slot: Slot, workflow: Workflow, before: Step, event: Fact, at_ms: int
     ) -> None:
         after = workflow.steps[before.number]
-        if not isinstance(event, Resolution):
+        if type(event) is not Resolution:
             admission.ended(slot, before, after, workflow.contract_of(after), event, at_ms)
         elif _is_retried(before, after) or names_waiting_attempt(event, before.undo):
             admission.repaired(before.tool_name, truncate_text(event.by), at_ms)
@@ -256,10 +259,11 @@ class EventApplier:
 
 def _steps_with_affected_undos(workflow: Workflow, event: Fact) -> Sequence[Step]:
     """Return the steps whose undo this event may end or retry, as they are before the event."""
-    named: Iterable[str | None] = ()
     if isinstance(event, UndoEvent):
-        named = () if event.status is _UNDO_STARTED else (event.step_id,)
-    elif isinstance(event, Timeout):
+        step = None if event.status is _UNDO_STARTED else workflow.find(event.step_id)
+        return _NO_STEPS if step is None else (step,)
+    named: Iterable[str | None] = ()
+    if isinstance(event, Timeout):
         named = () if event.generation is None else (event.step_id,)
     elif isinstance(event, Resolution) and event.writer is Party.PERSON:
         if event.decision is Decision.RETRY:

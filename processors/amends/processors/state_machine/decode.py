@@ -74,7 +74,7 @@ def is_workflow_key(key: bytes) -> bool:
 def _may_be_workflow_key(key: bytes) -> bool:
     if len(key) > KEY_BYTES_MAX:
         return False
-    return b"\x00" not in key or not (key.startswith(changelog.SEPARATOR) or changelog.SEPARATOR * 2 in key)
+    return 0 not in key or not (key.startswith(changelog.SEPARATOR) or changelog.SEPARATOR * 2 in key)
 
 
 def _check_names(event: Fact) -> None:

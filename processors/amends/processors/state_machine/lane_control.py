@@ -111,21 +111,21 @@ class LaneControl:
 
     def observe(self, slot: Slot, event: Fact, record: LedgerRecord) -> None:
         """Note a Timeout or a compensator's event that has been applied to a run."""
-        if isinstance(event, Timeout):
+        if type(event) is Timeout:
             if UNSERVED in event.attributes:
                 self.unserved.apply_proposal(event, record.offset, record.appended_at_ms)
             return
         assert isinstance(event, (UndoEvent, StepEvent, Resolution))
-        workflow = self._slots.hot(slot)
+        workflow = slot.workflow or self._slots.hot(slot)
         step = workflow.find(event.step_id or "")
         contract = None if step is None else workflow.contract_of(step)
-        is_callback = event.probe_number is None if isinstance(event, Resolution) else CALLBACK in event.attributes
+        is_callback = CALLBACK in event.attributes if type(event) is not Resolution else event.probe_number is None
         if step is None or contract is None or is_callback:
             return
         lane, at_ms = lane_of(contract), record.appended_at_ms
         self.unserved.served(lane, record.offset, at_ms)
         self._unreadable.served(lane, event.workflow_id, at_ms)
-        if isinstance(event, Resolution) or event.status not in _WITHOUT_HANDLER_CALL:
+        if type(event) is Resolution or event.status not in _WITHOUT_HANDLER_CALL:
             has_handler = event.error is None or event.error.type != NO_HANDLER
             self.unserved.answered(lane, slot, step, at_ms, has_handler=has_handler)
 

@@ -39,6 +39,11 @@ from amends.schemas.commands import Phase
 
 _FINISHING: Final = Phase.FINISHING
 
+EVICTIONS_MAX = 250
+"""The most runs that one call of `outputs` evicts. The first event after a long pause can end the grace period of every
+run, and evicting them all at once would stall the engine and overfill its queue of output records.
+"""
+
 
 class Partition:
     """Implements `PartitionStateMachine`. No method blocks, and none raises for a bad ledger record."""
@@ -61,6 +66,7 @@ class Partition:
         self._leases = TimerQueue()  # when to write a Timeout
         self._graces = TimerQueue()  # when to evict a run
         self._snapshot_timers = TimerQueue()  # when to write a snapshot
+        self._is_evicting = False  # more runs may be due than the last outputs() call evicted
         self._recalled = SnapshotScan()
         self._appended_at_ms = 0  # append time of the last record applied
         self._looked_at_ms = 0  # wall time of the last outputs() call
@@ -232,34 +238,52 @@ class Partition:
             self._lanes.put_breaker_incident(incident)
         self._lanes.publish(now_ms)
         self._looked_at_ms = now_ms
-        while (slot := self._graces.take(self._appended_at_ms - 1 - self._terms.held_longer_ms)) is not None:
-            self._evict(slot)
+        self._evict_due_runs()
         return self._outbox.take()
 
     def _update_output(self, slot: Slot, now_ms: int) -> None:
         workflow = slot.workflow or self._slots.hot(slot)
-        if workflow.header.folded_to > self.folded_to:  # loaded from a snapshot that the partition has not reached yet
+        header = workflow.header
+        if header.folded_to > self.folded_to:  # loaded from a snapshot that the partition has not reached yet
             return
         sent = slot.sent
         assert sent is not None
+        if workflow.is_quiet:
+            self._leases.set(slot, soonest_ms(workflow, self._silences, now_ms, sent.proposed))
+            return
         if _is_running_child(workflow) and has_pending_replay(self._slots.of(slot.workflow_key)):
             # A buffered request may already have rolled this child back. Withhold its status record, so that no call
             # passes the fence until the replay ends.
             sent.echo = status_signature(workflow)
-        made = None
+        may_command = workflow.outstanding or self._admission.concerns(slot, workflow)
+        made = self._plan_commands(slot, workflow, sent, now_ms) if may_command else None
+        wake_ms = self._outbox.fill(workflow, sent, made, now_ms)
+        self._wakes.set(slot, wake_ms)
+        self._leases.set(slot, soonest_ms(workflow, self._silences, now_ms, sent.proposed))
+        self._schedule_snapshot(slot, header)
+        if is_settled(workflow):
+            self._slots.cool(slot)
+            closed_ms = closed_at_ms(workflow)
+            self._graces.set(slot, None if closed_ms is None else closed_ms + self._terms.grace_ms)
+        elif not may_command and wake_ms is None:
+            workflow.is_quiet = workflow.is_healthy
+
+    def _plan_commands(self, slot: Slot, workflow: Workflow, sent: SentRecords, now_ms: int) -> Plan | None:
+        """Return the workflow's plan, with only the commands that the pauses and limits admit."""
+        made, admission = None, self._admission
         may_be_asked = workflow.with_incidents and workflow.probes.known  # see `is_probed_for_agent`
         if workflow.outstanding or workflow.header.phase is _FINISHING or workflow.header.is_vacant or may_be_asked:
             made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands)
-        self._admission.look(slot, workflow)
+        admission.look(slot, workflow)
         if made is not None and made.is_held_up:
-            self._admission.give_up_waiting(slot, workflow)
+            admission.give_up_waiting(slot, workflow)
         if made is not None and made.commands and self._lanes.pauses.active:
             planned, made.commands = made.commands, self._lanes.pauses.admit(made.commands)
             if len(made.commands) < len(planned):  # a paused undo must not keep permits from other tools
-                self._admission.give_up_waiting(slot, workflow, made.commands)
+                admission.give_up_waiting(slot, workflow, made.commands)
         if made is not None and made.commands:
-            made.commands = self._admission.admit(slot, workflow, made.commands, sent.commands, now_ms)
-        inquiries = self._admission.inquiries
+            made.commands = admission.admit(slot, workflow, made.commands, sent.commands, now_ms)
+        inquiries = admission.inquiries
         if inquiries.concern(slot, workflow):
             made = made or Plan([], self.folded_to)
             made.commands = inquiries.admit(slot, workflow, made.commands, sent.commands, now_ms)
@@ -267,13 +291,14 @@ class Partition:
                 made.wake(again_ms)
         for command in () if made is None else made.commands:
             self._lanes.unserved.commanded(slot, command, now_ms)
-        self._wakes.set(slot, self._outbox.fill(workflow, sent, made, now_ms))
-        self._leases.set(slot, soonest_ms(workflow, self._silences, now_ms, sent.proposed))
-        self._schedule_snapshot(slot, workflow.header)
-        if is_settled(workflow):
-            self._slots.cool(slot)
-            closed_ms = closed_at_ms(workflow)
-            self._graces.set(slot, None if closed_ms is None else closed_ms + self._terms.grace_ms)
+        return made
+
+    def _evict_due_runs(self) -> None:
+        until_ms, evicted = self._appended_at_ms - 1 - self._terms.held_longer_ms, 0
+        while evicted < EVICTIONS_MAX and (slot := self._graces.take(until_ms)) is not None:
+            self._evict(slot)
+            evicted += 1
+        self._is_evicting = evicted == EVICTIONS_MAX
 
     def _evict(self, slot: Slot) -> None:
         """Evict a run whose grace period is over. Its state can be rebuilt from the ledger.
@@ -282,7 +307,7 @@ class Partition:
         """
         if has_pending_replay(self._slots.of(slot.workflow_key)):
             return
-        workflow = self._slots.hot(slot)
+        workflow = self._slots.outline(slot)
         is_orphan = workflow.header.phase is Phase.NONE and closed_at_ms(workflow) is not None
         if is_orphan or is_past_grace(workflow, self._appended_at_ms, self._terms.grace_ms):
             self._outbox.forget(workflow, self.folded_to, self._appended_at_ms)
@@ -365,6 +390,8 @@ class Partition:
         """Return when `outputs`, `timeouts` or `refolding` next has work without a new record, or None if never."""
         if self._replays.is_wanted:
             return 0
+        if self._is_evicting:
+            return self._looked_at_ms
         soonest_ms = self._admission.next_due_ms(self._looked_at_ms)
         timers = self._wakes.next_ms(), self._leases.next_ms(), self._snapshot_timers.next_ms()
         for at_ms in (*timers, self._lanes.unserved.next_due_ms(), self._lanes.pauses.snapshot_due_ms()):
@@ -391,7 +418,10 @@ class Partition:
             made.append((changelog.PARTITION_KEY, value))
         self._dropped.clear()
         self._dirty = {}
-        self._slots.chill(self._touched)
+        for slot, workflow in self._slots.chill(self._touched):
+            slot.is_finished = closed_at_ms(workflow) is not None
+            if slot.is_finished:
+                self._snapshot_timers.set(slot, None)
         return made
 
     # --- inspection -------------------------------------------------------------------------------------------------

@@ -32,7 +32,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 
-_OF_STEPS = (StepEvent, UndoEvent)
+_OF_STEPS = frozenset({StepEvent, UndoEvent})
 _OPEN = frozenset({Phase.RUNNING, Phase.FINISHING, Phase.TURNED})
 
 
@@ -70,17 +70,19 @@ def route_event(
 ) -> Slot | Unrouted:
     """Return the run that the event at `offset` belongs to, or a `Unrouted` if it belongs to no loaded run."""
     held = slots.of(key)
-    if len(held) == 1 and isinstance(event, _OF_STEPS):  # fast path for nearly all events
+    if len(held) == 1 and type(event) in _OF_STEPS:  # fast path for nearly all events
         slot = held[0]
         workflow = slot.workflow
         if workflow is not None and slot.parked is None and event.workflow_offset in (UNKNOWN_OFFSET, slot.started):
             header = workflow.header
             if header.phase in _OPEN and not header.superseded:
                 return slot
+    starts = child_side.may_begin(event)
+    if starts and not held:
+        return Unrouted.NEW
     if isinstance(event, WorkflowEvent) and child_side.is_request(event):
         return _route_parent_request(slots, held, event)
     named = event.workflow_offset
-    starts = child_side.may_begin(event)
     if named != UNKNOWN_OFFSET and not starts:
         for slot in held:
             if slot.started == named and slot.parked is None:

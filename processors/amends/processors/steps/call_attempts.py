@@ -50,6 +50,9 @@ from amends.schemas.rules.retries import requested_delay_ms
 
 _STARTED: Final = StepStatus.STARTED
 _SUCCEEDED: Final = StepStatus.SUCCEEDED
+_REQUESTED: Final = StepStatus.REQUESTED
+_HEARTBEAT: Final = StepStatus.HEARTBEAT
+_FAILED: Final = AttemptState.FAILED
 _NOT_EXECUTED: Final = AttemptState.NOT_EXECUTED
 _COMPENSATOR: Final = Party.COMPENSATOR
 
@@ -86,15 +89,17 @@ _TABLE: dict[tuple[AttemptState | None, AttemptState], tuple[AttemptState, bool]
 
 def apply_step_event(step: Step, event: StepEvent, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Return the step after applying a StepEvent."""
-    status, index, attempt = event.status, *_find(step, event.attempt)
+    status = event.status
+    index, attempt = _find(step, event.attempt)
     # Collect the changes and apply them together with the attempt, because copying the step dominates the cost.
     changes = _description(step, event, contract, offset, at_ms)
     if status is _STARTED:
         started = _apply_started(attempt, event, contract, offset, at_ms)
         if attempt is None:
-            if _is_known(step, contract):
+            if step.attempts and _is_known(step, contract):
                 started = replace(started, repeats=True)
-            changes["probes"] = changes["probes_before"] = 0  # earlier probes say nothing about a new send
+            if step.probes:  # earlier probes say nothing about a new send
+                changes["probes"] = changes["probes_before"] = 0
             if event.writer is _COMPENSATOR:
                 changes["resends"] = step.resends + 1
             if step.incidents and step.undo is None:  # nor would a decision on the open incident
@@ -107,9 +112,9 @@ def apply_step_event(step: Step, event: StepEvent, contract: Contract | None, of
                 if call_status(step) is not PRESENT:
                     changes["first_offset"] = offset  # an id that it adds may have been produced between its sends
         return _put(step, index, started, changes)
-    if status is StepStatus.REQUESTED:
+    if status is _REQUESTED:
         return _put(step, index, attempt, changes)
-    if status is StepStatus.HEARTBEAT:
+    if status is _HEARTBEAT:
         if attempt is not None and attempt.state is ATTEMPT_OPEN:
             attempt = replace(attempt, armed_offset=offset, armed_at_ms=at_ms)
         return _put(step, index, attempt, changes)
@@ -234,7 +239,7 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
     output, undo_arguments = event.output_payload, event.undo_arguments
     succeeded = event.status is _SUCCEEDED
     if event.status is _STARTED:
-        if all(a.started_offset == NOWHERE for a in step.attempts):
+        if not step.attempts or all(a.started_offset == NOWHERE for a in step.attempts):
             changes = {
                 "first_offset": offset,
                 "first_at_ms": at_ms,
@@ -313,9 +318,10 @@ def _may_be_accepted(contract: Contract | None) -> bool:
 
 def _flow(event: StepEvent) -> DataFlow | None:
     """Return the ids that a STARTED names, or None if there are too many or they were extracted by other rules."""
-    if event.data_flow != RULES or max(len(event.uses), len(event.touches), len(event.after)) > IDS_MAX:
+    uses, touches, after = event.uses, event.touches, event.after
+    if event.data_flow != RULES or len(uses) > IDS_MAX or len(touches) > IDS_MAX or len(after) > IDS_MAX:
         return None
-    return DataFlow(event.uses, event.touches, None, event.after)
+    return DataFlow(uses, touches, None, after)
 
 
 def _with_named(flow: DataFlow, more: DataFlow | None, *, is_alone: bool) -> DataFlow | None:
@@ -341,8 +347,8 @@ def _with_named(flow: DataFlow, more: DataFlow | None, *, is_alone: bool) -> Dat
 def _with_makes(flow: DataFlow | None, event: StepEvent | Resolution) -> DataFlow | None:
     if flow is None or event.data_flow != RULES or len(event.makes) > IDS_MAX:
         return flow
-    made = flow.makes
-    return flow._replace(makes=event.makes if made is None else bounded((*made, *event.makes)))
+    uses, touches, made, after, varied = flow
+    return DataFlow(uses, touches, event.makes if made is None else bounded((*made, *event.makes)), after, varied)
 
 
 def _apply_started(
@@ -403,10 +409,11 @@ def _apply_outcome(
         and (_is_accepted(event) or (is_first_end and _may_be_accepted(contract)))
     ):
         ended = replace(ended, accepted=True)
-    if ended.state is AttemptState.FAILED and ended is not attempt:
+    if ended.state is _FAILED and ended is not attempt:
         # A failure contradicts a reported success only if the agent never saw it. `absent` records that case.
         ended = replace(ended, absent=LATE in event.attributes or (ended.absent and not is_first_end))
-    ended = _with_effect(ended, contract)
+    if ended.repeats:
+        ended = _with_effect(ended, contract)
     given_up = ended.state is _NOT_EXECUTED and ended is not attempt
     if given_up and event.writer is _COMPENSATOR and attempt is not None:
         changes["resends"] = max(0, step.resends - 1)  # as with RELEASED, nothing was sent, so it does not count

@@ -14,17 +14,18 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import CLOSED_UNDO, Step, Undo, UndoState
+from amends.processors.model.state import BLANK_UNDO, CLOSED_UNDO, UNDO_DEAD, UNDO_OPEN, Step, Undo, UndoState
 from amends.processors.store import changelog
 from amends.processors.store.workflow_store import Slot
 from amends.processors.throttling import circuit_breaker
 from amends.processors.throttling.circuit_breaker import Breaker
 from amends.processors.throttling.limits import Limiter, QueuePriority
 from amends.processors.throttling.reconciliation_limits import ReconciliationLimits
+from amends.schemas._record import Record
 from amends.schemas.commands import Command, Incident, UndoCommand, UndoEntry
 from amends.schemas.contract import Contract, UndoTerms, lane_of
 from amends.schemas.facts import CHANGED_SINCE, Fact, UndoEvent
@@ -35,7 +36,7 @@ RECOUNT_MS = 10_000
 _NO_TERMS: Final = UndoTerms(handler="", lane="")
 
 
-class UndoPermit(NamedTuple):
+class UndoPermit(Record):
     """The permit of one undo attempt, which counts against both its tool and its lane."""
 
     number: int  # step number
@@ -74,7 +75,7 @@ class Admission:
 
     def ended(self, slot: Slot, before: Step, after: Step, contract: Contract | None, event: Fact, at_ms: int) -> None:
         """Update the tool's breaker if this change to an undo is a failure or a success."""
-        undo, was = after.undo, before.undo or Undo()
+        undo, was = after.undo, before.undo or BLANK_UNDO
         if undo is None or undo is before.undo or contract is None:
             return
         if undo.spent > was.spent:
@@ -86,7 +87,7 @@ class Admission:
             self._set_breaker(limiter, found)
         elif undo.state in CLOSED_UNDO and isinstance(event, UndoEvent):
             limiter = self._tool(after.tool_name, contract)
-            if was.state is UndoState.OPEN or _was_accepted_since(was, contract, limiter.breaker):
+            if was.state is UNDO_OPEN or _was_accepted_since(was, contract, limiter.breaker):
                 self._set_breaker(limiter, circuit_breaker.after_success(limiter.breaker, at_ms))
 
     def repaired(self, tool: str, by: str, at_ms: int) -> None:
@@ -108,7 +109,7 @@ class Admission:
     def incidents(self, now_ms: int) -> list[Incident]:
         """Return the breaker incidents that are due, and mark them as published."""
         made: list[Incident] = []
-        for limiter in list(self._watched):
+        for limiter in list(self._watched) if self._watched else ():
             at_ms = self._incident_due_ms(limiter)
             if at_ms is None:
                 if not limiter.breaker.announced:
@@ -147,6 +148,10 @@ class Admission:
 
     # --- permits ----------------------------------------------------------------------------------------------------
 
+    def concerns(self, slot: Slot, workflow: Workflow) -> bool:
+        """Whether the run holds a permit, or has an open undo or an unknown outcome that may need one."""
+        return slot in self._held or bool(workflow.undoing) or self.inquiries.concern(slot, workflow)
+
     def look(self, slot: Slot, workflow: Workflow) -> None:
         """Bring a workflow's permits up to date with its state."""
         held = self._held.get(slot)
@@ -171,10 +176,10 @@ class Admission:
         left: list[UndoPermit] = []
         stopped = False
         for permit in batch:
-            undo = workflow.steps[permit.number].undo or Undo()
+            undo = workflow.steps[permit.number].undo or BLANK_UNDO
             if undo.state in CLOSED_UNDO:
                 self._release(slot, permit, took=True)
-            elif (undo.generation, undo.attempt) != permit[1:3] or undo.state is UndoState.DEAD:
+            elif undo.attempt != permit.attempt or undo.generation != permit.generation or undo.state is UNDO_DEAD:
                 self._release(slot, permit, took=False)
                 stopped = True
             elif stopped and permit.number not in workflow.undoing:

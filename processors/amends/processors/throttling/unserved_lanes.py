@@ -184,6 +184,8 @@ class UnservedLanes:
 
     def update(self, now_ms: int) -> None:
         """Publish the open incidents that are new or have changed, and close those for which nothing waits."""
+        if not self._open:
+            return
         for name, incident in list(self._open.items()):
             lane = self._lanes.get(name)
             if lane is None or self._pauses.holds(name, ""):

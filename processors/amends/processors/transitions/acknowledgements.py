@@ -68,7 +68,9 @@ def close_obsolete_incidents(workflow: Workflow, at_ms: int, why: str) -> None:
     An `unfinished` incident stays open after a rollback to a savepoint, because the workflow is still unfinished.
     A full rollback takes over the calls of a `duplicate_effect` or `abandoned_call`, so nobody must undo them by hand.
     """
-    for step in list(workflow.steps_with_incidents()) if workflow.is_rolled_back else ():
+    if not workflow.with_incidents and not workflow.header.incidents:
+        return
+    for step in workflow.steps_with_incidents() if workflow.is_rolled_back else ():
         closed = without_incident(step, "duplicate_effect", at_ms, why)
         workflow.put(without_incident(closed, ABANDONED_CALL, at_ms, why))
     for kind in _MOOT if workflow.header.phase is Phase.RUNNING else (*_MOOT, "unfinished"):

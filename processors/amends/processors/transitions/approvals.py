@@ -151,11 +151,12 @@ def _rejection_of(workflow: Workflow, argument_digest: str) -> Approval | None:
 
 def _apply_started(workflow: Workflow, step: Step, event: StepEvent, offset: int, at_ms: int) -> Step:
     approval, contract = step.approval, workflow.contract_of(step)
+    needs_approval = event.approval is not None or (contract is not None and contract.approval_ms is not None)
+    if approval is None and (not needs_approval or workflow.header.observe):
+        return step
     if not any(a.name == event.attempt and a.started_offset == offset and _is_sent(a) for a in step.attempts):
         return step  # a duplicate, or known not to have been sent
     if approval is None:
-        if workflow.header.observe or (event.approval is None and (contract is None or contract.approval_ms is None)):
-            return step
         why = "no approval was requested"
     elif event.epoch != workflow.header.epoch:
         why = "its epoch is over, which voids the approvals granted in it"

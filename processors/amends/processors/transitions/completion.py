@@ -6,7 +6,7 @@ from typing import Final
 
 from amends.processors.aggregate import abandoned_steps
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import TURNED_PHASES, AttemptState, CallStatus, Step, UndoState, replace
+from amends.processors.model.state import ABSENT, TURNED_PHASES, AttemptState, CallStatus, Step, UndoState, replace
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps import call_attempts
 from amends.processors.transitions import acknowledgements, child_side, failure_policy
@@ -14,6 +14,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.keys import retried_step
 
 _FINISHING: Final = Phase.FINISHING
+_TURNED: Final = Phase.TURNED
 
 DUPLICATE_EFFECT = "duplicate_effect"
 
@@ -40,7 +41,7 @@ def _closing_phase(workflow: Workflow) -> Phase:
     """
     header = workflow.header
     if header.unread or (workflow.live if header.observe else workflow.outstanding or workflow.undoing):
-        return Phase.TURNED
+        return _TURNED
     lost = (
         workflow.outstanding
         or child_side.is_gone(header)
@@ -65,7 +66,7 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     for number in sorted(unsure):
         step = call_attempts.without_incident(workflow.steps[number], "unknown", at_ms, "the call was abandoned")
         workflow.put(abandoned_steps.reported(step, offset, at_ms))
-    for step in workflow.steps:
+    for step in workflow.steps_with_incidents():
         if step.number not in workflow.marked:
             workflow.put(call_attempts.without_incident(step, "unknown", at_ms, "the outcome became known"))
     _report_duplicates(workflow, offset, at_ms)
@@ -80,7 +81,7 @@ def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
     """
     took_effect: dict[str, Step] = {}  # first step of a call -> its earliest try that took effect
     for step in workflow.steps:
-        first_id = next(filter(None, (retried_step(attempt.name) for attempt in step.attempts)), "")
+        first_id = _find_first_try(step)
         if not first_id or not _is_kept(step, workflow):
             continue
         first = workflow.find(first_id)
@@ -89,6 +90,14 @@ def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
             reason = f"{step.tool_name} was retried after an unknown outcome, and both calls took effect"
             reason += f" (the earlier one is step {earlier.step_id})"
             workflow.put(call_attempts.with_incident(step, DUPLICATE_EFFECT, reason, offset, at_ms))
+
+
+def _find_first_try(step: Step) -> str:
+    """Return the id of the step that this one retries, or "" if there is none."""
+    for attempt in step.attempts:
+        if first_id := retried_step(attempt.name):
+            return first_id
+    return ""
 
 
 def _is_kept(step: Step, workflow: Workflow) -> bool:
@@ -105,7 +114,7 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
 
     A step that FAILED or is marked for compensation contradicts nothing, because the agent knew what happened to it.
     """
-    if step.number in workflow.marked or call_status(step) is not CallStatus.ABSENT:
+    if step.number in workflow.marked or call_status(step) is not ABSENT:
         return False
     if abandoned_steps.is_abandoned(step):  # the success does not rely on it
         return False

@@ -86,19 +86,19 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
     if offset <= header.folded_to:
         return
     if _renews(workflow, event):
-        workflow.put_header(replace(header, folded_to=offset, armed_offset=offset, armed_at_ms=at_ms))
+        workflow.put_progress(replace(header, folded_to=offset, armed_offset=offset, armed_at_ms=at_ms))
         if header.is_vacant and failure_policy.is_agent_active(header, event):
             failure_policy.take_over(workflow, header.instance, at_ms)
         if header.incidents:
             _close_silence_incident(workflow, at_ms)
     else:
-        workflow.put_header(replace(header, folded_to=offset))
-    if isinstance(event, WorkflowEvent):
+        workflow.put_progress(replace(header, folded_to=offset))
+    if type(event) is WorkflowEvent:
         if event.status is _WORKFLOW_STARTED:
             if child_side.may_begin(event) or _belongs(workflow, event, offset, at_ms):
                 apply_start(workflow, event, offset, at_ms)
             return
-    elif isinstance(event, Resolution):
+    elif type(event) is Resolution:
         if action_of(event) is Action.ACKNOWLEDGE:
             acknowledgements.acknowledge_page(workflow, event)
             return
@@ -120,10 +120,10 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
     match event:
         case StepEvent():
             _apply_step_event(workflow, event, contract, offset, at_ms)
-        case WorkflowEvent():
-            apply_workflow_event(workflow, event, offset, at_ms)
         case UndoEvent():
             _apply_undo_event(workflow, event, offset, at_ms)
+        case WorkflowEvent():
+            apply_workflow_event(workflow, event, offset, at_ms)
         case Resolution():
             _apply_resolution(workflow, event, offset, at_ms)
         case Timeout():
@@ -133,7 +133,8 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
                 workflow.put_header(replace(workflow.header, carried_at_ms=at_ms, carried_to=event.folded_to))
         case _:
             assert_never(event)
-    completion.close(workflow, offset, at_ms)
+    if workflow.header.phase is not RUNNING:
+        completion.close(workflow, offset, at_ms)
     if workflow.asked:
         approvals.close_lapsed_requests(workflow, at_ms)
 
@@ -203,7 +204,7 @@ def _renews(workflow: Workflow, event: Fact) -> bool:
         return False
     if event.writer is not AGENT or event.workflow_offset not in (UNKNOWN_OFFSET, header.started_offset):
         return False
-    if isinstance(event, WorkflowEvent) and event.status is _WORKFLOW_STARTED:
+    if type(event) is WorkflowEvent and event.status is _WORKFLOW_STARTED:
         return child_side.may_resume(header.family, event)
     if event.status is _CHILD_CLOSED:  # written by the child's agent, not the parent's
         return False

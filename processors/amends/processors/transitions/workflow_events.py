@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from amends.processors.aggregate import status_shards
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_error, policy_text_to_store
 from amends.processors.model.state import (
@@ -50,11 +51,13 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
     header = workflow.header
     if header.phase is not Phase.NONE:  # the workflow exists; the status record tells the agent whether it resumed it
         workflow.put_header(replace(header, asked_offset=offset))
+        status_shards.invite(workflow, event)
         if header.phase in CLOSED_PHASES and not header.superseded and not child_side.may_begin(event):
             # keep it in memory for the returning parent
             workflow.put_header(replace(workflow.header, closed_at_ms=at_ms))
         if header.armed_offset == offset:
             _note_resumption(workflow, event, at_ms)
+            status_shards.subscribe(workflow, event)
             failure_policy.take_over(workflow, truncate_text(event.instance), at_ms)
             _note_interruption(workflow, event)
         child_side.resumed(workflow, event)
@@ -78,6 +81,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             observe=event.attributes.get("mode") == "observe",
             policy=policy_text_to_store(event.policy),
             family=child_side.parent_link_from(event),
+            resumptions=status_shards.first_subscription(event),
         )
     )
     if (unread := policy_error(workflow.header)) is not None:
@@ -88,8 +92,10 @@ def _note_resumption(workflow: Workflow, event: WorkflowEvent, at_ms: int) -> No
     """Record which agent resumed the workflow, so that containing that agent finds it. Ignore a duplicate start."""
     header, agent_id = workflow.header, truncate_text(event.agent_id)
     if agent_id != header.agent_id or failure_detection.is_from_other_scope(header, event):
-        others = (each for each in header.resumptions if each[0] != agent_id)
-        workflow.put_header(replace(header, resumptions=(*others, (agent_id, at_ms))[-RESUMPTIONS_MAX:]))
+        others = (each for each in status_shards.resuming_agents(header) if each[0] != agent_id)
+        agents = (*others, (agent_id, at_ms))[-RESUMPTIONS_MAX:]
+        entries = status_shards.resumption_entries(agents, status_shards.subscribed_shards(header))
+        workflow.put_header(replace(header, resumptions=entries))
 
 
 def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
@@ -117,6 +123,7 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         _note_interruption(workflow, event)
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:
         unanswered_calls.want_outcomes(workflow, event, offset, at_ms)
+        status_shards.invite(workflow, event)
     if event.status is WorkflowStatus.SAVEPOINT:
         rollback.take_savepoint(workflow, event.savepoint or "", event.epoch, offset, int_attribute(event, BEHIND))
         return
