@@ -7,6 +7,7 @@ librdkafka defaults to CRC32 while the JVM client and aiokafka use murmur2.
 from __future__ import annotations
 
 from hashlib import sha256
+from struct import unpack_from
 
 _MASK = 0xFFFFFFFF
 _M = 0x5BD1E995
@@ -17,8 +18,8 @@ def murmur2(data: bytes) -> int:
     length = len(data)
     h = (0x9747B28C ^ length) & _MASK
     whole = length & ~3
-    for i in range(0, whole, 4):
-        k = (int.from_bytes(data[i : i + 4], "little") * _M) & _MASK
+    for word in unpack_from(f"<{length // 4}I", data):
+        k = (word * _M) & _MASK
         k = ((k ^ (k >> 24)) * _M) & _MASK
         h = ((h * _M) & _MASK) ^ k
     tail = data[whole:]
@@ -40,12 +41,11 @@ def record_key(workflow_id: str) -> bytes:
 
 def _digest(*parts: str) -> str:
     # Prefix each part with its length, so that different lists of parts never give the same input.
-    raw = [_LENGTHS[len(p)] + p if len(p) < _SHORT else len(p).to_bytes(4, "big") + p for p in map(str.encode, parts)]
-    return sha256(b"".join(raw)).hexdigest()[:32]
-
-
-_SHORT = 256
-_LENGTHS = [size.to_bytes(4, "big") for size in range(_SHORT)]
+    data = b""
+    for part in parts:
+        raw = part.encode()
+        data += len(raw).to_bytes(4) + raw
+    return sha256(data).hexdigest()[:32]
 
 
 SALT_SUFFIX = "+salt"

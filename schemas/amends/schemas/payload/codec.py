@@ -12,11 +12,10 @@ from collections.abc import Iterator, Mapping
 from hashlib import sha256
 from typing import Any, cast
 
-from pydantic_core import to_json
+import msgspec
 
 from amends.schemas._record import Record
 from amends.schemas.payload.canonical import canonical_value, nfc
-from amends.schemas.payload.json_writer import json_writer
 from amends.schemas.payload.placeholders import FORM, Cut, NotKept, Opaque, SecretDigest, UnreadablePayload
 from amends.schemas.payload.reprs import without_reprs
 from amends.schemas.payload.values import DEPTH_MAX, from_json_value, is_plain, to_json_value
@@ -46,7 +45,10 @@ __all__ = [
     "without_secret_digests",
 ]
 
-_OPAQUE_BEGINS = to_json({FORM: "opaque"})[:-1]  # no string matches: its quotes are escaped
+_encode = msgspec.json.Encoder().encode
+_encode_sorted = msgspec.json.Encoder(order="sorted").encode
+_EXPONENT_FROM = 1e16  # larger floats are written with an exponent, whose sign msgspec omits
+_OPAQUE_BEGINS = _encode({FORM: "opaque"})[:-1]  # no string matches: its quotes are escaped
 CUT_BYTES_MIN = 256
 RESULT_BYTES_MAX = 900 * 1024
 """The size limit of a recorded result. It leaves room for the other fields in a ledger record of one megabyte."""
@@ -55,7 +57,11 @@ RESULT_BYTES_MAX = 900 * 1024
 def encode_payload(value: object) -> bytes:
     """Encode any object, without the reprs of opaque ones. Never raises because of the object's type or contents."""
     try:
+        if is_plain(value, 0, _EXPONENT_FROM):
+            return _encode(value)
         if is_plain(value):
+            from pydantic_core import to_json  # the encoder of release 0.2.0, whose bytes are compared with these
+
             return to_json(value)
     except Exception:  # noqa: S110 - the slow path handles lone surrogates and concurrently modified containers
         pass
@@ -87,9 +93,8 @@ def _refuse_constant(name: str) -> Any:
     raise UnreadablePayload(f"not a payload: {name} is not JSON")
 
 
-# Created once, because `json.loads` and `json.dumps` build a new coder on each call that passes options.
+# Created once, because `json.loads` builds a new decoder on each call that passes options.
 _DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
-_sorted = json_writer(sort_keys=True)
 
 
 def decoded_form(value: object) -> Any:
@@ -192,7 +197,15 @@ def canonical(value: object, *, exact_text: bool = False) -> bytes:
     UTC. Strings are normalized to NFC unless `exact_text` is set.
     """
     plain = value if is_plain(value) else to_json_value(value)
-    return _sorted(canonical_value(plain, str if exact_text else nfc)).encode()
+    form = canonical_value(plain, str if exact_text else nfc)
+    # The format is that of `json.dumps`. msgspec is faster, and differs only in not escaping DEL and non-ASCII text.
+    try:
+        data = _encode_sorted(form)
+        if data.isascii() and b"\x7f" not in data:
+            return data
+    except UnicodeEncodeError:  # a lone surrogate
+        pass
+    return json.dumps(form, separators=(",", ":"), sort_keys=True).encode()
 
 
 def canonical_digest(value: object) -> str:

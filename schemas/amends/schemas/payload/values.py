@@ -21,7 +21,7 @@ import dataclasses
 import json
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -52,36 +52,28 @@ _THEIR_OWN_TEXT = frozenset({"ipaddress", "zoneinfo", "pydantic.networks"})
 _LEAVES = frozenset({str, bool, type(None)})
 
 
-def is_plain(value: object, depth: int = 0) -> bool:
-    """Return whether `value` needs no conversion: only JSON types, finite numbers and no more than `DEPTH_MAX` deep."""
+def is_plain(value: Any, depth: int = 0, float_end: float = math.inf) -> bool:
+    """Return whether `value` needs no conversion: only JSON types, finite numbers and no more than `DEPTH_MAX` deep.
+
+    The magnitude of each float must be below `float_end`.
+    """
+    # Loops are faster than generators, and this runs several times for each tool call.
     kind = type(value)
-    if kind in _LEAVES:
+    if kind is dict:
+        if depth >= DEPTH_MAX or FORM in value:
+            return False
+        for key, item in value.items():
+            if type(key) is not str or not (type(item) is str or is_plain(item, depth + 1, float_end)):
+                return False
         return True
     if kind is int:
-        return INTEGER_MIN <= cast(int, value) <= INTEGER_MAX
+        return INTEGER_MIN <= value <= INTEGER_MAX  # type: ignore[no-any-return]
     if kind is float:
-        return math.isfinite(cast(float, value))
-    if depth >= DEPTH_MAX:
-        return False
-    if kind is list:
-        return _all_plain(cast("list[object]", value), depth + 1)
-    if kind is not dict:
-        return False
-    fields = cast("dict[object, object]", value)
-    return FORM not in fields and _fields_plain(fields, depth + 1)
-
-
-# Loops are faster than generators, and these run on every tool call.
-def _all_plain(values: Iterable[object], depth: int) -> bool:
-    for item in values:  # noqa: SIM110
-        if type(item) not in _LEAVES and not is_plain(item, depth):
-            return False
-    return True
-
-
-def _fields_plain(fields: dict[object, object], depth: int) -> bool:
-    for key, item in fields.items():
-        if type(key) is not str or (type(item) not in _LEAVES and not is_plain(item, depth)):
+        return -float_end < value < float_end  # type: ignore[no-any-return]
+    if kind is not list or depth >= DEPTH_MAX:
+        return kind in _LEAVES
+    for item in value:  # noqa: SIM110
+        if not (type(item) is str or is_plain(item, depth + 1, float_end)):
             return False
     return True
 

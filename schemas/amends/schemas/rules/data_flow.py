@@ -31,7 +31,7 @@ step may have named any id.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any, NamedTuple
@@ -100,17 +100,20 @@ def ids_made(output: object, external_resource_ids: Mapping[str, str] | None = N
 
     A declared id that does not look like an id would go unnoticed in later arguments, so it adds `UNKNOWN_ID`.
     """
-    declared = [str(text) for text in external_resource_ids.values()] if external_resource_ids else ()
-    decoded = decoded_form(output)
-    unseen = (UNKNOWN_ID,) if not all(map(is_id, declared)) or _hides_ids(decoded) else ()
-    return bounded([*map(id_digest, declared), *_ids(decoded), *unseen])
+    was_plain = is_plain(output)
+    decoded = output if was_plain else decoded_form(output)
+    found = _ids(decoded)
+    has_unseen = _hides_ids(decoded) if type(decoded) is str else not was_plain and any(opaque_in(decoded))
+    if external_resource_ids:
+        declared = [str(text) for text in external_resource_ids.values()]
+        found[:0] = map(id_digest, declared)
+        has_unseen = has_unseen or not all(map(is_id, declared))
+    return bounded([*found, UNKNOWN_ID] if has_unseen else found)
 
 
-def _hides_ids(output: object) -> bool:
-    if type(output) is str:
-        words = (found[0] for found in _WORD.finditer(output))
-        return len(output) > VALUES_MAX or any(word != output and is_id(word) for word in words)
-    return not is_plain(output) and any(opaque_in(output))
+def _hides_ids(output: str) -> bool:
+    words = (found[0] for found in _WORD.finditer(output))
+    return len(output) > VALUES_MAX or any(word != output and is_id(word) for word in words)
 
 
 def ids_recorded(payload: bytes, external_resource_ids: Mapping[str, str] | None = None) -> tuple[str, ...]:
@@ -224,30 +227,33 @@ def bounded(ids: Iterable[str]) -> tuple[str, ...]:
     return (*(name for name in list(found)[: IDS_MAX - 1] if name != UNKNOWN_ID), UNKNOWN_ID)
 
 
-def _ids(value: Any) -> Iterator[str]:
-    """Yield the id digests in a decoded value. Avoids recursion, because the value may be deeply nested."""
+def _ids(value: Any) -> list[str]:
+    """Return the id digests in a decoded value. Avoids recursion, because the value may be deeply nested."""
+    ids: list[str] = []
     waiting: list[Any] = [value]
     seen = 0
     while waiting:
         seen += 1
         if seen > VALUES_MAX:
-            yield UNKNOWN_ID
-            return
+            return [*ids, UNKNOWN_ID]
         found = waiting.pop()
-        if type(found) is list:
-            waiting.extend(reversed(found[: VALUES_MAX + 1]))
-        elif type(found) is dict:
-            fields: dict[Any, Any] = found
-            waiting.extend(reversed(list(fields.values())[: VALUES_MAX + 1]))
-            yield from (id_digest(name) for name in fields if type(name) is str and _is_id_as_field(name))
-        elif type(found) is str:
+        kind = type(found)
+        if kind is str:
             # A longer string is never an id, and must not fill the cache.
             if len(found) <= _TEXT_MAX and (digest := _digest_if_id(found)) is not None:
-                yield digest
-        elif isinstance(found, Cut):
-            yield UNKNOWN_ID
+                ids.append(digest)
+        elif kind is dict:
+            waiting += [*found.values()][VALUES_MAX::-1]
+            for name in found:
+                if type(name) is str and _is_id_as_field(name):
+                    ids.append(id_digest(name))
+        elif kind is list:
+            waiting += found[VALUES_MAX::-1]
         elif (text := _as_text(found)) is not None:
-            yield id_digest(text)
+            ids.append(id_digest(text))
+        elif kind is Cut:
+            ids.append(UNKNOWN_ID)
+    return ids
 
 
 @lru_cache(maxsize=8_192)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from enum import Enum
+from functools import lru_cache
 from typing import Any
 
 Writer = Callable[[Any], bytes]
@@ -15,12 +16,13 @@ Reader = Callable[[bytes, int], tuple[Any, int]]
 """Takes bytes and a start position, and returns the value and its end position."""
 
 _LONG_MIN, _LONG_MAX = -(1 << 63), (1 << 63) - 1
-_VARINT_BYTES_MAX = 10
+_RAW_MAX, _WEIGHT_MAX = (1 << 64) - 1, 0x80**9  # a varint has at most 64 bits in ten bytes
 _FOUR_BYTES, _SIX_BYTES, _SEVEN_BYTES = 1 << 28, 1 << 35, 1 << 42  # the smallest varints of 5, 6 and 7 bytes
 
 
+@lru_cache(maxsize=1_024)
 def write_long(value: int) -> bytes:
-    """Return `value` as an Avro zig-zag varint.
+    """Return `value` as an Avro zig-zag varint. Cached, because events repeat leases and their workflow's offset.
 
     Raises:
         ValueError: It does not fit in 64 bits.
@@ -62,60 +64,66 @@ SMALL = [*(write_long(value) for value in range(SMALL_END)), write_long(-1)]
 """Precomputed varints of small numbers. The last entry encodes -1 (an unknown offset), so `SMALL[-1]` works."""
 
 
-def sized(raw: bytes) -> bytes:
+def text(value: str) -> bytes:
+    raw = value.encode()
     size = len(raw)
     return (SMALL[size] if size < SMALL_END else write_long(size)) + raw
 
 
-def text(value: str) -> bytes:
-    return sized(value.encode())
-
-
 def write_map(value: Mapping[str, str]) -> bytes:
-    if not value:
-        return b"\x00"
-    entries = b"".join([text(name) + text(item) for name, item in value.items()])
-    return write_long(len(value)) + entries + b"\x00"
+    """Encode a map that is not empty."""
+    parts = [write_long(len(value))]
+    for name, item in value.items():
+        parts += text(name), text(item)
+    return b"".join(parts) + b"\x00"
 
 
 def write_array(values: tuple[Any, ...], item: Writer) -> bytes:
-    if not values:
-        return b"\x00"
-    return write_long(len(values)) + b"".join([item(value) for value in values]) + b"\x00"
+    """Encode an array that is not empty."""
+    return b"".join((write_long(len(values)), *map(item, values), b"\x00"))
 
 
-def more(data: bytes, at: int, first: int) -> tuple[int, int]:
-    """Finish reading a varint that began with `first`. Return its value, still zig-zag encoded, and its end."""
-    value, shift = first & 0x7F, 7
-    while True:
-        byte = data[at]
-        at += 1
-        value |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            break
-        shift += 7
-        if shift >= 7 * _VARINT_BYTES_MAX:
-            raise ValueError("a number of more than ten bytes")
-    if value >> 64:
-        raise ValueError("a number of more than 64 bits")
-    return value, at
+NUMBERS = (*((byte >> 1) ^ -(byte & 1) for byte in range(0x80)), *(None,) * 0x80)
+"""The value of a varint by its first byte, or None if it has more bytes."""
+SIZES = tuple(-1 if number is None else number for number in NUMBERS)
+"""Like `NUMBERS`, for lengths. A negative entry means that the length has more bytes or is invalid."""
 
 
 def read_long(data: bytes, at: int) -> tuple[int, int]:
-    raw, at = more(data, at + 1, data[at]) if data[at] > 0x7F else (data[at], at + 1)
-    return (raw >> 1) ^ -(raw & 1), at
+    raw, weight = 0, 1  # the interpreter multiplies faster than it shifts
+    while (byte := data[at]) > 0x7F:
+        raw += (byte - 0x80) * weight
+        weight *= 0x80
+        at += 1
+        if weight > _WEIGHT_MAX:
+            raise ValueError("a number of more than ten bytes")
+    raw += byte * weight
+    if raw > _RAW_MAX:
+        raise ValueError("a number of more than 64 bits")
+    return ~(raw >> 1) if raw & 1 else raw >> 1, at + 1
 
 
-def read_text(data: bytes, at: int) -> tuple[str, int]:
+def read_bytes(data: bytes, at: int) -> tuple[bytes, int]:
     size, at = read_long(data, at)
     if size < 0:
         raise ValueError("a negative length")
-    end = at + size
-    return data[at:end].decode(), end
+    # Slicing past the end does not raise. The next index, or the caller's length check, detects the truncation.
+    return data[at : at + size], at + size
+
+
+def read_text(data: bytes, at: int) -> tuple[str, int]:
+    size = SIZES[data[at]]
+    if size < 0:
+        raw, end = read_bytes(data, at)
+        return raw.decode(), end
+    end = at + 1 + size
+    return data[at + 1 : end].decode(), end
 
 
 def _block(data: bytes, at: int) -> tuple[int, int]:
     """Return the item count of the next array or map block, and where its items begin. A count of 0 is the end."""
+    if (count := SIZES[data[at]]) >= 0:
+        return count, at + 1
     count, at = read_long(data, at)
     if count < 0:  # a negative count is followed by the block's size in bytes
         _, at = read_long(data, at)

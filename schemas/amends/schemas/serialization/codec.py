@@ -9,15 +9,10 @@ Statuses are strings on the wire. An unknown value makes the record unreadable i
 
 from __future__ import annotations
 
-import json
 import typing
 from collections.abc import Callable, Mapping
 from functools import cache
-from importlib.resources import files
 from typing import Any, TypeVar
-
-import fastavro
-from fastavro.schema import fingerprint, to_parsing_canonical_form
 
 from amends.schemas.commands import (
     DeadLetter,
@@ -29,10 +24,10 @@ from amends.schemas.commands import (
 )
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Carry, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
-from amends.schemas.serialization import codegen, schema_resolution
+from amends.schemas.serialization import codegen
 from amends.schemas.serialization.avro_primitives import Reader
 from amends.schemas.serialization.registry_framing import FRAME_BYTES, SCHEMA_HEADER, Framing, HasHeaders, framed_id
-from amends.schemas.serialization.released_schemas import released, released_versions
+from amends.schemas.serialization.released_schemas import current, released, released_versions
 
 Record = (
     StepEvent
@@ -54,6 +49,23 @@ _BY_NAME = {record.__name__: record for record in RECORDS}
 
 ON_TOPICS: tuple[type[Record], ...] = tuple(record for record in RECORDS if record is not Contract)
 """The records that are topic values. A contract is only a field of other records and never has registry framing."""
+
+FINGERPRINTS: Mapping[type[Record], str] = {
+    StepEvent: "d496253921ae6d44",
+    WorkflowEvent: "eec981cd7ddc4f04",
+    UndoEvent: "977ffa3f79b78b6b",
+    Resolution: "b8d90b05fe890a82",
+    Timeout: "805b4a93e5c364e2",
+    Carry: "66b9f7f83b50eaf4",
+    UndoCommand: "2ea661181c2dd5d4",
+    ProbeCommand: "15064c99b20f38da",
+    ResendCommand: "b2dad88865c35dd3",
+    WorkflowEcho: "b5f4f3cfca63075a",
+    Incident: "4a1fe017cb5d8666",
+    DeadLetter: "8797431fa218c131",
+    Contract: "36034b372152ed23",
+}
+"""The fingerprints of the current schemas, which a test checks. With them, current records need no fastavro."""
 
 _SINGLE_OBJECT = b"\xc3\x01"
 _HEADER_BYTES = 10
@@ -78,41 +90,48 @@ class UnreadableRecord(ValueError):  # noqa: N818 - named after the condition
 @_once
 def schema_of(record: type[Record]) -> dict[str, Any]:
     """Return the current schema of `record` from its `.avsc` file."""
-    text = (files("amends.schemas") / "avro" / f"{record.__name__}.avsc").read_text("utf-8")
-    return typing.cast("dict[str, Any]", json.loads(text))
-
-
-@_once
-def _parse_schema(record: type[Record]) -> Any:
-    return fastavro.parse_schema(schema_of(record))
+    return current(record.__name__)
 
 
 def fingerprint_of(schema: Mapping[str, Any]) -> bytes:
     """Return the 8 bytes that identify `schema` on the wire (CRC-64-AVRO of its canonical form, little-endian)."""
+    from fastavro.schema import fingerprint, to_parsing_canonical_form
+
     return bytes.fromhex(fingerprint(to_parsing_canonical_form(dict(schema)), "CRC-64-AVRO"))
 
 
+_CURRENT = {bytes.fromhex(text): record for record, text in FINGERPRINTS.items()}
+_readers: dict[bytes, tuple[Reader, type[Record]]] = {}
+"""The readers that this process has needed so far, by single-object header."""
+
+
+def _find_reader(fingerprint: bytes) -> tuple[Reader, type[Record]] | None:
+    """Return the reader for a current or released schema, building it on first use."""
+    header = _SINGLE_OBJECT + fingerprint
+    if header not in _readers:
+        if (record := _CURRENT.get(fingerprint)) is not None:
+            _readers[header] = codegen.reader_of(record), record
+        elif (schema := _released_schemas().get(fingerprint)) is not None:
+            record = _BY_NAME[schema["name"]]
+            _readers[header] = _resolving_reader(record, schema), record
+    return _readers.get(header)
+
+
 @cache
-def _readers() -> dict[bytes, tuple[Reader, type[Record]]]:
-    """Return readers for all released and current schemas, by fingerprint."""
-    known: dict[bytes, tuple[Reader, type[Record]]] = {}
-    for version in released_versions():
-        for name, schema in released(version).items():
-            record = _BY_NAME.get(name)
-            if record is not None:
-                parsed = fastavro.parse_schema(dict(schema))
-                known[fingerprint_of(schema)] = (
-                    schema_resolution.reader_of(record, parsed, _parse_schema(record)),
-                    record,
-                )
-    for record in RECORDS:  # last, so that the fast reader replaces that of an identical released schema
-        known[fingerprint_of(schema_of(record))] = (codegen.reader_of(record), record)
-    return known
+def _released_schemas() -> dict[bytes, dict[str, Any]]:
+    schemas = (item for version in released_versions() for item in released(version).items())
+    return {fingerprint_of(schema): schema for name, schema in schemas if name in _BY_NAME}
+
+
+def _resolving_reader(record: type[Record], schema: Mapping[str, Any]) -> Reader:
+    from amends.schemas.serialization import schema_resolution
+
+    return schema_resolution.reader_of(record, schema, schema_of(record))
 
 
 @_once
 def _writer(record: type[Record]) -> tuple[bytes, codegen.RecordWriter]:
-    return _SINGLE_OBJECT + fingerprint_of(schema_of(record)), codegen.writer_of(record)
+    return _SINGLE_OBJECT + bytes.fromhex(FINGERPRINTS[record]), codegen.writer_of(record)
 
 
 _framing: Framing | None = None
@@ -130,12 +149,7 @@ def use_framing(framing: Framing | None) -> Framing | None:
 
 def schema_named(record: type[Record]) -> bytes:
     """Return the value of a record's `SCHEMA_HEADER`, or b"" if no schema registry is in use."""
-    return b"" if _framing is None else _fingerprint_text(record)
-
-
-@_once
-def _fingerprint_text(record: type[Record]) -> bytes:
-    return fingerprint_of(schema_of(record)).hex().encode()
+    return b"" if _framing is None else FINGERPRINTS[record].encode()
 
 
 def encode(record: Record, timestamp_ms: int | None = None) -> bytes:
@@ -145,7 +159,7 @@ def encode(record: Record, timestamp_ms: int | None = None) -> bytes:
         TypeError, AttributeError, KeyError, ValueError: A field has the wrong type, which is a bug in the caller.
     """
     header, write = _writer(type(record))
-    return header + (write(record) if timestamp_ms is None else write(record, timestamp_ms))
+    return header + write(record, timestamp_ms)
 
 
 def encode_value(record: Record, timestamp_ms: int | None = None) -> bytes:
@@ -153,7 +167,7 @@ def encode_value(record: Record, timestamp_ms: int | None = None) -> bytes:
     header, write = _writer(type(record))
     if _framing is not None:
         header = _framing.frames.get(type(record), header)
-    return header + (write(record) if timestamp_ms is None else write(record, timestamp_ms))
+    return header + write(record, timestamp_ms)
 
 
 def decode(data: bytes | None, stored: HasHeaders | None = None) -> Record:
@@ -168,12 +182,13 @@ def decode(data: bytes | None, stored: HasHeaders | None = None) -> Record:
     """
     if data is None:
         raise UnreadableRecord("expected a record but found no value (a tombstone)")
-    if data[:2] == _SINGLE_OBJECT:
-        found = _readers().get(data[2:_HEADER_BYTES])
-        if found is None:
+    found, at = _readers.get(data[:_HEADER_BYTES]), _HEADER_BYTES
+    if found is not None:
+        read, record = found
+    elif data[:2] == _SINGLE_OBJECT:
+        if (found := _find_reader(data[2:_HEADER_BYTES])) is None:
             raise UnreadableRecord(f"unknown schema fingerprint {data[2:_HEADER_BYTES].hex()}: a newer version?")
         read, record = found
-        at = _HEADER_BYTES
     else:
         read, record = _framed(data, stored)
         at = FRAME_BYTES
@@ -202,7 +217,7 @@ def _named(stored: HasHeaders) -> tuple[Reader, type] | None:
     """Return the reader for the schema named in the record's headers, if it is known."""
     text = next((value for name, value in stored.headers if name == SCHEMA_HEADER), b"")
     try:
-        return _readers().get(bytes.fromhex(text.decode("ascii")))
+        return _find_reader(bytes.fromhex(text.decode("ascii")))
     except ValueError:
         return None
 
@@ -228,11 +243,9 @@ def _reader_of(number: int, schema: Mapping[str, Any]) -> tuple[Reader, type]:
     if record is None:
         raise UnreadableRecord(f"schema id {number} describes {name!r}, which is not an amends record")
     try:
-        parsed = fastavro.parse_schema(dict(schema))
-        ours = _readers().get(fingerprint_of(schema))
+        return _find_reader(fingerprint_of(schema)) or (_resolving_reader(record, schema), record)
     except Exception as error:
         raise UnreadableRecord(f"schema id {number} is not a valid Avro schema: {error}") from error
-    return ours or (schema_resolution.reader_of(record, parsed, _parse_schema(record)), record)
 
 
 def decode_as(record: type[T], data: bytes | None, stored: HasHeaders | None = None) -> T:

@@ -1,8 +1,8 @@
 """Generate a specialized Avro writer and reader for each record class from its type annotations.
 
 Every event is encoded once and decoded by every ledger reader, so this is the hottest code in amends. fastavro works
-with dicts and checks every union, which costs more than the encoding itself. For a `StepEvent` with 1 kB of output, it
-takes 16 µs to write and 21 µs to read, against about 5 and 6 µs here.
+with dicts and checks every union, which costs more than the encoding itself.
+It takes two to three times as long as the generated code.
 
 The bytes are identical to fastavro's for the class's `.avsc`, which tests verify for every record. These readers handle
 only the current schema; `schema_resolution` reads older ones.
@@ -10,7 +10,6 @@ only the current schema; `schema_resolution` reads older ones.
 
 from __future__ import annotations
 
-import dataclasses
 import typing
 from collections.abc import Callable, Mapping
 from enum import Enum
@@ -23,24 +22,13 @@ from amends.schemas.serialization.avro_primitives import Reader, Writer
 RecordWriter = Callable[..., bytes]
 """Takes a record and an optional `timestamp_ms`, and returns the Avro body."""
 
-_PIECES = (
-    "SMALL",
-    "SMALL_END",
-    "more",
-    "read_array",
-    "read_map",
-    "write_array",
-    "write_long",
-    "write_map",
-)
-
 
 class _Source:
     """The source lines of a generated function, and the objects that they refer to."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
-        self.names: dict[str, Any] = {name: getattr(avro_primitives, name) for name in _PIECES}
+        self.names: dict[str, Any] = dict(vars(avro_primitives))
 
     def add(self, depth: int, *lines: str) -> None:
         self.lines += ["    " * depth + line for line in lines]
@@ -68,6 +56,10 @@ def _is_enum(hint: Any) -> bool:
     return isinstance(hint, type) and issubclass(hint, Enum)
 
 
+def _is_record(hint: Any) -> bool:
+    return hasattr(hint, "__match_args__")  # `dataclasses.is_dataclass` is slow the first time for a `Record`
+
+
 def writer_of(record: type) -> RecordWriter:
     """Generate the function that encodes the Avro body of a `record`.
 
@@ -76,40 +68,39 @@ def writer_of(record: type) -> RecordWriter:
     """
     source, hints = _Source(), typing.get_type_hints(record)
     source.add(0, "def write(r, timestamp_ms=None):")
-    for index, field in enumerate(dataclasses.fields(record)):
-        source.add(1, f"v = r.{field.name}")
-        if field.name == "timestamp_ms":
-            source.add(1, "if timestamp_ms is not None:", "    v = timestamp_ms")
-        inner = _optional(hints[field.name])
+    source.add(1, 'return b"".join((')
+    for name, hint in hints.items():
+        value = f"r.{name}"
+        if name == "timestamp_ms":
+            value = f"{value} if timestamp_ms is None else timestamp_ms"
+        inner = _optional(hint)
         if inner is None:
-            source.add(1, f"b{index} = {_written(source, hints[field.name], 'v')}")
+            source.add(2, f"{_written(source, hint, f'(v := {value})')},")
         else:
-            source.add(1, f'b{index} = b"\\x00" if v is None else b"\\x02" + {_written(source, inner, "v")}')
-    parts = ", ".join(f"b{index}" for index in range(len(dataclasses.fields(record))))
-    source.add(1, f'return b"".join(({parts},))')
+            source.add(2, f'b"\\x00" if (v := {value}) is None else b"\\x02" + ({_written(source, inner, "v")}),')
+    source.add(1, "))")
     return typing.cast(RecordWriter, source.compiled("write"))
 
 
 def _written(source: _Source, hint: Any, value: str) -> str:
-    """Return the source expression that encodes `value`."""
+    """Return the source expression that encodes `value`. It evaluates `value` first, which must leave it in `v`."""
     origin = typing.get_origin(hint)
     if origin is tuple:
         item = source.bind(_item_writer(typing.get_args(hint)[0]))
-        return f"(write_array({value}, {item}) if {value} else b'\\x00')"
+        return f"write_array(v, {item}) if {value} else b'\\x00'"
     if origin is Mapping:
-        return f"(write_map({value}) if {value} else b'\\x00')"
+        return f"write_map(v) if {value} else b'\\x00'"
     if _is_enum(hint):
         return f"{source.bind({member: avro_primitives.text(member.value) for member in hint})}[{value}]"
-    if dataclasses.is_dataclass(hint):
-        return f"{source.bind(writer_of(typing.cast(type, hint)))}({value})"
-    if hint is int:
-        return f"(SMALL[{value}] if -1 <= {value} < SMALL_END else write_long({value}))"
-    # Inlined, because calling `text` would double the cost.
-    sized = "((SMALL[n] if (n := len(e)) < SMALL_END else write_long(n)) + e)"
+    if _is_record(hint):
+        return f"{source.bind(writer_of(hint))}({value})"
+    # Inlined, because calling `text` would double the cost. Most string fields are empty in most events.
+    sized = "(SMALL[n] if (n := len(e := {})) < SMALL_END else write_long(n)) + e"
     return {
-        str: sized.replace("len(e)", f"len(e := {value}.encode())"),
-        bytes: sized.replace("len(e)", f"len(e := {value})"),
-        bool: f'(b"\\x01" if {value} else b"\\x00")',
+        int: f"SMALL[v] if -1 <= {value} < SMALL_END else write_long(v)",
+        str: f"b'\\x00' if {value} == '' else {sized.format('v.encode()')}",
+        bytes: sized.format(value),
+        bool: f"b'\\x01' if {value} else b'\\x00'",
     }[hint]
 
 
@@ -121,22 +112,20 @@ def reader_of(record: type) -> Reader:
     """Generate the function that decodes the Avro body of a `record`."""
     source, hints = _Source(), typing.get_type_hints(record)
     source.add(0, "def read(data, at):")
-    for index, field in enumerate(dataclasses.fields(record)):
-        target, inner = f"f{index}", _optional(hints[field.name])
+    for name, hint in hints.items():
+        target, inner = f"f_{name}", _optional(hint)
         if inner is None:
-            _read(source, 1, target, hints[field.name])
+            _read(source, 1, target, hint)
             continue
-        source.add(1, "n = data[at]", "at += 1", "if n == 2:")
+        source.add(1, "n = data[at]", "at += 1", "if n == 0:", f"    {target} = None", "elif n == 2:")
         _read(source, 2, target, inner)
-        source.add(1, "elif n == 0:", f"    {target} = None")
-        source.add(1, "else:", f"    raise ValueError('no such branch of {field.name}')")
-    values = ", ".join(f"f{index}" for index in range(len(dataclasses.fields(record))))
-    source.add(1, f"return {source.bind(record)}({values}), at")
+        source.add(1, "else:", f"    raise ValueError('no such branch of {name}')")
+    source.add(1, f"return {source.bind(record)}({', '.join(f'f_{name}' for name in hints)}), at")
     return typing.cast(Reader, source.compiled("read"))
 
 
 def _read(source: _Source, depth: int, target: str, hint: Any) -> None:
-    """Add the lines that read a value of `hint` into `target`."""
+    """Add the lines that read a value of `hint` into `target`. Values whose varint has one byte need no call."""
     origin = typing.get_origin(hint)
     if origin is tuple:
         item = source.bind(_item_reader(typing.get_args(hint)[0]))
@@ -145,31 +134,22 @@ def _read(source: _Source, depth: int, target: str, hint: Any) -> None:
     elif origin is Mapping:
         source.add(depth, "if data[at] == 0:", "    at += 1", f"    {target} = {{}}")
         source.add(depth, "else:", f"    {target}, at = read_map(data, at)")
-    elif dataclasses.is_dataclass(hint):
-        source.add(depth, f"{target}, at = {source.bind(reader_of(typing.cast(type, hint)))}(data, at)")
+    elif _is_record(hint):
+        source.add(depth, f"{target}, at = {source.bind(reader_of(hint))}(data, at)")
     elif hint is bool:
-        source.add(depth, f"{target} = {source.bind((False, True))}[data[at]]", "at += 1")
+        source.add(depth, f"{target} = (False, True)[data[at]]", "at += 1")
+    elif hint is int:
+        source.add(depth, f"{target} = NUMBERS[data[at]]", f"if {target} is None:")
+        source.add(depth, f"    {target}, at = read_long(data, at)", "else:", "    at += 1")
     else:
-        source.add(depth, "n = data[at]", "at += 1")
-        if hint is int:
-            source.add(depth, "if n > 127:", "    n, at = more(data, at, n)", f"{target} = (n >> 1) ^ -(n & 1)")
-        else:
-            _read_sized(source, depth, target, hint)
-
-
-def _read_sized(source: _Source, depth: int, target: str, hint: Any) -> None:
-    is_text = hint is str
-    if is_text:  # most string fields are empty in most events
-        source.add(depth, "if n == 0:", f"    {target} = ''", "else:")
-        depth += 1
-    source.add(depth, "if n > 127:", "    n, at = more(data, at, n)")
-    source.add(depth, "if n & 1:", "    raise ValueError('a negative length')", "e = at + (n >> 1)")
-    if _is_enum(hint):
-        source.add(depth, f"{target} = {source.bind(avro_primitives.Members(hint))}[data[at:e]]")
-    else:
-        source.add(depth, f"{target} = data[at:e]" + (".decode()" if is_text else ""))
-    # Slicing past the end does not raise. The next index, or the caller's length check, detects the truncation.
-    source.add(depth, "at = e")
+        converted = "{}.decode()" if hint is str else "{}"
+        if _is_enum(hint):
+            converted = source.bind(avro_primitives.Members(hint)) + "[{}]"
+        source.add(depth, "n = SIZES[data[at]]", "at += 1", "if n > 0:")
+        source.add(depth + 1, f"{target} = {converted.format('data[at:(at := at + n)]')}")
+        if hint is str:
+            source.add(depth, "elif n == 0:", f"    {target} = ''")
+        source.add(depth, "else:", "    e, at = read_bytes(data, at - 1)", f"    {target} = {converted.format('e')}")
 
 
 def _item_reader(hint: Any) -> Reader:

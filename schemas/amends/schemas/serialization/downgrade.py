@@ -26,8 +26,6 @@ from enum import Enum
 from io import BytesIO
 from typing import Any, TypeVar
 
-import fastavro
-
 from amends.schemas.contract import LANE, REQUESTS, Contract, UndoTerms
 from amends.schemas.facts import (
     SCOPE,
@@ -118,6 +116,9 @@ class _Translation:
     """Converts records to the format of one release. See `downgrader`."""
 
     def __init__(self, version: str) -> None:
+        import fastavro  # only a process that writes an older format needs it
+
+        self._write = fastavro.schemaless_writer
         self._version = version
         self._new_values, self._attributes = _since(version, NEW_WORDS), _since(version, NEW_ATTRIBUTES)
         self._is_before_0_3 = _number(version) < [0, 3]
@@ -141,7 +142,7 @@ class _Translation:
             raise NewerThanRelease(f"a {name} is a record that release {self._version} does not know")
         converted = self._convert(self._as_in_0_2(record) if self._is_before_0_3 else record, name)
         body = BytesIO()
-        fastavro.schemaless_writer(body, self._schemas[name], converted)
+        self._write(body, self._schemas[name], converted)
         return self._headers[name] + body.getvalue()
 
     def _as_in_0_2(self, record: Record) -> Record:

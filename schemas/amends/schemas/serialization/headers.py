@@ -19,11 +19,11 @@ CONTENT_TYPE = b"application/avro"
 
 
 @lru_cache(maxsize=1_000)
-def _constant(record: str, source: str, schema: bytes) -> tuple[tuple[str, bytes], ...]:
+def _constant(record: type, source: str, schema: bytes) -> tuple[tuple[str, bytes], ...]:
     constant = (
         ("ce_specversion", b"1.0"),
         ("ce_source", source.encode()),
-        ("ce_type", b"amends." + record.encode() + b".v1"),
+        ("ce_type", b"amends." + record.__name__.encode() + b".v1"),
         ("content-type", CONTENT_TYPE),
     )
     return (*constant, (SCHEMA_HEADER, schema)) if schema else constant
@@ -48,10 +48,8 @@ def headers_of(record: Record, *, source: str, event_id: str, time_ms: int | Non
         event_id: An id that is unique within the source.
         time_ms: The writer's clock. With None, `ce_time` is omitted.
     """
-    headers: Headers = [
-        *_constant(type(record).__name__, source, schema_named(type(record))),
-        ("ce_id", event_id.encode()),
-    ]
+    kind = type(record)
+    headers: Headers = [*_constant(kind, source, schema_named(kind)), ("ce_id", event_id.encode())]
     if time_ms is not None:
         headers.append(("ce_time", _time(time_ms)))
     traceparent = getattr(record, "traceparent", None)

@@ -9,22 +9,36 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from importlib.resources import files
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from importlib.resources.abc import Traversable
 
 Schema = Mapping[str, Any]
 
 
+def _folder() -> Traversable:
+    from importlib.resources import files  # slow to import, and most processes never read a schema
+
+    return files("amends.schemas") / "avro"
+
+
+def current(name: str) -> dict[str, Any]:
+    """Return the current schema of the record `name`."""
+    schema: dict[str, Any] = json.loads((_folder() / f"{name}.avsc").read_text("utf-8"))
+    return schema
+
+
 def released_versions() -> list[str]:
     """Return the versions whose schemas are packaged, oldest first."""
-    folder = files("amends.schemas") / "avro" / "released"
+    folder = _folder() / "released"
     versions = [entry.name for entry in folder.iterdir() if entry.is_dir()] if folder.is_dir() else []
     return sorted(versions, key=lambda version: [int(part) for part in version.split(".")])
 
 
 def released(version: str) -> dict[str, dict[str, Any]]:
     """Return a release's schemas by record name."""
-    folder = files("amends.schemas") / "avro" / "released" / version
+    folder = _folder() / "released" / version
     found = {entry.name: entry for entry in folder.iterdir() if entry.name.endswith(".avsc")}
     return {name.removesuffix(".avsc"): json.loads(entry.read_text("utf-8")) for name, entry in sorted(found.items())}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from enum import Enum
 from functools import cache
 from io import BytesIO
@@ -13,9 +13,12 @@ from typing import Any
 
 import fastavro
 
+from amends.schemas.serialization.avro_primitives import Reader
 
-def reader_of(record: type, writer_schema: Any, reader_schema: Any) -> Callable[[bytes, int], tuple[Any, int]]:
-    """Return a reader for a `record` that was written with `writer_schema`. The reader may raise any exception."""
+
+def reader_of(record: type, written: Mapping[str, Any], current: Mapping[str, Any]) -> Reader:
+    """Return a reader for a `record` that was written with the schema `written`. It may raise any exception."""
+    writer_schema, reader_schema = fastavro.parse_schema(dict(written)), fastavro.parse_schema(dict(current))
 
     def read(data: bytes, at: int) -> tuple[Any, int]:
         body = BytesIO(data)

@@ -22,7 +22,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.rules.incident_decisions import KIND
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
-from amends.schemas.serialization.codec import UnreadableRecord, decode, fingerprint_of, schema_of
+from amends.schemas.serialization.codec import FINGERPRINTS, UnreadableRecord, decode
 from amends.schemas.serialization.registry_framing import HasHeaders
 
 SIGNATURE = "signature"
@@ -85,7 +85,7 @@ def read_decision(value: bytes | None, stored: HasHeaders) -> OperatorEvent | No
 @cache
 def _frequent_prefixes() -> tuple[bytes, ...]:
     """Return the first bytes of the events that are never decisions, which are not worth decoding."""
-    return tuple(b"\xc3\x01" + fingerprint_of(schema_of(record)) for record in (StepEvent, UndoEvent, Timeout))
+    return tuple(b"\xc3\x01" + bytes.fromhex(FINGERPRINTS[record]) for record in (StepEvent, UndoEvent, Timeout))
 
 
 def describe_decision(event: OperatorEvent) -> str:
