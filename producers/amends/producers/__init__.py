@@ -3,6 +3,8 @@
 `workflow` opens a workflow and records every declared tool called inside it. `recorder` records any other side effect.
 """
 
+from typing import TYPE_CHECKING
+
 from amends.producers.execution.default_runtime import default_runtime, set_default_runtime
 from amends.producers.execution.runtime import Runtime
 from amends.producers.flows.lifecycle import Failed, LeftOpen, Outcome, Succeeded, Turned, Unconfirmed
@@ -10,11 +12,14 @@ from amends.producers.lookup import look_up, look_up_async
 from amends.producers.model.call_results import CallResult
 from amends.producers.model.rollback_report import Story, WorkflowReport
 from amends.producers.recorder import RecordedStep, Recorder, recorder
-from amends.producers.settings import ProducerSettings
 from amends.producers.standalone import use
 from amends.producers.workflow import workflow
 from amends.schemas._aliases import install_aliases
+from amends.schemas._lazy_exports import install_lazy_exports
 from amends.tools.errors import AlreadyDone
+
+if TYPE_CHECKING:
+    from amends.producers.settings import ProducerSettings
 
 __all__ = [
     "AlreadyDone",
@@ -40,4 +45,5 @@ __all__ = [
     "workflow",
 ]
 
+install_lazy_exports(__name__, {"amends.producers.settings": ("ProducerSettings",)})  # it needs pydantic
 install_aliases(__name__)

@@ -321,13 +321,16 @@ def install_aliases(package: str) -> None:
         # It must come first: otherwise the modules of a renamed package would be loaded again under their old names.
         sys.meta_path.insert(0, _AliasImporter())
     module = sys.modules[package]
+    find_export = vars(module).get("__getattr__")  # see `install_lazy_exports`
 
-    def old_module(name: str) -> ModuleType:
+    def old_module(name: str) -> object:
         for old in MOVED:
             parent, _, child = old.rpartition(".")
             if child == name and MOVED.get(parent, parent) == package:
                 setattr(module, name, found := _import_moved(old))
                 return found
+        if find_export is not None:
+            return find_export(name)
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
     # Set from here, because a `__getattr__` in the package would make type checkers accept any misspelt name.

@@ -16,8 +16,6 @@ from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any
 
-from amends.kafka.monitoring.telemetry_settings import load_telemetry_settings
-
 log = logging.getLogger(__name__)
 
 _TRACE = "opentelemetry.trace"
@@ -123,6 +121,9 @@ def current_traceparent() -> str | None:
 
 @functools.lru_cache(maxsize=1)
 def _tracer(provider: Any) -> Any:
+    # Imported here so that importing `amends.producers` does not load pydantic.
+    from amends.kafka.monitoring.telemetry_settings import load_telemetry_settings
+
     return provider.get_tracer("amends") if load_telemetry_settings().spans else None
 
 
