@@ -35,8 +35,10 @@ class ProcessorSettings(Section):
     """How long a dead processor keeps its partitions. By default, brokers require at least 6 seconds."""
 
     checkpoint_ms: int = Field(default=100, ge=10, le=5_000)
-    """The interval between a partition's checkpoints. It grows to at most one second if commits would otherwise take
-    more than 5% of the time. A longer interval means less broker load but more events to reapply after a crash.
+    """The shortest interval between a partition's checkpoints. It grows to at most one second if commits would
+    otherwise take more than 5% of the time. While events keep arriving, the default engine waits up to five times as
+    long, but at most five seconds, for 2,000 of them. A longer interval means less broker load but more events to
+    reapply after a crash.
     """
 
     command_repeat_ms: int = Field(default=5_000, ge=100)

@@ -20,6 +20,8 @@ from amends.kafka.settings import KafkaSettings
 Result = TypeVar("Result")
 
 RETRY_PAUSE_MS = 20
+LINGER_MS = 100
+"""Lets a checkpoint's records share produce requests. The commit sends them without waiting for this delay."""
 CALL_MS = 1_000
 """The timeout of one client call. A repeated call resumes the operation, and only a new call sees a fatal error."""
 
@@ -45,8 +47,9 @@ class Checkpointer:
         self.transactional_id = transactional_id
         self._timeout_ms = timeout_ms
         self._fenced = False
+        options = transaction_options(settings, transactional_id=transactional_id, timeout_ms=timeout_ms)
         self._producer: Producer | None = Producer(
-            transaction_options(settings, transactional_id=transactional_id, timeout_ms=timeout_ms), logger=logger
+            {**options, "linger.ms": min(LINGER_MS, timeout_ms // 2)}, logger=logger
         )
 
     def initialise(self) -> None:

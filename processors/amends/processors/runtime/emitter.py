@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 PERMANENT_ERROR_CODES = frozenset({"MSG_SIZE_TOO_LARGE", "RECORD_LIST_TOO_LARGE", "INVALID_RECORD"})
 """Error codes for which a retry would fail in the same way."""
 
-GATHER_MS = 20
+GATHER_MS = 50
 """How long acknowledgements may be delayed in order to batch them. Only checkpoints wait for them, and by default those
 are at least 100 ms apart.
 """

@@ -10,7 +10,7 @@ goes through three stages while events continue to be applied:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from amends.processors.model.messages import LedgerRecord, OutputRecord
@@ -96,17 +96,17 @@ class OwnedPartition:
         Raises:
             LedgerHoleError: A record between the last one applied and this one is missing.
         """
-        if record.offset < self.next_offset:
-            return False
-        if record.offset > self.next_offset:
-            raise LedgerHoleError(offset_gap_message(self.partition, self.next_offset, record.offset))
+        offset, at_ms = record.offset, record.appended_at_ms
+        if offset != self.next_offset:
+            if offset < self.next_offset:
+                return False
+            raise LedgerHoleError(offset_gap_message(self.partition, self.next_offset, offset))
         self.state_machine.apply_record(record)
         self._due_is_known = False
-        self.next_offset = record.offset + 1
-        if record.appended_at_ms < self._appended_at_ms - CLOCK_JUMP_MS:
-            self.folded_time_ms = record.appended_at_ms
-        self._appended_at_ms = record.appended_at_ms
-        self.saw_time(record.appended_at_ms)
+        self.next_offset = offset + 1
+        if at_ms > self.folded_time_ms or at_ms < self._appended_at_ms - CLOCK_JUMP_MS:
+            self.folded_time_ms = at_ms
+        self._appended_at_ms = at_ms
         return True
 
     def saw_time(self, time_ms: int) -> None:
@@ -140,14 +140,20 @@ class OwnedPartition:
 
     def emissions(self, now_ms: int, *, timers: bool) -> list[tuple[int, OutputRecord]]:
         """Return the records to send now, each with a number for `confirm`. With `timers`, include due Timeouts."""
-        found = self.state_machine.timeouts(self.folded_time_ms) if timers and self.folded_time_ms >= 0 else ()
-        found = (*found, *self.state_machine.outputs(now_ms))
+        if timers and self.folded_time_ms >= 0:
+            found: Sequence[OutputRecord] = (
+                *self.state_machine.timeouts(self.folded_time_ms),
+                *self.state_machine.outputs(now_ms),
+            )
+        else:
+            found = self.state_machine.outputs(now_ms)
         self._due_is_known = False
         if not found:  # true after most events
             return []
         numbered = list(enumerate(found, start=self._emitted))
         self._emitted += len(numbered)
-        self._unconfirmed.update((number, None) for number, _ in numbered)
+        for number, _ in numbered:
+            self._unconfirmed[number] = None
         return numbered
 
     def confirm(self, number: int) -> None:

@@ -69,7 +69,8 @@ class PartitionDriver:
 
     def send(self, owned: OwnedPartition) -> None:
         """Send the output of the events applied so far."""
-        self._emitter.send(owned, owned.emissions(wall_ms(), timers=False))
+        if emissions := owned.emissions(wall_ms(), timers=False):
+            self._emitter.send(owned, emissions)
 
     def confirm(self) -> None:
         """Pass new acknowledgements to their partitions. Raises the same errors as `Emitter.confirm`."""

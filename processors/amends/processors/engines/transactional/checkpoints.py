@@ -15,6 +15,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from amends.kafka.errors import CheckpointAborted, CheckpointFenced
 from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
+from amends.processors.engines.transactional.pacing import CheckpointSchedule
 from amends.processors.engines.transactional.recovery import RecoveredPartition
 from amends.processors.model.messages import OutputRecord
 from amends.processors.runtime.interfaces import AFTER_CHECKPOINT, BEFORE_CHECKPOINT, CheckpointRefusedError, Faults
@@ -27,7 +28,7 @@ class CheckpointWriter:
     """Writes the checkpoints of one owned partition. Use it only from the loop's thread.
 
     Args:
-        checkpoint_ms: The delay between a checkpoint's first event and taking it. Slow commits lengthen it.
+        checkpoint_ms: The shortest delay between a checkpoint's first event and taking it; see `CheckpointSchedule`.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class CheckpointWriter:
         self._checkpoint_ms = checkpoint_ms
         self._took_ms = 0
         self._faults = faults
+        self._schedule: CheckpointSchedule | None = None
         self._due_at_ms: int | None = None
         self._cut: PendingCheckpoint | None = None
         self._commit: Future[None] | None = None
@@ -66,7 +68,7 @@ class CheckpointWriter:
             if not self._is_time(now_ms, partitions):
                 return
             self._cut = self.owned.cut()
-            self._due_at_ms = None
+            self._schedule = self._due_at_ms = None
         if self.owned.may_keep(self._cut):
             self._begin(self._cut, group_metadata)
 
@@ -128,9 +130,13 @@ class CheckpointWriter:
             self._commit.add_done_callback(lambda _: self._checkpointer.close())
 
     def _is_time(self, now_ms: int, partitions: int) -> bool:
-        if self._due_at_ms is None and self.owned.dirty:
-            self._due_at_ms = now_ms + pace_ms(self._checkpoint_ms, self._took_ms, partitions)
-        return self._due_at_ms is not None and self._due_at_ms <= now_ms
+        if self._schedule is None:
+            if not self.owned.dirty:
+                return False
+            self._schedule = CheckpointSchedule(now_ms)
+        delay_ms = pace_ms(self._checkpoint_ms, self._took_ms, partitions)
+        self._due_at_ms = self._schedule.due_at_ms(now_ms, self.owned.next_offset - self.owned.kept_to, delay_ms)
+        return self._due_at_ms <= now_ms
 
     def _begin(self, cut: PendingCheckpoint, group_metadata: Callable[[], object]) -> Future[None]:
         self.begun += 1

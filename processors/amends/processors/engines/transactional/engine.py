@@ -1,7 +1,8 @@
 """The default engine: a consumer group with non-transactional output and transactional checkpoints.
 
-One thread runs the loop. Each iteration polls for events, applies them, sends their output, checks the timers, starts
-checkpoints and collects finished ones. Other threads receive acknowledgements and commit the checkpoints.
+One thread runs the loop. Each iteration polls for events, applies them and sends their output. At most once per
+`HOUSEKEEPING_MS`, it also visits every partition to serve replays, check the timers, start checkpoints and collect
+finished ones. Other threads receive acknowledgements and commit the checkpoints.
 
 Failures are handled as follows:
 
@@ -22,13 +23,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from amends.kafka.admin.groups import find_static_member
-from amends.kafka.consume.base import GATHER_MS
 from amends.kafka.consume.group_consumer import GroupConsumer
 from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.errors import InstanceIdTaken, KafkaFault, ReadTimedOut
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.processors.engines.transactional.checkpoints import CheckpointWriter
+from amends.processors.engines.transactional.pacing import gather_ms
 from amends.processors.engines.transactional.recovery import TransactionalRecovery
 from amends.processors.engines.transactional.rejoin_policy import RejoinPolicy
 from amends.processors.runtime.emitter import EmissionLostError
@@ -47,8 +48,10 @@ logger = logging.getLogger(__name__)
 
 IDLE_MS = 100
 """The longest poll, which bounds how late a stop request is noticed."""
-WAITING_MS = 5
-"""The longest poll while a checkpoint is pending."""
+HOUSEKEEPING_MS = 25
+"""The shortest interval between two visits of all partitions, which bounds how late a timer is noticed."""
+FULL_WAIT_MS = 5
+"""The pause between two checks while too many output records are unacknowledged."""
 LAG_EVERY_MS = 5_000
 REQUEST_MS = 1_000
 LAST_CHECKPOINT_S = 5.0
@@ -133,7 +136,6 @@ class TransactionalEngine:
             topics=[self._kafka.topics.ledger],
             instance_id=self._settings.instance_id,
             session_ms=self._settings.session_timeout_ms,
-            gather_ms=GATHER_MS,
             on_assigned=self._on_assign,
             on_revoked=self._on_revoke,
             on_lost=self._lost,
@@ -143,7 +145,8 @@ class TransactionalEngine:
         with PartitionReader(self._kafka) as ends_reader:
             try:
                 while not self._stopping.is_set():
-                    self._run_iteration(consumer, ends_reader)
+                    self._consume(consumer, self._wait_ms(wall_ms()))
+                    self._keep_house(consumer, ends_reader)
                 self._on_revoke([writer.place for writer in self._writers.values()])
             except CheckpointRefusedError:
                 self._check_instance_id(consumer)
@@ -152,10 +155,20 @@ class TransactionalEngine:
                 self._drop(list(self._writers))
                 consumer.close()
 
-    def _run_iteration(self, consumer: GroupConsumer, ends_reader: PartitionReader) -> None:
-        batch = consumer.poll_batch(self._wait_ms(wall_ms()), self._settings.facts_max)
+    def _consume(self, consumer: GroupConsumer, wait_ms: int) -> None:
+        """Wait up to `wait_ms` for events. If some arrive, keep applying events until housekeeping is due."""
+        facts_max = self._settings.facts_max
+        until = time.monotonic() + HOUSEKEEPING_MS / 1000
+        while records := consumer.poll_batch(wait_ms, facts_max).records:
+            self._apply_records(records)
+            if pause_ms := gather_ms(len({record.key for record in records}), is_backlog=len(records) == facts_max):
+                time.sleep(pause_ms / 1000)
+            wait_ms = int((until - time.monotonic()) * 1000)
+            if wait_ms <= 0 or self._driver.is_full:
+                return
+
+    def _keep_house(self, consumer: GroupConsumer, ends_reader: PartitionReader) -> None:
         self._driver.confirm()
-        self._apply_records(batch.records)
         self._driver.apply_again()
         now_ms = wall_ms()
         self._fire_timers(ends_reader, now_ms)
@@ -169,14 +182,14 @@ class TransactionalEngine:
         wait_ms = IDLE_MS
         for writer in self._writers.values():
             if writer.is_waiting:
-                return min(wait_ms, WAITING_MS)
+                return HOUSEKEEPING_MS
             due_in_ms = writer.due_in_ms(now_ms)
             if due_in_ms is not None:
                 wait_ms = min(wait_ms, due_in_ms)
             due_at_ms = writer.owned.next_due_ms()
             if due_at_ms is not None:
                 wait_ms = min(wait_ms, max(due_at_ms, writer.look_again_at_ms, now_ms) - now_ms)
-        return wait_ms
+        return max(wait_ms, HOUSEKEEPING_MS)
 
     def _apply_records(self, records: list[Record]) -> None:
         touched: dict[int, CheckpointWriter] = {}
@@ -224,7 +237,7 @@ class TransactionalEngine:
 
     def _wait_for_confirmations(self) -> None:
         while self._driver.is_full:
-            if self._stopping.wait(WAITING_MS / 1000):
+            if self._stopping.wait(FULL_WAIT_MS / 1000):
                 return
             self._driver.confirm()
             self._report()

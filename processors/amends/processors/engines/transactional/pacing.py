@@ -1,0 +1,44 @@
+"""Decide when the engine takes a checkpoint and how long it lets events accumulate. No I/O."""
+
+from __future__ import annotations
+
+DEFERRAL_FACTOR = 5
+"""While events keep arriving, a checkpoint may wait for this multiple of its delay."""
+DEFERRAL_MAX_MS = 5_000
+DEFERRED_EVENTS_MAX = 2_000
+"""A checkpoint of this many events is not deferred. The next owner reapplies them in about a tenth of a second."""
+
+GATHER_FROM_WORKFLOWS = 3
+"""A batch with fewer workflows may hold all that are running, and each may be waiting for the processor."""
+GATHER_MAX_MS = 10
+
+
+class CheckpointSchedule:
+    """Schedules one partition's next checkpoint.
+
+    A transaction costs the broker the same whatever its size, and no output waits for it. A checkpoint is therefore due
+    once the partition has been quiet for the delay, or has enough events, or has been deferred for too long.
+    """
+
+    __slots__ = ("_changed_at_ms", "_events", "_since_ms")
+
+    def __init__(self, now_ms: int) -> None:
+        self._since_ms = self._changed_at_ms = now_ms
+        self._events = 0
+
+    def due_at_ms(self, now_ms: int, events: int, delay_ms: int) -> int:
+        """Return when the checkpoint is due, given the number of events that it would cover now."""
+        if events != self._events:
+            self._events, self._changed_at_ms = events, now_ms
+        if events >= DEFERRED_EVENTS_MAX:
+            return self._since_ms + delay_ms
+        longest_ms = max(delay_ms, min(DEFERRAL_FACTOR * delay_ms, DEFERRAL_MAX_MS))
+        return min(self._changed_at_ms + delay_ms, self._since_ms + longest_ms)
+
+
+def gather_ms(workflows: int, *, is_backlog: bool) -> int:
+    """Return how long to let events accumulate after a batch with events of this many workflows.
+
+    Larger batches cost less per event: the code stays in the CPU's caches, and their output shares produce requests.
+    """
+    return 0 if is_backlog or workflows < GATHER_FROM_WORKFLOWS else min(workflows, GATHER_MAX_MS)
