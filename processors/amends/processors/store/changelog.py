@@ -9,18 +9,18 @@ An older release would drop newer fields when it rewrote the state. To prevent t
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
-from dataclasses import fields
 from itertools import starmap
-from operator import attrgetter
-from typing import Any
+from typing import Any, TypeVar
+
+from msgspec import Struct, json
+from msgspec.structs import astuple, replace
 
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state import (
-    BLANK_HEADER,
     NOWHERE,
     TURNED_PHASES,
+    UNDO_OPEN,
     Attempt,
     AttemptState,
     Child,
@@ -35,13 +35,11 @@ from amends.processors.model.state import (
     UnconfirmedDecision,
     Undo,
     UndoState,
-    record_from,
 )
 from amends.processors.model.step_queries import has_open_attempt
 from amends.processors.store.pending_replay import PendingReplay
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
-from amends.schemas.payload.json_writer import json_writer
 from amends.schemas.rules.approvals import Approval, ApprovalState
 
 LAYOUT = 2
@@ -58,24 +56,12 @@ BREAKER_PREFIX = b"\x00breaker\x00"
 INCIDENT_PREFIX = b"\x00incident\x00"
 _LIVE = b"[1,"
 
-_encode = json_writer(ascii_only=False)
-_HEADER_NAMES = tuple(f.name for f in fields(Header))
-_header_row = attrgetter(*_HEADER_NAMES)
-_INCIDENTS = _HEADER_NAMES.index("incidents")
-_ROWS_OF_HEADER: tuple[tuple[str, Callable[..., object]], ...] = (
-    ("incidents", StoredIncident),
-    ("rollbacks", StoredRollback),
-    ("savepoints", Savepoint),
-    ("unconfirmed", UnconfirmedDecision),
-    ("failed_calls", lambda tool, count: (tool, count)),
-    ("resumptions", lambda agent_id, at_ms: (agent_id, at_ms)),
-)
-_FLOW = 19
-_APPROVAL = 21
-_CHILD = 22
-_UNDO_NAMES = tuple(f.name for f in fields(Undo))
-_undo_row = attrgetter(*_UNDO_NAMES)
-_incident_row = attrgetter(*(f.name for f in fields(StoredIncident)))
+_encode = json.Encoder().encode
+_decode = json.Decoder().decode
+
+_S = TypeVar("_S", bound=Struct)
+_INCIDENTS = Header.__struct_fields__.index("incidents")
+_UNDO_ARGUMENTS = Step.__struct_fields__.index("undo_arguments")
 
 
 def header_key(workflow_key: bytes, started: int) -> bytes:
@@ -112,87 +98,42 @@ def is_header_key(key: bytes) -> bool:
 def encode_pending_replay(parked: PendingReplay) -> bytes:
     """Encode the placeholder that replaces a run's header during a replay."""
     row = [parked.workflow_offset, parked.since_offset, parked.was_gone, parked.from_ms]
-    return _encode({"parked": row}).encode()
+    return _encode({"parked": row})
 
 
 def decode_pending_replay(data: bytes) -> PendingReplay | None:
     """Decode a replay placeholder, or return None if the data is a header."""
     if not data.startswith(b"{"):
         return None
-    return PendingReplay(*json.loads(data)["parked"])
+    return PendingReplay(*_decode(data)["parked"])
 
 
 def encode_header(header: Header) -> bytes:
-    row: list[Any] = list(_header_row(header))
-    if header.incidents:
-        row[_INCIDENTS] = [_incident_row(t) for t in header.incidents]
-    return _encode(row).encode()
+    return _encode(header)
 
 
 def decode_header(data: bytes) -> Header:
-    row = json.loads(data.decode())
+    row = _decode(data)
     if not isinstance(row, list) or len(row) <= _INCIDENTS:
         raise ValueError("the record is not a workflow header")
-    values: dict[str, Any] = vars(BLANK_HEADER).copy()
-    values.update(zip(_HEADER_NAMES, row, strict=False))
-    values["phase"] = Phase(values["phase"])
-    values["unread"] = tuple(values["unread"])
-    values["family"] = _family(values["family"])
-    for name, kind in _ROWS_OF_HEADER:
-        values[name] = tuple(starmap(kind, values[name])) if values[name] else ()
-    if not values["rollbacks"] and values["phase"] in TURNED_PHASES:  # an old header implies one full rollback
-        whole = StoredRollback(values["epoch"] - 1, NOWHERE, values["rollback_at_ms"], values["rollback_reason"])
-        values["rollbacks"] = (whole,)
-    return record_from(Header, values)
+    header = _read_header(row)
+    if not header.rollbacks and header.phase in TURNED_PHASES:  # an old header implies one full rollback
+        whole = StoredRollback(header.epoch - 1, NOWHERE, header.rollback_at_ms, header.rollback_reason)
+        return replace(header, rollbacks=(whole,))
+    return header
 
 
 def encode_step(step: Step) -> bytes:
     undo = step.undo
-    live = has_open_attempt(step) or (undo is not None and undo.state is UndoState.OPEN)
-    row: list[Any] = [
-        1 if live else 0,
-        step.number,
-        step.step_id,
-        step.tool_name,
-        step.epoch,
-        step.first_offset,
-        step.first_at_ms,
-        step.tool_version,
-        step.call_id,
-        step.contract,
-        step.effect,
-        [_attempt_row(a) for a in step.attempts],
-        step.present,
-        step.outcome_offset,
-        None if step.undo_arguments is None else step.undo_arguments.decode(),
-        step.probes,
-        step.probed_at_ms,
-        step.resends,
-        None if undo is None else _undo_row(undo),
-        [_incident_row(t) for t in step.incidents] if step.incidents else (),
-        step.flow,
-        step.call_digest,
-    ]
-    if step.approval is not None or step.child is not None or step.probes_before:
-        row += (step.approval, step.child, step.probes_before)
-    return _encode(row).encode()
+    live = has_open_attempt(step) or (undo is not None and undo.state is UNDO_OPEN)
+    row = [1 if live else 0, *astuple(step)]
+    if step.undo_arguments is not None:
+        row[1 + _UNDO_ARGUMENTS] = step.undo_arguments.decode()
+    return _encode(row)
 
 
 def decode_step(data: bytes) -> Step:
-    row = json.loads(data)[1:]
-    row[9] = Effect(row[9])
-    row[10] = tuple(Attempt(a[0], AttemptState(a[1]), *a[2:]) for a in row[10])
-    row[13] = None if row[13] is None else row[13].encode()
-    row[17] = None if row[17] is None else _undo(row[17])
-    row[18] = _incidents(row[18])
-    if len(row) > _FLOW and row[_FLOW] is not None:
-        flow: list[Any] = [None if names is None else tuple(names) for names in row[_FLOW]]
-        row[_FLOW] = DataFlow(*flow)
-    if len(row) > _APPROVAL and row[_APPROVAL] is not None:
-        row[_APPROVAL] = Approval(ApprovalState(row[_APPROVAL][0]), *row[_APPROVAL][1:])
-    if len(row) > _CHILD and row[_CHILD] is not None:
-        row[_CHILD] = Child(*row[_CHILD])
-    return Step(*row)
+    return _read_step(_decode(data)[1:])
 
 
 def is_live(data: bytes) -> bool:
@@ -202,7 +143,7 @@ def is_live(data: bytes) -> bool:
 
 def encode_partition(silences: IdleGaps, lanes_missing: set[tuple[str, str]]) -> bytes:
     """Encode the partition record: idle gaps, missing lanes and the layout number."""
-    return _encode([silences.last_at_ms, silences.gaps, sorted(lanes_missing), LAYOUT]).encode()
+    return _encode([silences.last_at_ms, silences.gaps, sorted(lanes_missing), LAYOUT])
 
 
 def decode_partition(data: bytes) -> tuple[IdleGaps, set[tuple[str, str]]]:
@@ -211,7 +152,7 @@ def decode_partition(data: bytes) -> tuple[IdleGaps, set[tuple[str, str]]]:
     Raises:
         ValueError: A release with a newer layout wrote it.
     """
-    last_at_ms, gaps, *more = json.loads(data)
+    last_at_ms, gaps, *more = _decode(data)
     layout = more[1] if len(more) > 1 else 1
     if layout > LAYOUT:
         raise ValueError(f"the state has layout {layout}, but this release of amends reads layouts up to {LAYOUT}")
@@ -219,35 +160,63 @@ def decode_partition(data: bytes) -> tuple[IdleGaps, set[tuple[str, str]]]:
     return IdleGaps(last_at_ms, [(at, gap) for at, gap in gaps]), lanes_missing
 
 
-def _attempt_row(a: Attempt) -> list[Any]:
-    return [
-        a.name,
-        a.state,
-        a.epoch,
-        a.started_offset,
-        a.armed_offset,
-        a.armed_at_ms,
-        a.lease_ms,
-        a.ended_offset,
-        a.ended_at_ms,
-        a.absent,
-        *((a.accepted, *((True,) if a.repeats else ())) if a.accepted or a.repeats else ()),
-    ]
+def _row_reader(kind: type[_S], **converters: Callable[[Any], object]) -> Callable[[list[Any]], _S]:
+    """Return a function that builds a record from its row, with a converter for each field that JSON cannot express.
+
+    Values are not checked against the annotations, because one mistyped value must not make a partition unreadable.
+    """
+    names = kind.__struct_fields__
+    defaults = dict(zip(reversed(names), reversed(kind.__struct_defaults__), strict=False))
+    by_position = [(names.index(name), convert, defaults[name] is None) for name, convert in converters.items()]
+
+    def read(row: list[Any]) -> _S:
+        length = len(row)
+        for position, convert, is_optional in by_position:
+            if position < length and not (is_optional and row[position] is None):
+                row[position] = convert(row[position])
+        return kind(*row[: len(names)])
+
+    return read
 
 
-def _undo(row: list[Any]) -> Undo:
-    values = dict(zip(_UNDO_NAMES, row, strict=False))
-    values["state"] = UndoState(values["state"])
-    values["started"] = tuple((attempt, offset) for attempt, offset in values["started"])
-    return Undo(**values)
+def _rows(build: Callable[..., object]) -> Callable[[list[list[Any]]], tuple[object, ...]]:
+    return lambda rows: tuple(starmap(build, rows)) if rows else ()
 
 
-def _family(row: list[Any] | None) -> ParentLink | None:
-    if row is None:
-        return None
+def _pairs(rows: list[list[Any]]) -> tuple[object, ...]:
+    return tuple(map(tuple, rows)) if rows else ()
+
+
+def _family(row: list[Any]) -> ParentLink:
     parent_id, parent_offset, announced, asks, unborn = row
-    return ParentLink(parent_id, parent_offset, tuple(announced), tuple(ParentRequest(*ask) for ask in asks), unborn)
+    return ParentLink(parent_id, parent_offset, tuple(announced), tuple(starmap(ParentRequest, asks)), unborn)
 
 
-def _incidents(rows: list[list[Any]]) -> tuple[StoredIncident, ...]:
-    return tuple(StoredIncident(*row) for row in rows)
+def _flow(row: list[Any]) -> DataFlow:
+    names: list[Any] = [None if each is None else tuple(each) for each in row]
+    return DataFlow(*names)
+
+
+_read_header = _row_reader(
+    Header,
+    phase=Phase,
+    unread=tuple,
+    incidents=_rows(StoredIncident),
+    rollbacks=_rows(StoredRollback),
+    savepoints=_rows(Savepoint),
+    failed_calls=_pairs,
+    family=_family,
+    unconfirmed=_rows(UnconfirmedDecision),
+    resumptions=_pairs,
+)
+_read_step = _row_reader(
+    Step,
+    effect=Effect,
+    attempts=_rows(lambda name, state, *rest: Attempt(name, AttemptState(state), *rest)),
+    undo_arguments=str.encode,
+    undo=_row_reader(Undo, state=UndoState, started=_pairs),
+    incidents=_rows(StoredIncident),
+    flow=_flow,
+    approval=lambda row: Approval(ApprovalState(row[0]), *row[1:]),
+    child=lambda row: Child(*row),
+)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from heapq import heappop, heappush, heapreplace
+from heapq import heapify, heappop, heappush, heapreplace
 from itertools import count
 
 from amends.processors.store.workflow_store import Slot
+
+SPARE_ENTRIES = 1_024
+"""How many heap entries beyond twice the number of timers are tolerated before the heap is rebuilt."""
 
 
 class TimerQueue:
@@ -13,7 +16,8 @@ class TimerQueue:
 
     Nearly every event extends a lease. Postponing a timer therefore leaves its heap entry in place until the entry
     reaches the top, and only an earlier time adds an entry. The heap grows with the number of timers, not with the
-    number of events.
+    number of events. The entries of cancelled timers are removed in bulk, because one early timer can keep them from
+    reaching the top for days.
     """
 
     __slots__ = ("_entered", "_heap", "_numbers", "_set")
@@ -27,7 +31,8 @@ class TimerQueue:
     def set(self, slot: Slot, at_ms: int | None) -> None:
         """Replace the slot's due time. None cancels the timer."""
         if at_ms is None:
-            self._set.pop(slot, None)
+            if self._set.pop(slot, None) is not None and len(self._heap) > 2 * len(self._set) + SPARE_ENTRIES:
+                self._rebuild()
             return
         before = self._set.get(slot)
         if before is not None and before[0] == at_ms:
@@ -37,6 +42,11 @@ class TimerQueue:
         if entered is None or at_ms < entered[0]:
             self._entered[slot] = made
             heappush(self._heap, (*made, slot))
+
+    def _rebuild(self) -> None:
+        self._entered = self._set.copy()
+        self._heap = [(*due, slot) for slot, due in self._set.items()]
+        heapify(self._heap)
 
     def take(self, until_ms: int) -> Slot | None:
         """Remove and return a slot that is due by `until_ms`, or None if there is none."""

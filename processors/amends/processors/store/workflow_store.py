@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import BLANK_HEADER, CLOSED_PHASES, NOT_STARTED, NOWHERE, Header, replace
+from amends.processors.model.state import CLOSED_PHASES, NOT_STARTED, NOWHERE, Header
 from amends.processors.output.outbox import SentRecords
 from amends.processors.store import changelog
 from amends.processors.store.contract_cache import PartitionContracts
@@ -34,6 +35,8 @@ class Slot:
     sent: SentRecords | None = None
     parked: PendingReplay | None = None
     """Set while the run awaits a replay. Its state is unknown until then."""
+    is_finished: bool = False
+    """Whether nothing in the run was open when its decoded form was last dropped. Restored runs are not marked."""
 
 
 class WorkflowStore:
@@ -133,9 +136,7 @@ class WorkflowStore:
         if workflow is not None:
             return workflow
         if slot.header is None:
-            workflow = Workflow(
-                replace(BLANK_HEADER, workflow_id=slot.workflow_key.decode()), self._contracts.by_digest
-            )
+            workflow = Workflow(Header(slot.workflow_key.decode()), self._contracts.by_digest)
             slot.sent = SentRecords()
         else:
             workflow = Workflow(changelog.decode_header(slot.header), self._contracts.by_digest)
@@ -146,18 +147,28 @@ class WorkflowStore:
         slot.workflow = workflow
         return workflow
 
+    def outline(self, slot: Slot) -> Workflow:
+        """Return the run's workflow for an eviction, without its steps if they are known not to prevent one."""
+        if slot.workflow is None and slot.is_finished and slot.header is not None:
+            return Workflow(changelog.decode_header(slot.header), self._contracts.by_digest)
+        return self.hot(slot)
+
     def cool(self, slot: Slot) -> None:
         """Mark a closed run as a candidate for `chill`."""
         self._cool.pop(slot, None)
         self._cool[slot] = None
 
-    def chill(self, busy: Container[Slot]) -> None:
-        """Drop the decoded form of closed runs beyond the latest `HOT_MAX`. Call it after encoding their changes."""
-        while len(self._cool) > HOT_MAX:
-            slot = next(iter(self._cool))
+    def chill(self, busy: Container[Slot]) -> Iterator[tuple[Slot, Workflow]]:
+        """Drop the decoded form of closed runs beyond the latest `HOT_MAX`, and yield each with what was dropped.
+
+        Call it after encoding their changes.
+        """
+        for slot in list(islice(self._cool, max(0, len(self._cool) - HOT_MAX))):
             del self._cool[slot]
-            if slot.workflow is not None and slot not in busy and is_settled(slot.workflow):
+            workflow = slot.workflow
+            if workflow is not None and slot not in busy and is_settled(workflow):
                 slot.workflow, slot.sent = None, None
+                yield slot, workflow
 
 
 def may_unwind(header: Header) -> bool:

@@ -121,3 +121,20 @@ def extends(new: Any, old: Any) -> bool:
     if isinstance(old, list):
         return len(new) >= len(old) and all(map(extends, new, old))
     return bool(new == old)
+
+
+def test_extreme_values_are_stored_as_the_standard_library_reads_them():
+    text = 'é "\\ \x00 \u2028 😀'
+    header = state.Header(text, started_offset=2**63 - 1, deadline_ms=2**70, folded_to=-(2**70), unread=(1, 2))
+    step = state.Step(0, text, "t", 0, 1, undo_arguments=text.encode(), undo=state.Undo(started=((0, 2**65),)))
+    assert records.decode_header(records.encode_header(header)) == header
+    assert records.decode_step(records.encode_step(step)) == step
+    assert json.loads(records.encode_header(header))[:2] == [text, 2**63 - 1]
+    assert json.loads(records.encode_step(step)).count(text) == 2
+
+
+def test_a_header_without_a_phase_is_rejected():
+    row = json.loads(records.encode_header(state.Header("w")))
+    row[3] = None
+    with pytest.raises(ValueError, match="Phase"):
+        records.decode_header(json.dumps(row).encode())

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amends.processors.store.timer_queue import TimerQueue
+from amends.processors.store.timer_queue import SPARE_ENTRIES, TimerQueue
 from amends.processors.store.workflow_store import Slot
 
 TIMES = st.one_of(st.none(), st.integers(0, 30))
@@ -44,3 +44,15 @@ def test_an_alarm_that_is_put_off_again_and_again_takes_no_more_room() -> None:
             alarms.set(slot, now_ms + 30_000)
     assert len(alarms._heap) == len(held)
     assert alarms.next_ms() == 30_999
+
+
+def test_cancelled_timers_behind_an_earlier_one_do_not_accumulate():
+    timers, (first, postponed, *others) = TimerQueue(), slots(5 * SPARE_ENTRIES)
+    timers.set(postponed, 1)
+    timers.set(first, 2)
+    timers.set(postponed, 3)
+    for slot in others:
+        timers.set(slot, 4)
+        timers.set(slot, None)
+    assert len(timers._entered) == len(timers._heap) < 2 * SPARE_ENTRIES
+    assert [timers.take(9) for _ in range(3)] == [first, postponed, None]
