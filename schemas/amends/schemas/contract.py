@@ -8,8 +8,9 @@ holds only names, never classes, so a record cannot make its reader import anyth
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from enum import StrEnum
+
+from amends.schemas._record import Record, field
 
 PYTHON, HTTP, MCP = "python", "http", "mcp"
 """The kinds of handler: Python code, or an HTTP or MCP request declared as data."""
@@ -71,8 +72,7 @@ def _reusable_ms(key_ttl_ms: int | None, lease_ms: int) -> int | None:
     return None if key_ttl_ms is None else min(max(0, key_ttl_ms - lease_ms), ENDLESS_MS)
 
 
-@dataclass(frozen=True, slots=True)
-class CallTerms:
+class CallTerms(Record):
     """The options of the tool call itself."""
 
     idempotency: Idempotency = Idempotency.NEITHER
@@ -88,8 +88,7 @@ class CallTerms:
         return _reusable_ms(self.key_ttl_ms, self.lease_ms)
 
 
-@dataclass(frozen=True, slots=True)
-class UndoTerms:
+class UndoTerms(Record):
     """The options of an undo: its handler, arguments, retries and limits."""
 
     handler: str  # The name that a compensator looks up. For a Python handler, the tool's name.
@@ -124,8 +123,7 @@ class UndoTerms:
         return _reusable_ms(self.key_ttl_ms, self.lease_ms)
 
 
-@dataclass(frozen=True, slots=True)
-class ProbeTerms:
+class ProbeTerms(Record):
     """The options of a probe, which asks whether the call took effect."""
 
     handler: str
@@ -137,8 +135,7 @@ class ProbeTerms:
     specification: bytes | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class VerifyTerms:
+class VerifyTerms(Record):
     """The options of a verify handler, which asks whether the undo took effect."""
 
     handler: str
@@ -146,14 +143,13 @@ class VerifyTerms:
     specification: bytes | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Contract:
+class Contract(Record):
     """A tool's declaration as data. Durations are in milliseconds."""
 
     tool_name: str
     effect: Effect
     tool_version: str = ""
-    call: CallTerms = CallTerms()
+    call: CallTerms = field(default_factory=CallTerms)
     undo: UndoTerms | None = None
     probe: ProbeTerms | None = None
     verify: VerifyTerms | None = None
