@@ -12,7 +12,7 @@ import contextvars
 import logging
 import threading
 from collections.abc import Callable, Generator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from amends.producers.execution import clock
@@ -28,6 +28,7 @@ from amends.producers.flows.lifecycle import OpenFlow
 from amends.producers.model import error_messages
 from amends.producers.model.effects import AskPreflight, AwaitEnd, AwaitStatus, Effect, LoadHistory, Result, StatusView
 from amends.producers.model.outcome import Call, redacted
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.facts import WorkflowStatus

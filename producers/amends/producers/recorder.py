@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from dataclasses import replace
 from types import TracebackType
 from typing import Any, Self
 
@@ -21,6 +20,7 @@ from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner
 from amends.producers.model.effects import CallFlow, Effect, Invoke, Raised, Result, Returned
 from amends.producers.model.outcome import Call, NotDone, Reported
+from amends.schemas._record import replace
 from amends.schemas.contract import Contract
 from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.payload.codec import encode_payload

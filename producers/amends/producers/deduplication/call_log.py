@@ -29,7 +29,6 @@ effect, whatever its count.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable
 from functools import lru_cache
 
@@ -96,8 +95,9 @@ class CallLog:
     def __init__(self, workflow_id: str, call_id_prefix: str = "") -> None:
         self._workflow_id = workflow_id
         self._prefix = call_id_prefix  # of the ids that are derived from a count
-        self._counts: Counter[str] = Counter()
+        self._counts: dict[str, int] = {}
         self._steps: dict[str, KnownStep] = {}
+        self._digests: set[str] = set()  # of all calls so far, so that a new call needs no search among the steps
         self._newest: dict[str, str] = {}  # call id -> step id
         self._matched_as: dict[str, str] = {}  # id of a re-planned call -> the step that it was matched to
         self._self_undos = SelfUndoTracker(self._steps)
@@ -188,13 +188,14 @@ class CallLog:
         self._own_keys.record(call, step)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
-        again = step.open() or step.unknown()
+        self._digests.add(call.call_digest)
+        again = bool(step.attempts) and (step.open() or step.unknown())
         step.here, step.call_digest, step.unrecorded = True, call.call_digest, call.unrecorded
         self._retries.begin(call, step, attempt, retried, again=again)
         step.attempts[attempt] = StepStatus.STARTED
         step.own_attempt = attempt
         step.places[attempt] = LedgerPosition(epoch, IN_FLIGHT)
-        after, deciding = self._step_ids(call.after), self._self_undos.deciding(tool_name)
+        after, deciding = call.after and self._step_ids(call.after), self._self_undos.deciding(tool_name)
         return Admitted(step.step_id, step.call_id, attempt, after, step.captured, again, deciding, step.key)
 
     def remembers(self, call_digest: str | None) -> bool:
@@ -283,8 +284,8 @@ class CallLog:
                 known = step.places.get(event.attempt)
                 first = offset if known is None else min(known.offset, offset)  # a duplicate may arrive much later
                 step.places[event.attempt] = LedgerPosition(event.epoch, first)
-                if known is not None and known.offset == IN_FLIGHT:  # our own attempt, sent after those that had ended
-                    step.ended_before(offset)
+                if known is not None and known.offset == IN_FLIGHT and len(step.places) > 1:
+                    step.ended_before(offset)  # this is our own attempt, sent after those that had ended
             if step.kept or self._self_undos.needs(step):
                 step.uses = event.uses
                 step.is_irreversible = event.side_effect_classification is Effect.IRREVERSIBLE
@@ -348,7 +349,7 @@ class CallLog:
         return tuple(self._matched_as.get(name) or self._newest.get(name, name) for name in after)
 
     def _next_counted_id(self, canonical: str) -> str:
-        number = self._counts[canonical]
+        number = self._counts.get(canonical, 0)
         self._counts[canonical] = number + 1
         return self._prefix + _count_id(canonical, number)
 
@@ -357,7 +358,7 @@ class CallLog:
 
         Counting continues from that try. A try made after the earlier scope's next savepoint is a different call.
         """
-        first, ahead = self._counts[call.canonical], self._savepoints.ahead(call.standing.turns)
+        first, ahead = self._counts.get(call.canonical, 0), self._savepoints.ahead(call.standing.turns)
         for number in range(first, first + TRIES_MAX):
             step = self._find_step(self._prefix + _count_id(call.canonical, number), call.standing)
             if step is not None and step.may_stand():
@@ -379,7 +380,7 @@ class CallLog:
         for canonical, (number, step) in list(self._matched_early.items()):
             if met.sent_at() < step.sent_at():
                 del self._matched_early[canonical]
-                if self._counts[canonical] == number + 1:
+                if self._counts.get(canonical) == number + 1:
                     self._counts[canonical] = number
                     self._doubts[step.step_id] = _MAY_BE_THAT_TRY
 
@@ -389,7 +390,7 @@ class CallLog:
         if (same_key := self._own_keys.find(call)) is not None:
             identity, step = same_key, self._find_step(same_key, call.standing)
             if self._own_keys.take_inherited(call) and can_be_retry(call):
-                self._counts[call.canonical] += 1
+                self._counts[call.canonical] = self._counts.get(call.canonical, 0) + 1
         elif call.call_id is not None:
             identity, step = call.call_id, self._find_step(call.call_id, call.standing)
         elif call.tool_call_id is not None:
@@ -446,6 +447,8 @@ class CallLog:
         Of two calls started in parallel, one may have succeeded while the other is unknown. Retrying the unknown one
         could cause a second effect, so the successful one is preferred.
         """
+        if call.call_digest not in self._digests:
+            return None
         maybe: KnownStep | None = None
         for step in reversed(self._steps.values()):
             if not _asks_the_same(step, call) or step.marked(call.standing):
@@ -461,7 +464,7 @@ class CallLog:
 
     def _find_unsent_request(self, call: Admit) -> KnownStep | None:
         """Return an equal call that requested approval in this epoch and has not been sent."""
-        for step in self._steps.values():
+        for step in self._steps.values() if call.call_digest in self._digests else ():
             if step.call_digest == call.call_digest and step.unsent() and step.epoch == call.standing.epoch:
                 return step
         return None
@@ -486,7 +489,9 @@ class CallLog:
                 self._newest[event.call_id] = event.step_id
         before = step.attempts.get(event.attempt)
         step.tool_name = step.tool_name or event.tool_name
-        step.call_digest = step.call_digest or event.call_digest
+        if not step.call_digest:
+            step.call_digest = event.call_digest
+            self._digests.add(event.call_digest)
         step.requested = step.requested or event.status is StepStatus.REQUESTED
         step.undo_arguments = event.undo_arguments or step.undo_arguments
         is_taken = not step.present and event.error is not None and event.error.type == ACCEPTED

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from msgspec import Struct, field
 
 from amends.producers.model.effects import Admit, Pending, Recorded, StatusView
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, is_rolled_back
@@ -13,8 +13,7 @@ from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 WITHOUT_EFFECT = frozenset({StepStatus.FAILED, StepStatus.NOT_EXECUTED})
 
 
-@dataclass(slots=True)
-class KnownStep:
+class KnownStep(Struct):
     """What the agent knows about one step, from its own attempts and from the ledger."""
 
     step_id: str
@@ -38,14 +37,13 @@ class KnownStep:
     present: bool = False
     payload: bytes | None = None
     # Before-images by attempt, kept until the step is known to have succeeded.
-    images: dict[str, bytes] = field(default_factory=dict[str, bytes])
+    images: dict[str, bytes] = field(default_factory=dict)
     key: str = ""  # the caller's own idempotency key, if the first attempt had one
 
     @property
     def captured(self) -> bytes | None:
         """The before-image of the earliest attempt. A later image may already show that attempt's effect."""
-        first = min(self.images, key=self._began, default=None)
-        return None if first is None else self.images[first]
+        return self.images[min(self.images, key=self._began)] if self.images else None
 
     def _began(self, attempt: str) -> int:
         place = self.places.get(attempt)

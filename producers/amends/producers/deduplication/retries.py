@@ -11,7 +11,7 @@ is a new step that names the first one, so that the processor can report it if b
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from amends.producers.deduplication.equivalence import are_equivalent
 from amends.producers.deduplication.known_steps import KnownStep, is_key_expired
@@ -24,8 +24,7 @@ from amends.tools.runner import Unrecorded
 _NOT_AWAITED = "amends.NotAwaited"  # the tool returned a generator or an awaitable
 
 
-@dataclass(slots=True, eq=False)
-class TriedCall:
+class TriedCall(Struct, eq=False):
     """A call without an id, across its retries."""
 
     step: KnownStep  # the step whose key a retry reuses
@@ -134,7 +133,8 @@ class Retries:
 
     def needs(self, step: KnownStep) -> bool:
         """Return whether a retry may still come for `step`."""
-        return any(tried.step is step for tried in self._unanswered.get(step.call_digest, ()))
+        equal = self._unanswered.get(step.call_digest)
+        return equal is not None and any(tried.step is step for tried in equal)
 
 
 def can_be_retry(call: Admit) -> bool:

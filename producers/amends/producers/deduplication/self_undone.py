@@ -14,6 +14,8 @@ from amends.producers.model.effects import Admit
 from amends.schemas.contract import UndoTerms
 from amends.schemas.rules.data_flow import UndoTargetIds, deciding, newly_made, target_of
 
+_NONE: frozenset[str] = frozenset()
+
 
 class SelfUndoTracker:
     """Finds self-undone calls among the caller's `steps`. Not thread-safe: the caller holds the scope's lock."""
@@ -36,7 +38,7 @@ class SelfUndoTracker:
 
     def deciding(self, tool_name: str) -> frozenset[str]:
         """Return the arguments that identify which call a call of this tool undoes or is covered by."""
-        return self._deciding.get(tool_name, frozenset())
+        return self._deciding.get(tool_name, _NONE)
 
     def needs(self, step: KnownStep) -> bool:
         """Return whether the ids in `step` are needed to decide which calls may run again."""

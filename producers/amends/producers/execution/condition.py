@@ -16,27 +16,30 @@ class SharedCondition:
     """A condition variable for threads and tasks. Call `announce` after each change, so that waiters check again."""
 
     def __init__(self) -> None:
-        self._condition = threading.Condition()
-        self._wakers: set[Callable[[], None]] = set()
+        self._wakers: set[Callable[[], None]] = set()  # needs no lock: `add`, `discard` and `copy` are atomic
 
     def announce(self) -> None:
-        """Wake all waiters. This can be called from any thread and blocks only briefly."""
-        with self._condition:
-            self._condition.notify_all()
-            wakers = tuple(self._wakers)
-        for wake in wakers:
+        """Wake all waiters. This can be called from any thread and never blocks."""
+        for wake in self._wakers.copy():
             wake()
 
     def wait(self, look: Callable[[], T | None], within_ms: int) -> T | None:
         """Block until `look` returns a value other than None, and return it. Return None after `within_ms`."""
         deadline = time.monotonic() + within_ms / 1000
-        with self._condition:
-            while (found := look()) is None:
-                left = deadline - time.monotonic()
-                if left <= 0:
-                    return None
-                self._condition.wait(left)
-        return found
+        unchanged = threading.Lock()  # released by each change; an `Event` would cost five times as much
+        unchanged.acquire()
+
+        def wake() -> None:
+            with contextlib.suppress(RuntimeError):  # an earlier change has released it
+                unchanged.release()
+
+        self._wakers.add(wake)  # before checking, so that no change is missed
+        try:
+            while (found := look()) is None and (left := deadline - time.monotonic()) > 0:
+                unchanged.acquire(timeout=left)
+            return found
+        finally:
+            self._wakers.discard(wake)
 
     async def wait_async(self, look: Callable[[], T | None], within_ms: int) -> T | None:
         """Async version of `wait`."""
@@ -44,8 +47,7 @@ class SharedCondition:
             return found
         loop = asyncio.get_running_loop()
         waiter = _Waiter(loop)
-        with self._condition:
-            self._wakers.add(waiter.wake)
+        self._wakers.add(waiter.wake)
         timer = loop.call_later(within_ms / 1000, waiter.give_up)
         try:
             while not waiter.is_late:
@@ -56,8 +58,7 @@ class SharedCondition:
             return look()
         finally:
             timer.cancel()
-            with self._condition:
-                self._wakers.discard(waiter.wake)
+            self._wakers.discard(waiter.wake)
 
 
 class _Waiter:

@@ -12,9 +12,18 @@ R = TypeVar("R")
 
 def drive(flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) -> R:
     """Run `flow` to completion in this thread. Anything that `perform` raises, even an interrupt, is thrown into it."""
-    end = drive_to((), flow, advance(flow, None), perform)
-    assert isinstance(end, End)
-    return end.value  # type: ignore[no-any-return]
+    answer: Any = None
+    error: BaseException | None = None
+    try:
+        while True:
+            effect = flow.send(answer) if error is None else flow.throw(error)
+            answer, error = None, None
+            try:
+                answer = perform(effect)
+            except BaseException as raised:
+                error = raised
+    except StopIteration as stop:
+        return stop.value  # type: ignore[no-any-return]
 
 
 def drive_to(
@@ -44,7 +53,6 @@ async def drive_async(
     `at_once` performs an effect immediately or returns LATER, and only then is `perform` awaited. A cancelled or closed
     flow yields only immediate effects, so it never waits again.
     """
-    # This loop runs about ten times per tool call, so it is inlined instead of using `drive_to_async`.
     answer: Any = None
     error: BaseException | None = None
     try:

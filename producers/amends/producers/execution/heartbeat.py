@@ -47,17 +47,18 @@ class HeartbeatThread:
         self._thread: threading.Thread | None = None
         self._interval_ms = INTERVAL_MAX_MS
         self._stopped = False
+        self._is_parked = False  # the thread found no scopes and waits without a timeout
         self._deferred: deque[Callable[[], None]] = deque()
 
     def add(self, scope: Scope) -> None:
         """Start serving `scope`."""
         with self._lock:
             self._scopes.add(scope)
-            first = len(self._scopes) == 1
+            was_parked, self._is_parked = self._is_parked, False
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="amends-heart", daemon=True)
                 self._thread.start()
-        if first:
+        if was_parked:
             self._wake.set()
         self.hurry(scope.terms.lease_ms)
 
@@ -93,9 +94,7 @@ class HeartbeatThread:
     def _run(self) -> None:
         pid = os.getpid()
         while not self._stopped:
-            with self._lock:
-                scopes = tuple(self._scopes)
-            self._wake.wait(self._interval_ms / 1000 if scopes else None)
+            self._wake.wait(self._plan_next_round())
             self._wake.clear()
             if os.getpid() != pid:  # under gevent or eventlet, this thread is a greenlet and survives a fork
                 return
@@ -104,14 +103,25 @@ class HeartbeatThread:
                     self._deferred.popleft()()
                 except Exception:
                     logger.exception("could not end an abandoned workflow")
+            with self._lock:
+                scopes = tuple(self._scopes)
             for scope in scopes:
                 try:
                     self._serve(scope)
                 except Exception:  # a bug in one scope must not stop the heartbeats of the others
                     logger.exception("could not send the heartbeat of workflow %s", scope.terms.workflow_id)
-            leases = [scope.shortest_lease_ms() for scope in scopes]
-            shortest_ms = min(leases, default=INTERVAL_MAX_MS * LOOKS_PER_LEASE) // LOOKS_PER_LEASE
-            self._interval_ms = min(INTERVAL_MAX_MS, max(INTERVAL_MIN_MS, shortest_ms))
+
+    def _plan_next_round(self) -> float | None:
+        """Return the seconds until the next round, or None if there are no scopes."""
+        self._interval_ms = INTERVAL_MAX_MS  # first, so that a lease that the lines below miss wakes the thread
+        with self._lock:
+            scopes = tuple(self._scopes)
+            self._is_parked = not scopes
+        if not scopes:
+            return None
+        shortest_ms = min(scope.shortest_lease_ms() for scope in scopes) // LOOKS_PER_LEASE
+        self._interval_ms = min(INTERVAL_MAX_MS, max(INTERVAL_MIN_MS, shortest_ms))
+        return self._interval_ms / 1000
 
     def _serve(self, scope: Scope) -> None:
         for event in scope.beats(clock.elapsed_ms(), clock.wall_ms()):

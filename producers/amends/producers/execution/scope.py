@@ -8,8 +8,9 @@ import logging
 import os
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, replace
 from typing import Any, Protocol
+
+from msgspec import Struct
 
 from amends.kafka.monitoring.tracing import Span
 from amends.producers.deduplication.call_log import CallLog
@@ -74,6 +75,7 @@ from amends.producers.model.effects import (
 from amends.producers.model.ledger import History, Ledger, filter_by_run
 from amends.producers.model.outcome import build_step_heartbeat
 from amends.producers.model.savepoints import LedgerPosition
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import (
     BEHIND,
@@ -120,8 +122,7 @@ class Process(Protocol):
     def hurry(self, lease_ms: int) -> None: ...
 
 
-@dataclass(slots=True)
-class OpenAttempt:
+class OpenAttempt(Struct):
     """An attempt that is running."""
 
     started: StepEvent
@@ -152,7 +153,7 @@ class Scope:
         self._lock = threading.RLock()
         self._call_log = CallLog(opening.terms.workflow_id, opening.call_id_prefix)
         self._results = CallResults() if opening.undo_abandoned and not opening.observe else None
-        self._outbox = Outbox(self._send, self.board.announce)
+        self._outbox: Outbox | None = None  # created on first use: it is rarely needed, and forms a reference cycle
         self._open: dict[str, OpenAttempt] = {}
         self._sent_at_ms = 0
         self._folded_to = -1
@@ -171,17 +172,10 @@ class Scope:
 
     def at_once(self, effect: Effect) -> Any:
         """Perform an effect that needs no waiting."""
-        kind = type(effect)
-        if kind is ReadClock:
-            return clock.now()
-        if kind is ReadStatus:
-            return self.standing
-        if isinstance(effect, Admit):
-            return self._admit(effect)
+        if type(effect) in (ReadClock, ReadStatus, Admit):
+            return _AT_ONCE[type(effect)](self, effect)
         if isinstance(effect, QueueEvent):
-            self._track_outgoing(effect.fact, is_awaited=False)
-            self._outbox.put(effect.fact)
-            return None
+            return self.queue(effect.fact)
         if isinstance(effect, Withdraw):
             with self._lock:
                 self._call_log.withdraw(effect.admitted)
@@ -196,7 +190,7 @@ class Scope:
     def _admit(self, call: Admit) -> Admission:
         with self._lock:
             admission = self._call_log.admit(call, self._process.next_name(self.opening.instance), clock.wall_ms())
-        if isinstance(admission, Admitted) and (first := retried_step(admission.attempt)):
+        if type(admission) is Admitted and (first := retried_step(admission.attempt)):
             logger.warning(
                 "workflow %r: %s is called again although an equal call (step %s) may have taken effect. The two "
                 "cannot share an idempotency key, so the effect may happen twice, which opens an incident. Pass "
@@ -254,8 +248,7 @@ class Scope:
 
     def at_once_or_later(self, effect: Effect) -> Any:
         """Perform `effect` if it needs no waiting, or else return LATER."""
-        do = _AT_ONCE.get(type(effect))
-        return self.at_once(effect) if do is None else do(self, effect)
+        return _AT_ONCE.get(type(effect), Scope.at_once)(self, effect)
 
     def _later(self, effect: Effect) -> Any:
         return LATER
@@ -266,47 +259,50 @@ class Scope:
     def _status(self, effect: Effect) -> Any:
         return self.standing
 
-    def _seen_or_later(self, effect: Look) -> Any:
-        found = self._seen(effect)
-        return LATER if found is None else self._wait_result(effect, found)
+    def _status_or_later(self, effect: AwaitStatus) -> Any:
+        status = self.standing
+        if status is None:
+            return LATER
+        return status if status.own else self._wait_result(effect, status)
+
+    def _flushed_or_later(self, effect: AwaitPendingWrites) -> Any:
+        return LATER if self._outbox else True
+
+    def _processed_or_later(self, effect: AwaitProcessed) -> Any:
+        return self._as_of(effect.offset) or LATER
 
     def _no_others_or_later(self, effect: ReadOthers) -> Any:
         return LATER if effect.surely or self._others.may_write() else ()
 
     def perform(self, effect: Effect) -> Any:
         """Perform `effect`, blocking this thread if necessary."""
-        if isinstance(effect, WriteEvent):
+        if type(effect) is WriteEvent:
             return self._written(effect.fact, self._ledger.write(self._track_outgoing(effect.fact)))
-        if isinstance(effect, _LOOKS):
-            if (found := self._seen(effect)) is None:
-                look, within_ms = self._looked_for(effect)
-                found = self.board.wait(look, within_ms)
-            return self._wait_result(effect, found)
+        if (answer := _AT_ONCE.get(type(effect), Scope.at_once)(self, effect)) is not LATER:
+            return answer
         if isinstance(effect, Follow):
             self._unfollow = self._ledger.follow(self.terms.workflow_id, self.observe_status)
             return None
+        if isinstance(effect, _LOOKS):
+            return self._wait_result(effect, self.board.wait(*self._looked_for(effect)))
         if isinstance(effect, ReadHistory):
             return self._read_history(effect)
         if isinstance(effect, ReadOthers):
             return self._read_others(effect)
         if isinstance(effect, AskPreflight):
             return _run_check(effect.check)
-        if isinstance(effect, ReadLastStatus):
-            return self._ledger.last_status(self.terms.workflow_id)
-        return self.at_once(effect)
+        assert isinstance(effect, ReadLastStatus), effect
+        return self._ledger.last_status(self.terms.workflow_id)
 
     async def perform_async(self, effect: Effect) -> Any:
         """Perform an effect for which `at_once_or_later` returned LATER."""
         if isinstance(effect, WriteEvent):
             return self._written(effect.fact, await self._ledger.write_async(self._track_outgoing(effect.fact)))
-        if isinstance(effect, _LOOKS):
-            if (found := self._seen(effect)) is None:
-                look, within_ms = self._looked_for(effect)
-                found = await self.board.wait_async(look, within_ms)
-            return self._wait_result(effect, found)
         if isinstance(effect, Follow):
             self._unfollow = await self._ledger.follow_async(self.terms.workflow_id, self.observe_status)
             return None
+        if isinstance(effect, _LOOKS):
+            return self._wait_result(effect, await self.board.wait_async(*self._looked_for(effect)))
         if isinstance(effect, ReadOthers):
             return await asyncio.to_thread(self._read_others, effect)
         if isinstance(effect, AskPreflight):
@@ -326,14 +322,6 @@ class Scope:
         read = self._ledger.history(self.terms.workflow_id, others.read_to + 1, to_offset)
         with self._lock:
             return others.written(read, to_offset, effect.since_ms)
-
-    def _seen(self, effect: Look) -> Any:
-        """Return the awaited value if it is already available, or else None. This is the fast path of every call."""
-        if isinstance(effect, AwaitStatus):
-            return self.standing
-        if isinstance(effect, AwaitProcessed):
-            return self._as_of(effect.offset)
-        return True if isinstance(effect, AwaitPendingWrites) and not self._outbox else None
 
     def _as_of(self, offset: int) -> StatusView | None:
         with self._lock:
@@ -409,7 +397,11 @@ class Scope:
 
     def queue(self, event: OutboxEvent) -> None:
         """Queue an event to be written in the background. Never waits."""
-        self.at_once(QueueEvent(event))
+        self._track_outgoing(event, is_awaited=False)
+        with self._lock:
+            if self._outbox is None:
+                self._outbox = Outbox(self._send, self.board.announce)
+        self._outbox.put(event)
 
     def has_earlier_call(self, call_digest: str | None = None) -> bool:
         """Return whether another scope of this workflow made the call with this digest or, without one, any call."""
@@ -418,11 +410,12 @@ class Scope:
 
     def owed(self) -> int:
         """Return the number of pending writes."""
-        return len(self._outbox)
+        return len(self._outbox or ())
 
     def retry_pending_writes(self) -> None:
         """Retry the pending writes."""
-        self._outbox.retry()
+        if self._outbox is not None:
+            self._outbox.retry()
 
     def _send(self, event: OutboxEvent, on_written: Callable[[Write], None]) -> None:
         self._sent_at_ms = clock.elapsed_ms()
@@ -441,11 +434,12 @@ class Scope:
                     self._open[event.attempt] = OpenAttempt(event, lease_ms, now_ms, until_ms)
                     if event.captured is not None:
                         self._call_log.started(event)
-                    self._process.hurry(lease_ms)
+                    if lease_ms < self.terms.lease_ms:
+                        self._process.hurry(lease_ms)
                 else:
                     self._open.pop(event.attempt, None)
                     self._call_log.note(event, is_awaited=is_awaited)
-            if (why := event.attributes.get(UNDO_UNRESOLVED)) is not None:
+            if event.attributes and (why := event.attributes.get(UNDO_UNRESOLVED)) is not None:
                 logger.warning("%s in workflow %r cannot be undone: %s", event.tool_name, event.workflow_id, why)
         elif event.status is WorkflowStatus.SAVEPOINT:
             return replace(event, attributes={**event.attributes, BEHIND: str(self._acknowledged_to)})
@@ -456,19 +450,20 @@ class Scope:
             self._sent_at_ms = 0  # the write may not have renewed the lease, so a heartbeat is due
             return write
         if event.workflow_id == self.terms.workflow_id:  # offsets on the parent's partition are not comparable
-            self._acknowledged_to = max(self._acknowledged_to, write.offset)
+            if write.offset > self._acknowledged_to:
+                self._acknowledged_to = write.offset
         elif event.status is WorkflowStatus.CHILD_STARTED:
             self._announced = LedgerPosition(event.epoch, write.offset)
-        if event.status is WorkflowStatus.STARTED:
-            self._mark_started(write.offset)
-        elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED:
+        if isinstance(event, StepEvent):
             with self._lock:
+                if event.status is not StepStatus.STARTED:
+                    self._call_log.release(event)
+                    return write
                 self._call_log.placed(event, write.offset)
                 if self._results is not None:
                     self._results.placed(event, write.offset)
-        elif isinstance(event, StepEvent):
-            with self._lock:
-                self._call_log.release(event)
+        elif event.status is WorkflowStatus.STARTED:
+            self._mark_started(write.offset)
         return write
 
     def may_take(self, attempt: str, timeout_ms: int) -> None:
@@ -480,6 +475,8 @@ class Scope:
 
     def dropped(self, attempt: str) -> OpenAttempt | None:
         """Stop tracking an attempt whose flow has ended. Return it if it was still open."""
+        if attempt not in self._open:
+            return None
         with self._lock:
             return self._open.pop(attempt, None)
 
@@ -519,7 +516,7 @@ class Scope:
             superseded=status.answers_offset != self.started_offset and status.owner not in ("", self.opening.instance),
             parent_id=status.parent_workflow_id,
             parent_offset=status.parent_workflow_offset,
-            abandoned=frozenset(steps_in(status.attributes, ABANDONED)),
+            abandoned=frozenset(steps_in(status.attributes, ABANDONED) if status.attributes else ()),
             attributes=status.attributes,
             folded_to=status.folded_to,
         )
@@ -705,6 +702,9 @@ _AT_ONCE: dict[type[Effect], Callable[[Scope, Any], Any]] = {
     **dict.fromkeys((AwaitReport, ReadLastStatus), Scope._later),
     ReadClock: Scope._clock,
     ReadStatus: Scope._status,
-    **dict.fromkeys((AwaitStatus, AwaitPendingWrites, AwaitProcessed), Scope._seen_or_later),
+    Admit: Scope._admit,
+    AwaitStatus: Scope._status_or_later,
+    AwaitPendingWrites: Scope._flushed_or_later,
+    AwaitProcessed: Scope._processed_or_later,
     ReadOthers: Scope._no_others_or_later,
 }

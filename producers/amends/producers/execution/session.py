@@ -7,7 +7,6 @@ import logging
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
 from typing import Literal
 
 from amends.kafka.monitoring.tracing import Span, find_tracer, start_span
@@ -51,6 +50,7 @@ from amends.producers.flows.savepoints import (
 from amends.producers.flows.verdict import FailFlow, ResolveFlow, fail_and_wait_flow, resolve_flow
 from amends.producers.model import error_messages
 from amends.producers.model.outcome import failure, redacted
+from amends.schemas._record import Record, replace
 from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED
 from amends.schemas.policy import Policy, encode_policy
@@ -81,8 +81,7 @@ _SPAN_OUTCOMES: dict[type, tuple[str, bool]] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Options:
+class Options(Record):
     """The arguments of `workflow(...)`. For the agent and the timeouts, None means that the setting applies."""
 
     agent: str | None
@@ -103,8 +102,7 @@ class Options:
     tenant: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Joining:
+class Joining(Record):
     """Makes a scope one of several that share a workflow, as the activities of a durable engine do.
 
     Such a scope never reports the workflow's outcome. See `Opening` for the attributes.
@@ -114,8 +112,7 @@ class Joining:
     skips_history: bool
 
 
-@dataclass(slots=True)
-class _Live:
+class _Live(Record):
     """A scope that is being recorded."""
 
     scope: Scope
@@ -164,7 +161,7 @@ class Session:
         """
         if self._begun or self._options.detached or self._options.parent is not None:
             return None
-        runtime = self._runtime()
+        runtime = None if find_owner(of_workflow=True) is None else self._runtime()
         if runtime is None or runtime.settings.mode != "enforce":
             return None
         runner = current_runner(f"workflow {self.id!r}", of_workflow=True)

@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import dataclasses
 import inspect
 import logging
 import threading
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from amends.kafka.monitoring.tracing import Span
 from amends.producers.execution import clock
-from amends.producers.execution.drivers import LATER, drive, drive_async, unwrap_result
+from amends.producers.execution.drivers import LATER, drive, unwrap_result
 from amends.producers.execution.scope import Scope
 from amends.producers.flows.tool_call import call_flow, observed_flow
 from amends.producers.model import error_messages
@@ -31,6 +31,7 @@ from amends.producers.model.effects import (
     WriteEvent,
 )
 from amends.producers.model.outcome import Call, build_outcome
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import PYTHON
 from amends.schemas.facts import LATE, StepEvent, StepStatus
@@ -42,8 +43,9 @@ from amends.tools.runner import BoundCall, KeepsSecrets, KnowsSources, RunningSt
 
 logger = logging.getLogger(__name__)
 
+T = TypeVar("T")
+
 _FACTS = (WriteEvent, QueueEvent)
-_BODIES = (Invoke, ReadImage)
 _UNTRACED = contextlib.nullcontext()
 
 
@@ -69,12 +71,18 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
         """Make a call in this thread. Raises an `AmendsError` if the tool was not called."""
         send = CallExecution(self.scope, build_call(bound, self.scope), bound.options.timeout_ms)
         run = send.run_or_defer if bound.tool.shape.calling.may_defer else send.run
-        return unwrap_result(run(self.flow(send.call), bound.invoke))
+        try:
+            return unwrap_result(run(self.flow(send.call), bound.invoke))
+        finally:
+            send.result = None  # an exception's traceback refers to `send`, which would form a cycle
 
     async def call_async(self, bound: BoundCall) -> Any:
         """Async version of `call`."""
         send = CallExecution(self.scope, build_call(bound, self.scope), bound.options.timeout_ms)
-        return unwrap_result(await send.run_async(self.flow(send.call), bound.invoke))
+        try:
+            return unwrap_result(await send.run_async(self.flow(send.call), bound.invoke))
+        finally:
+            send.result = None
 
     def flow(self, call: Call) -> CallFlow:
         """Return the flow of `call` in this scope."""
@@ -204,37 +212,39 @@ class CallExecution:
 
     def _drive(self, flow: CallFlow, invoke: Callable[[str], Any]) -> Result:
         def perform(effect: Effect) -> Any:
-            if isinstance(effect, Invoke):
+            if type(effect) is Invoke:
                 return self._invoke(effect, invoke)
-            if isinstance(effect, ReadImage):
-                return _result_of(lambda: run_capture(effect))
-            self.mark(effect)
+            if type(effect) is ReadImage:
+                return _result_of(run_capture, effect)
+            if type(effect) in _FACTS:
+                self.mark(effect)
             return self._scope.perform(effect)
 
         return drive(flow, perform)
 
     async def run_async(self, flow: CallFlow, invoke: Callable[[str], Any]) -> Result:
         """Async version of `run`. The value that `invoke` returns is awaited."""
-
-        def perform(effect: Effect) -> Awaitable[Any]:
-            if isinstance(effect, Invoke):
-                return self._invoke_async(effect, invoke)
-            if isinstance(effect, ReadImage):
-                return read_image(effect)
-            return self._scope.perform_async(effect)
-
-        at_once_or_later = self._scope.at_once_or_later
-
-        def at_once(effect: Effect) -> Any:
-            kind = type(effect)
-            if kind in _BODIES:
-                return LATER
-            if kind in _FACTS:
-                self.mark(effect)
-            return at_once_or_later(effect)
-
+        # This is the loop of `drive_async`, inlined because it runs ten times per call.
+        scope = self._scope
+        answer: Any = None
+        error: BaseException | None = None
         try:
-            return await drive_async(flow, perform, at_once)
+            while True:
+                effect = flow.send(answer) if error is None else flow.throw(error)
+                answer, error = None, None
+                try:
+                    if type(effect) in _FACTS:
+                        self.mark(effect)
+                    if type(effect) is Invoke:
+                        answer = await self._invoke_async(effect, invoke)
+                    elif type(effect) is ReadImage:
+                        answer = await read_image(effect)
+                    elif type(effect) is WriteEvent or (answer := scope.at_once_or_later(effect)) is LATER:
+                        answer = await scope.perform_async(effect)
+                except BaseException as raised:
+                    error = raised
+        except StopIteration as stop:
+            return stop.value  # type: ignore[no-any-return]
         finally:
             self.left()
 
@@ -283,7 +293,7 @@ class CallExecution:
         step = self._running(effect)
         with running(step), self.span or _UNTRACED:
             if self._timeout_ms is None:
-                self.result = _result_of(lambda: invoke(effect.key), step)
+                self.result = _result_of(invoke, effect.key, step)
             else:
                 self.result = self._invoke_with_timeout(effect, step, invoke, self._timeout_ms)
         return self.result
@@ -302,7 +312,7 @@ class CallExecution:
         box: list[Result] = []
 
         def body() -> None:
-            result = _result_of(lambda: invoke(effect.key), step)
+            result = _result_of(invoke, effect.key, step)
             with lock:
                 box.append(result)
                 ended_in_time.set()
@@ -343,22 +353,23 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
         ContractError: The tool's contract is invalid.
     """
     tool, options = bound.tool, bound.options
-    scope.secrets.update(bound.secrets)
+    if bound.secrets:
+        scope.secrets.update(bound.secrets)
     contract, contract_bytes = scope.terms.sources.of_tool(tool)
     capture, preflight = tool.capture, tool.preflight
     if injected := bound.injected:
         scope.secrets.update(possible_credentials(tool.shape, injected))
-        capture, preflight = (each and replace(each, injected=injected) for each in (capture, preflight))
+        capture, preflight = (each and dataclasses.replace(each, injected=injected) for each in (capture, preflight))
         if prevents_resend(tool.shape, injected):
             contract, contract_bytes = without_resend(contract_bytes)
         bound = _as_recorded_before(bound, scope)
     by_code = contract.undo is not None and contract.undo.kind == PYTHON  # the override file may replace the undo
     return Call(
-        contract=contract,
-        contract_bytes=contract_bytes,
-        arguments=bound.arguments,
-        call_id=options.call_id,
-        repeatable=options.repeatable,
+        contract,
+        contract_bytes,
+        bound.arguments,
+        options.call_id,
+        options.repeatable,
         after=options.after,
         secrets=scope.secrets,
         resolver=tool.resolve if by_code else None,
@@ -403,9 +414,9 @@ async def read_image(effect: ReadImage) -> Result:
         return Raised(error)
 
 
-def _result_of(body: Callable[[], Any], step: RunningStep | None = None) -> Result:
+def _result_of(body: Callable[[T], Any], argument: T, step: RunningStep | None = None) -> Result:
     try:
-        value = body()
+        value = body(argument)
         return Returned(value, None if step is None else step.said_accepted)
     except BaseException as error:  # the flow re-raises or records it
         return Raised(error, None if step is None else step.said_accepted)

@@ -11,31 +11,28 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from dataclasses import replace
 from typing import Any
 
 from amends.producers.model import error_messages
 from amends.producers.model.effects import Admitted, Effect, Raised, ReadImage, Result, Withdraw
 from amends.producers.model.outcome import Call, Limits, failure
+from amends.schemas._record import replace
 from amends.schemas.contract import COMPARE
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
 from amends.tools.arguments.conversion import is_vague
 from amends.tools.arguments.live_objects import id_class_in, searchable
 
-Image = Generator[Effect, Any, bytes | None]
+Image = Generator[Effect, Any, bytes]
 
 
 def before_image(call: Call, admitted: Admitted, limits: Limits, subject: str) -> Image:
-    """Return the before-image to store in STARTED, or None if the tool captures nothing.
+    """Read the before-image to store in STARTED.
 
     Raises:
         Rejected: The image could not be read or recorded. The attempt is withdrawn.
     """
-    if call.captured is not None or admitted.captured is not None:
-        return admitted.captured or call.captured
-    if call.capture is None:
-        return None
+    assert call.capture is not None
     if why := _unannotated_id(call):
         yield Withdraw(admitted)
         raise error_messages.capture_not_recordable(subject, why)

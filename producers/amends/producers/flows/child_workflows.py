@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Generator, Iterable
-from dataclasses import dataclass, replace
 from typing import Any, Self
 
 from amends.producers.flows.intent import ScopeConfig
@@ -35,6 +34,7 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.ledger import filter_by_run
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
+from amends.schemas._record import Record, replace
 from amends.schemas.commands import EndedEpoch, Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.parent_child import CHILD_OFFSET, CHILD_STARTED_OFFSET, UNBORN, int_attribute
@@ -47,8 +47,7 @@ STOPPED_LEASE_MS = 24 * 3_600_000
 """How long a stopped child, after its scope ends, waits for its parent's rollback request before it fails itself."""
 
 
-@dataclass(frozen=True, slots=True)
-class ParentReference:
+class ParentReference(Record):
     """Identifies a workflow run so that any process can start children of it."""
 
     workflow_id: str
@@ -88,8 +87,7 @@ class ParentReference:
         return cls(workflow_id, offset, epoch, lease_ms, tuple(map(int, finished)), name == _ENDED, tenant)
 
 
-@dataclass(frozen=True, slots=True)
-class Announced:
+class Announced(Record):
     """A child whose CHILD_STARTED has been written under its parent's key."""
 
     parent: ParentReference

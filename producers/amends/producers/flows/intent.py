@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from amends.producers.flows.fencing import is_strict
@@ -11,6 +10,7 @@ from amends.producers.flows.preflight import Preflight
 from amends.producers.model import error_messages
 from amends.producers.model.effects import Admit, Admitted, CallFlow, StatusView
 from amends.producers.model.outcome import Call, Limits, undo_arguments_known_before
+from amends.schemas._record import Record, field, replace
 from amends.schemas.contract import STRICT, Contract, Idempotency
 from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.facts import FENCE, UNSET, Failure, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
@@ -35,8 +35,7 @@ class CallGate(Protocol):
     def start(self, call: Call) -> None: ...
 
 
-@dataclass(frozen=True, slots=True)
-class ScopeConfig:
+class ScopeConfig(Record):
     """The configuration shared by all calls in a workflow scope. The `*_within_ms` fields are timeouts."""
 
     workflow_id: str
@@ -57,10 +56,10 @@ class ScopeConfig:
     encrypt: Callable[[bytes, EncryptionContext], str] | None = (
         None  # encrypts a secret for an undo; None without a key
     )
-    sources: ContractSources = field(default_factory=ContractSources, compare=False)  # contracts from outside the code
+    sources: ContractSources = field(default_factory=ContractSources)  # contracts from outside the code
     tenant: str = ""
     signed_approvals: bool = False  # an approved call also needs the signed decision in the ledger
-    gate: CallGate | None = field(default=None, compare=False)
+    gate: CallGate | None = None
 
     def approval_ms(self, contract: Contract) -> int | None:
         """Return how long an approval request for this tool stays valid, or None if it needs no approval."""
@@ -101,16 +100,16 @@ def build_started(
     """Build the STARTED event, which records the intent to make a call."""
     contract, uses = call.contract, ids_in(call.arguments)
     return StepEvent(
-        workflow_id=config.workflow_id,
-        step_id=admission.step_id,
-        attempt=admission.attempt,
-        epoch=status.epoch,
-        status=StepStatus.STARTED,
-        tool_name=contract.tool_name,
-        agent_id=config.agent_id,
-        tool_version=contract.tool_version,
-        workflow_offset=status.workflow_offset,
-        side_effect_classification=contract.effect,
+        config.workflow_id,
+        admission.step_id,
+        admission.attempt,
+        status.epoch,
+        StepStatus.STARTED,
+        contract.tool_name,
+        config.agent_id,
+        contract.tool_version,
+        status.workflow_offset,
+        contract.effect,
         call_id=admission.call_id,
         input_payload=payload,
         contract=call.contract_bytes,
@@ -119,7 +118,7 @@ def build_started(
         lease_ms=contract.call.lease_ms if call.lease_ms is None else call.lease_ms,
         timestamp_ms=wall_ms,
         traceparent=call.traceparent or config.traceparent,
-        attributes=_attributes(call, approved=admit.approval) | ({OWN_KEY: admission.key} if admission.key else {}),
+        attributes=_attributes(call, admission.key, approved=admit.approval),
         call_digest=admit.call_digest,
         data_flow=RULES,
         uses=bounded((*uses, *values_in(call.arguments, admission.deciding))) if admission.deciding else uses,
@@ -127,12 +126,14 @@ def build_started(
     )
 
 
-def _attributes(call: Call, *, approved: bool) -> dict[str, str]:
+def _attributes(call: Call, own_key: str, *, approved: bool) -> dict[str, str]:
     attributes = {FENCE: STRICT} if is_strict(call.contract, approved=approved) else {}
     if call.unset and call.contract.call.idempotency is not Idempotency.NEITHER:
         attributes[UNSET] = call.unset
     if AMOUNT in call.contract.attributes:
         attributes |= call.amount()
+    if own_key:
+        attributes[OWN_KEY] = own_key
     return attributes
 
 

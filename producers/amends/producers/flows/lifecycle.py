@@ -14,7 +14,6 @@ leave    WriteEvent(HEARTBEAT) with the lease for which the workflow stays open.
 from __future__ import annotations
 
 from collections.abc import Collection, Generator
-from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
 
@@ -49,6 +48,7 @@ from amends.producers.model.effects import (
     WriteEvent,
 )
 from amends.producers.model.outcome import failure
+from amends.schemas._record import Record, replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import PAUSED, SCOPE, UNKNOWN_OFFSET, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import SALT_SUFFIX
@@ -66,13 +66,11 @@ class OnExisting(StrEnum):
     RESUME = "resume"
 
 
-@dataclass(frozen=True, slots=True)
-class Succeeded:
+class Succeeded(Record):
     """The processor confirmed that the workflow succeeded."""
 
 
-@dataclass(frozen=True, slots=True)
-class Failed:
+class Failed(Record):
     """The `with` block raised an exception.
 
     The workflow is being rolled back, unless its policy says otherwise. If it had already succeeded, an incident is
@@ -85,8 +83,7 @@ class Failed:
     error: str
 
 
-@dataclass(frozen=True, slots=True)
-class Turned:
+class Turned(Record):
     """The workflow is being rolled back, or has been.
 
     Attributes:
@@ -96,8 +93,7 @@ class Turned:
     standing: StatusView
 
 
-@dataclass(frozen=True, slots=True)
-class Unconfirmed:
+class Unconfirmed(Record):
     """The processor has not confirmed the outcome yet. The events in the ledger will decide it.
 
     Attributes:
@@ -107,8 +103,7 @@ class Unconfirmed:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class LeftOpen:
+class LeftOpen(Record):
     """Neither success nor failure was reported, so the workflow stays open until its lease expires.
 
     Attributes:
@@ -121,8 +116,7 @@ class LeftOpen:
 Outcome = Succeeded | Failed | Turned | Unconfirmed | LeftOpen
 
 
-@dataclass(frozen=True, slots=True)
-class Opening:
+class Opening(Record):
     """The parameters with which a scope is opened."""
 
     terms: ScopeConfig

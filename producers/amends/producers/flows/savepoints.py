@@ -10,7 +10,6 @@ undo  AwaitStatus -> AwaitPendingWrites -> WriteEvent(ROLLBACK_REQUESTED) -> Awa
 from __future__ import annotations
 
 from collections.abc import Generator
-from dataclasses import replace
 from typing import Any
 
 from amends.producers.flows.intent import ScopeConfig, workflow_event
@@ -38,6 +37,7 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.rollback_report import Story, build_rollback_report
 from amends.producers.model.savepoints import LedgerPosition, SavepointRef, is_rolled_back
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowStatus
 

@@ -23,7 +23,6 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from dataclasses import replace
 from typing import Any
 
 from amends.producers.flows.approval import await_approval, check_accepted, is_taken
@@ -74,6 +73,7 @@ from amends.producers.model.outcome import (
     not_executed,
     undo_arguments_known_before,
 )
+from amends.schemas._record import replace
 from amends.schemas.facts import FENCE, LATE, ApprovalTerms, StepEvent, StepStatus
 from amends.schemas.keys import digest, forward_key
 from amends.schemas.payload.codec import decoded_form, encode_payload, opaque_in
@@ -130,7 +130,9 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
             yield from confirm_approval(started, call.contract, admission, subject)
         asked = yield ReadClock()
         started = replace(started, timestamp_ms=asked.wall_ms)
-    captured = yield from before_image(call, admission, config.limits, subject)
+    captured = admission.captured or call.captured
+    if captured is None and call.capture is not None:
+        captured = yield from before_image(call, admission, config.limits, subject)
     if captured is not None:
         asked = yield ReadClock()  # a slow capture must not count against the half lease
         undo_arguments = undo_arguments_known_before(call, captured)
@@ -152,7 +154,7 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
 
 def observed_flow(call: Call, config: ScopeConfig, status: StatusView) -> CallFlow:
     """Make and record one call in observe mode. Rejects nothing, and waits only for the tool."""
-    payload = encode_payload(_arguments_by_name(call))
+    payload = encode_payload(dict(call.arguments))
     asked: Instant = yield ReadClock()
     canonical = yield from identify_call(call, config)
     admit = build_admit(call, canonical, status, repeatable=True)
@@ -176,12 +178,8 @@ def observed_flow(call: Call, config: ScopeConfig, status: StatusView) -> CallFl
 # --- helpers, in the order they run ---------------------------------------------------------------------------------
 
 
-def _arguments_by_name(call: Call) -> dict[str, Any]:
-    return dict(call.arguments)
-
-
 def _recordable(call: Call, config: ScopeConfig, subject: str) -> bytes:
-    payload = encode_payload(_arguments_by_name(call))
+    payload = encode_payload(dict(call.arguments))
     if len(payload) > config.limits.input_bytes_max:
         sizes = {name: len(encode_payload(value)) for name, value in call.arguments.items()}
         raise error_messages.input_too_large(subject, len(payload), config.limits.input_bytes_max, sizes)
@@ -193,7 +191,7 @@ def _require_approvable(call: Call, subject: str) -> None:
 
     Pydantic secrets are allowed, since the operator is not meant to see them anyway.
     """
-    for formless in opaque_in(decoded_form(_arguments_by_name(call))):
+    for formless in opaque_in(decoded_form(dict(call.arguments))):
         if not formless.type.startswith("pydantic.types.Secret"):
             raise error_messages.not_approvable(subject, formless.type)
 
@@ -288,14 +286,15 @@ def _write_outcome(
         now: Instant = yield ReadClock()
         wall_ms = now.wall_ms
         outcome = build_outcome(started, call, result, config.limits, wall_ms)
-        if isinstance(result, Raised) and not isinstance(result.error, Exception):
+        if type(result) is Raised and not isinstance(result.error, Exception):
             # The task is being cancelled or the process is exiting. Any further wait could be interrupted again.
             yield QueueEvent(outcome)
             return
-        outcome = yield from with_after_image(outcome, call, config.limits)
+        if call.capture is not None:
+            outcome = yield from with_after_image(outcome, call, config.limits)
         write: Write = yield WriteEvent(outcome)
         for smaller in OUTCOME_REDUCERS:
-            if isinstance(write, Unwritten) and write.too_large:
+            if type(write) is Unwritten and write.too_large:
                 outcome = smaller(outcome)
                 write = yield WriteEvent(outcome)
     except GeneratorExit:

@@ -8,7 +8,6 @@ fail     AwaitStatus -> AwaitPendingWrites -> WriteEvent(FAILED) -> AwaitReport
 from __future__ import annotations
 
 from collections.abc import Generator
-from dataclasses import replace
 from typing import Any
 
 from amends.producers.flows.intent import ScopeConfig, workflow_event
@@ -35,6 +34,7 @@ from amends.producers.model.effects import (
     WriteEvent,
 )
 from amends.producers.model.rollback_report import Story, build_workflow_story, is_rollback_over
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Failure, Resolution, Timeout, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import RESOLVE, Finding, steps_in

@@ -7,40 +7,34 @@ simulation) performs exactly what is requested, so every point at which a produc
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping
-from dataclasses import dataclass, field
 from typing import Any
 
-from amends.schemas._fast_init import fast_init
+from amends.schemas._record import Record, field
 from amends.schemas.commands import EndedEpoch, Phase, ToldApproval, ToldStep
 from amends.schemas.contract import Contract
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, StepEvent, WorkflowEvent
+from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition.handlers import Handler
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 # --- results --------------------------------------------------------------------------------------------------------
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Acknowledged:
+class Acknowledged(Record):
     """The event is in the ledger, acknowledged by all in-sync replicas."""
 
     offset: int
     appended_at_ms: int = 0
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Unwritten:
+class Unwritten(Record):
     """The event is definitely not in the ledger. If `too_large` is set, retrying the same event cannot succeed."""
 
     reason: str
     too_large: bool = False
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Uncertain:
+class Uncertain(Record):
     """The event may be in the ledger, or may still arrive there."""
 
     reason: str
@@ -49,9 +43,7 @@ class Uncertain:
 Write = Acknowledged | Unwritten | Uncertain
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class StatusView:
+class StatusView(SelectiveRecord):
     """The agent's view of a workflow's latest status record. It is never older than the scope's own STARTED."""
 
     workflow_offset: int
@@ -73,31 +65,27 @@ class StatusView:
     parent_id: str | None = None  # "" if there is no parent; None if the status record does not say
     parent_offset: int = UNKNOWN_OFFSET
     abandoned: frozenset[str] = frozenset()  # abandoned calls that are marked for compensation
-    attributes: Mapping[str, str] = field(default_factory=dict[str, str], compare=False)
-    folded_to: int = field(default=UNKNOWN_OFFSET, compare=False)
+    attributes: Mapping[str, str] = field(default_factory=dict)
+    folded_to: int = UNKNOWN_OFFSET
+
+    _NOT_COMPARED = ("attributes", "folded_to")
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Instant:
+class Instant(Record):
     """A clock reading. `elapsed_ms` is monotonic and includes system sleep; `wall_ms` is Unix time."""
 
     elapsed_ms: int
     wall_ms: int = 0
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Returned:
+class Returned(Record):
     """The tool returned. `accepted` is the tool's note if it reported that the service will do the work later."""
 
     value: Any
     accepted: str | None = None
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Raised:
+class Raised(Record):
     """The tool raised, was cancelled or timed out. `accepted` is as in `Returned`, if reported before the error."""
 
     error: BaseException
@@ -107,9 +95,7 @@ class Raised:
 Result = Returned | Raised
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Admitted:
+class Admitted(Record):
     """The call may proceed, as this attempt of this step."""
 
     step_id: str
@@ -123,18 +109,14 @@ class Admitted:
     key: str = ""  # the caller's own idempotency key, if the step has one
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Recorded:
+class Recorded(Record):
     """The call already succeeded, with this result. `payload` is None if the ledger does not hold the result."""
 
     step_id: str
     payload: bytes | None
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Pending:
+class Pending(Record):
     """The same call is still running (`open`) or has an unknown outcome, and sending it could repeat the effect."""
 
     step_id: str
@@ -142,9 +124,7 @@ class Pending:
     why: str = ""  # set if the doubt is about something other than the outcome
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Repeated:
+class Repeated(Record):
     """An equal call already succeeded, and the agent must get `AlreadyDone` instead of the result.
 
     `payload` is None if the ledger does not hold the result.
@@ -154,15 +134,11 @@ class Repeated:
     payload: bytes | None
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Closed:
+class Closed(Record):
     """The call is new, but the workflow has reported success and accepts no new calls."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class IdTaken:
+class IdTaken(Record):
     """The caller's `call_id` already identifies a call of another tool."""
 
     call_id: str
@@ -175,23 +151,17 @@ Admission = Admitted | NotMade
 # --- effects --------------------------------------------------------------------------------------------------------
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AwaitStatus:
+class AwaitStatus(Record):
     """Wait, with a timeout, for the processor to confirm this scope's STARTED. Result: `StatusView` or None."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AwaitEnd:
+class AwaitEnd(Record):
     """Wait, with a timeout, until the workflow has closed or left `epoch`. Result: `StatusView` or None."""
 
     epoch: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AwaitRollback:
+class AwaitRollback(Record):
     """Wait, with a timeout, until the rollback that ended `epoch` has finished. Result: `StatusView` or None.
 
     The wait ends when the status shows a later epoch with no automatic undos outstanding, or a workflow that cannot
@@ -205,9 +175,7 @@ class AwaitRollback:
     whole: bool = False  # wait for outstanding undos even if the workflow cannot continue
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AwaitReport:
+class AwaitReport(Record):
     """Wait, with a timeout, for a status as of `offset` or later that `accepts`. Result: `StatusView` or None."""
 
     offset: int
@@ -215,57 +183,43 @@ class AwaitReport:
     within_ms: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ListUnknown:
+class ListUnknown(Record):
     """List the steps with an unknown outcome that no caller waits for. Result: their first offsets, by step id."""
 
     standing: StatusView
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ListResults:
+class ListResults(Record):
     """List the calls, with the processor's findings for the steps in `asked`. Result: `tuple[CallResult, ...]`."""
 
     standing: StatusView
     asked: tuple[str, ...] = ()
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ListAbandoned:
+class ListAbandoned(Record):
     """List the steps that gave no caller a result. Result: `list[str]`."""
 
     standing: StatusView
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ReadLastStatus:
+class ReadLastStatus(Record):
     """Read the workflow's latest status record, however old. Result: `WorkflowEcho` or None."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class MatchSavepoint:
+class MatchSavepoint(Record):
     """Count a savepoint. Result: True if an earlier scope already took it at this position, so it needs no write."""
 
     name: str
     standing: StatusView
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class DoubtSavepoint:
+class DoubtSavepoint(Record):
     """Note that a savepoint may or may not be in the ledger. Result: None."""
 
     name: str
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class KeepSavepoint:
+class KeepSavepoint(Record):
     """Note that a savepoint is in the ledger. Result: None."""
 
     name: str
@@ -273,31 +227,23 @@ class KeepSavepoint:
     offset: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ListSavepoints:
+class ListSavepoints(Record):
     """List the savepoints available for a rollback, oldest first. Result: `dict[str, SavepointRef]`."""
 
     standing: StatusView
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ContinueInEpoch:
+class ContinueInEpoch(Record):
     """Note that the agent has received the rollback report and continues in the new epoch. Result: None."""
 
     standing: StatusView
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AwaitPendingWrites:
+class AwaitPendingWrites(Record):
     """Wait, with a timeout, until all the workflow's queued events are in the ledger. Result: whether they are."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Admit:
+class Admit(Record):
     """Assign a call to a step and an attempt, or find that it must not be made. Result: `Admission`."""
 
     contract: Contract
@@ -313,9 +259,7 @@ class Admit:
     own_key: str | None = None  # see `RequestOptions`; None for other calls
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AdmitAgain:
+class AdmitAgain(Record):
     """Check again whether another process is making this call, after its STARTED was written at `offset`.
 
     The process with the earlier STARTED makes the call. Result: `Admission`.
@@ -327,30 +271,22 @@ class AdmitAgain:
     wall_ms: int  # when STARTED was written
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ReadClock:
+class ReadClock(Record):
     """Read the clocks. Result: `Instant`."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ReadStatus:
+class ReadStatus(Record):
     """Read the latest status without waiting. Result: `StatusView` or None."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AwaitProcessed:
+class AwaitProcessed(Record):
     """Wait, with a timeout, for a status as of `offset` or later. Result: `StatusView` or None."""
 
     offset: int
     within_ms: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AwaitApproval:
+class AwaitApproval(Record):
     """Wait, with a timeout, until an operator decides on a call or `epoch` ends. Result: `StatusView` or None."""
 
     step_id: str
@@ -359,25 +295,19 @@ class AwaitApproval:
     within_ms: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class WriteEvent:
+class WriteEvent(Record):
     """Append an event to the ledger and wait for the acknowledgement. Result: `Write`."""
 
     fact: StepEvent | WorkflowEvent
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class QueueEvent:
+class QueueEvent(Record):
     """Append an event in the background, retrying until it is acknowledged. Never waits. Result: None."""
 
     fact: StepEvent | WorkflowEvent
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Invoke:
+class Invoke(Record):
     """Run the tool's body with this idempotency key. Result: `Result`."""
 
     key: str
@@ -388,40 +318,30 @@ class Invoke:
     started_offset: int = UNKNOWN_OFFSET  # offset of the step's STARTED
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ReadImage:
+class ReadImage(Record):
     """Run the tool's capture handler. Result: `Result`."""
 
     capture: Handler
     arguments: Mapping[str, Any]
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AskPreflight:
+class AskPreflight(Record):
     """Run a user-supplied preflight check, which may return an awaitable. Result: `Result`."""
 
     check: Callable[[], Any]
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Withdraw:
+class Withdraw(Record):
     """Discard an attempt for which nothing was written or sent. Result: None."""
 
     admitted: Admitted
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Follow:
+class Follow(Record):
     """Subscribe to the workflow's status records, starting before the next write. Result: None."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ReadHistory:
+class ReadHistory(Record):
     """Read the workflow's events in an inclusive offset range. Result: `History`."""
 
     from_offset: int
@@ -429,9 +349,7 @@ class ReadHistory:
     workflow_id: str = ""  # set to read another workflow's events
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ReadOthers:
+class ReadOthers(Record):
     """Read the unseen events that other processes wrote for the workflow, up to `to_offset`. Result: `History`.
 
     If no other process is known to run the workflow, nothing is read, unless `surely` is set because the processor has
@@ -443,17 +361,13 @@ class ReadOthers:
     surely: bool = False
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class LoadHistory:
+class LoadHistory(Record):
     """Add the events of other scopes of this workflow to the call log. Result: None."""
 
     history: tuple[tuple[int, Fact], ...]
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class KnowsCall:
+class KnowsCall(Record):
     """Ask whether the workflow has a call with this digest. Result: bool."""
 
     call_digest: str

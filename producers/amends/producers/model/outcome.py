@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Protocol
 
-from amends.producers.model.effects import Raised, Result, Returned
-from amends.schemas._fast_init import fast_init
+from amends.producers.model.effects import Result, Returned
+from amends.schemas._record import Record, replace
 from amends.schemas.contract import Contract
 from amends.schemas.facts import ACCEPTED, NOT_AWAITED, UNDO_UNRESOLVED, Failure, StepEvent, StepStatus
 from amends.schemas.payload.codec import RESULT_BYTES_MAX, Bounded, decode_payload, encode_bounded, encode_payload
@@ -34,6 +33,7 @@ from amends.tools.arguments.expressions import (
     written_by_call,
 )
 from amends.tools.arguments.secrets import redact_secrets
+from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition.handlers import Handler
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
@@ -41,8 +41,7 @@ MESSAGE_CHARACTERS_MAX = 2_000
 _PLAIN_TYPES = frozenset({dict, list, str, int, float, bool, type(None)})
 
 
-@dataclass(frozen=True, slots=True)
-class Limits:
+class Limits(Record):
     """Size limits for recorded payloads. A whole ledger record holds at most 1 MiB."""
 
     input_bytes_max: int = 512 * 1024
@@ -56,9 +55,7 @@ class NotDone(Exception):  # noqa: N818 - the name is recorded in the ledger
     __module__ = "amends.producers.outcome"  # the ledger records exception types by this path
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Reported:
+class Reported(Record):
     """A result passed to `RecordedStep.succeed`. It counts as a success even if the value looks like an error."""
 
     value: Any
@@ -78,9 +75,7 @@ class Resolver(Protocol):
     ) -> Resolved | Unresolved: ...
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Call:
+class Call(SelectiveRecord):
     """A tool call that is about to be made.
 
     Attributes:
@@ -112,7 +107,7 @@ class Call:
     repeatable: bool | None = None
     lease_ms: int | None = None
     after: tuple[str, ...] = ()
-    secrets: Collection[str] = field(default=(), repr=False)
+    secrets: Collection[str] = ()
     resolver: Resolver | None = None
     capture: Handler | None = None
     captured: bytes | None = None
@@ -122,14 +117,16 @@ class Call:
     unrecorded: Unrecorded = NOTHING_UNRECORDED
     unset: str = ""
     rebuilder: Callable[[bytes | None], object] | None = None
-    to_encrypt: Mapping[str, Any] | None = field(default=None, repr=False)
+    to_encrypt: Mapping[str, Any] | None = None
     hints: Mapping[str, Any] | None = None
-    given: Mapping[str, Any] | None = field(default=None, repr=False)
-    searchable: Mapping[str, Any] | None = field(default=None, repr=False)
+    given: Mapping[str, Any] | None = None
+    searchable: Mapping[str, Any] | None = None
     traceparent: str | None = None
     checks: Mapping[str, Any] | None = None
     has_run: bool = False
     own_key: str | None = None  # see `RequestOptions`; None for other calls
+
+    _NOT_SHOWN = ("secrets", "to_encrypt", "given", "searchable")
 
     def result(self, payload: bytes | None) -> object:
         """Decode a recorded result for the agent. Return MISSING if it is not available."""
@@ -158,7 +155,7 @@ class Call:
 
 def build_outcome(started: StepEvent, call: Call, result: Result, limits: Limits, wall_ms: int) -> StepEvent:
     """Return the outcome event for the attempt that `started` began. Never raises."""
-    if isinstance(result, Raised):
+    if not isinstance(result, Returned):
         why = failure(result.error, call.secrets)
         if result.accepted is not None:  # the service has the request, whatever went wrong afterwards
             taken = Failure(
@@ -208,18 +205,18 @@ def _follow_up(
     makes: tuple[str, ...] | None = None,
     written: bytes | None = None,
 ) -> StepEvent:
-    """Build a later event of the same attempt. `dataclasses.replace` would be four times slower."""
+    """Build a later event of the same attempt."""
     return StepEvent(
-        workflow_id=started.workflow_id,
-        step_id=started.step_id,
-        attempt=started.attempt,
-        epoch=started.epoch,
-        status=status,
-        tool_name=started.tool_name,
-        agent_id=started.agent_id,
-        tool_version=started.tool_version,
-        workflow_offset=started.workflow_offset,
-        side_effect_classification=started.side_effect_classification,
+        started.workflow_id,
+        started.step_id,
+        started.attempt,
+        started.epoch,
+        status,
+        started.tool_name,
+        started.agent_id,
+        started.tool_version,
+        started.workflow_offset,
+        started.side_effect_classification,
         call_id=started.call_id,
         output_payload=None if output is None else output.data,
         payload_digest=None if output is None else output.digest,
@@ -280,7 +277,7 @@ def redacted(message: str, secrets: Collection[str]) -> str:
 
 def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, limits: Limits, wall_ms: int) -> StepEvent:
     value, ids, written = result.value, None, MISSING
-    if isinstance(value, Reported):
+    if type(value) is Reported:
         value, ids, written = value.value, whole_ids(value.external_resource_ids, MESSAGE_CHARACTERS_MAX), value.written
     elif (failed := reported_error(value)) is not None:
         refusal = isinstance(value, BaseException) and refused(call.contract, value)
@@ -288,7 +285,7 @@ def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, lim
         message = failure(value, call.secrets).message if isinstance(value, BaseException) else ""
         returned_error = Failure("amends.ReturnedError", f"{failed}: {message}" if message else failed)
         return _follow_up(started, status, wall_ms, error=returned_error)
-    if _not_yet_run(value):
+    if type(value) not in _PLAIN_TYPES and _not_yet_run(value):
         # Its body runs only when it is awaited or iterated, which amends cannot observe.
         later = Failure(NOT_AWAITED, f"the tool returned a {type(value).__name__} and has not run yet")
         return _follow_up(started, StepStatus.UNKNOWN, wall_ms, error=later)
@@ -305,7 +302,7 @@ def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, lim
                 attributes = encrypted_among(started.attributes)
         else:  # the call still succeeded; undoing it opens an incident with this reason
             attributes = {UNDO_UNRESOLVED: redacted(found.reason, call.secrets)}
-    if amount := call.amount(value):
+    if call.contract.attributes and (amount := call.amount(value)):
         attributes = {**(attributes or {}), **amount}
     accepted_error = None
     if taken is not None:
@@ -342,6 +339,4 @@ def _text(value: object) -> str:
 
 
 def _not_yet_run(value: Any) -> bool:
-    if type(value) in _PLAIN_TYPES:
-        return False
     return inspect.isawaitable(value) or inspect.isgenerator(value) or inspect.isasyncgen(value)

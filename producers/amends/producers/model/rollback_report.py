@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from amends.producers.model.effects import StatusView
 from amends.producers.model.error_messages import TURNED_PHASES
+from amends.schemas._record import Record
 from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.facts import PAUSED
 
 
-@dataclass(frozen=True, slots=True)
-class Story:
+class Story(Record):
     """A report of what a rollback did to a workflow's calls. `str(story)` is suitable for a prompt.
 
     Attributes:
@@ -40,8 +38,7 @@ class Story:
         return tuple(step for step in self.steps if step.is_open)
 
 
-@dataclass(frozen=True, slots=True)
-class WorkflowReport:
+class WorkflowReport(Record):
     """The state of a workflow, as `look_up` found it.
 
     Attributes:

@@ -40,7 +40,7 @@ class SavepointRef(NamedTuple):
 class _Savepoint:
     name: str
     place: LedgerPosition
-    counts: Counter[str] | None  # call counts at the savepoint; None if an earlier scope took it and it is unmatched
+    counts: dict[str, int] | None  # call counts at the savepoint; None if an earlier scope took it and it is unmatched
     written: tuple[int, str] = (0, "")  # the event's timestamp and BEHIND attribute, which identify duplicates
     is_matched: bool = False
 
@@ -50,7 +50,7 @@ class Savepoints:
 
     def __init__(self) -> None:
         self._taken: list[_Savepoint] = []
-        self._match_counts: Counter[str] = Counter()
+        self._match_counts: dict[str, int] = {}
         self._doubted: set[str] = set()  # the ledger may hold a later savepoint with one of these names
 
     def names(self, turns: tuple[EndedEpoch, ...], calls: Collection[int]) -> dict[str, SavepointRef]:
@@ -79,14 +79,14 @@ class Savepoints:
         if (name, place.epoch, written) not in known:
             self._taken.append(_Savepoint(name, place, None, written))
 
-    def meet(self, name: str, turns: tuple[EndedEpoch, ...], counts: Counter[str]) -> bool:
+    def meet(self, name: str, turns: tuple[EndedEpoch, ...], counts: dict[str, int]) -> bool:
         """Count a savepoint, and return whether an earlier scope already took it at this position."""
-        number = self._match_counts[name]
+        number = self._match_counts.get(name, 0)
         self._match_counts[name] = number + 1
         same = [s for s in self._remaining(turns) if s.name == name]
         if number >= len(same):
             return False
-        same[number].counts, same[number].is_matched = Counter(counts), True
+        same[number].counts, same[number].is_matched = dict(counts), True
         return True
 
     def ahead(self, turns: tuple[EndedEpoch, ...]) -> int:
@@ -99,12 +99,12 @@ class Savepoints:
         """Note that a savepoint may or may not have been written."""
         self._doubted.add(name)
 
-    def kept(self, name: str, place: LedgerPosition, counts: Counter[str]) -> None:
+    def kept(self, name: str, place: LedgerPosition, counts: dict[str, int]) -> None:
         """Note that a savepoint was written."""
         self._doubted.discard(name)
-        self._taken.append(_Savepoint(name, place, Counter(counts)))
+        self._taken.append(_Savepoint(name, place, dict(counts)))
 
-    def undone_to(self, turns: tuple[EndedEpoch, ...], started_offset: int, name: str) -> Counter[str] | None:
+    def undone_to(self, turns: tuple[EndedEpoch, ...], started_offset: int, name: str) -> dict[str, int] | None:
         """Drop the savepoints that were rolled back, and return the call counts at the last rollback's target.
 
         Returns None if this scope does not know those counts.
@@ -115,9 +115,9 @@ class Savepoints:
         self._taken = self._remaining(turns)
         self._match_counts = Counter(s.name for s in self._taken if s.counts is not None)
         if not turns or turns[-1].offset == started_offset:
-            return Counter()
+            return {}
         found = next((s for s in reversed(self._taken) if s.name == name or s.place.offset == turns[-1].offset), None)
-        return None if found is None or found.counts is None else Counter(found.counts)
+        return None if found is None or found.counts is None else dict(found.counts)
 
     def _remaining(self, turns: tuple[EndedEpoch, ...]) -> list[_Savepoint]:
         return [s for s in self._taken if not is_rolled_back((s.place,), turns)]

@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 _FLAGS = ("is_error", "isError")
+_STATUS = "status"
+_FIELDS = (*_FLAGS, _STATUS)
 _ABSENT = object()
 _NO_ERROR = frozenset({str, int, float, bool, bytes, list, tuple, type(None)})
 
@@ -19,14 +21,14 @@ def reported_error(value: object) -> str | None:
 
     As with an undeclared exception, the outcome of such a call is UNKNOWN.
     """
-    if type(value) in _NO_ERROR:
+    if type(value) in _NO_ERROR or (type(value) is dict and value.keys().isdisjoint(_FIELDS)):
         return None
     if isinstance(value, BaseException):
         return f"it returned a {type(value).__name__}"
     for flag in _FLAGS:
         if _field(value, flag) is True:
             return f"it returned {flag} = true"
-    status = _field(value, "status")
+    status = _field(value, _STATUS)
     if isinstance(status, str) and str.__str__(status).lower() == "error":
         return 'it returned status = "error"'
     return None

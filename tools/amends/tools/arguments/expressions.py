@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any, Final, cast
@@ -25,7 +24,7 @@ import jmespath
 from jmespath.exceptions import JMESPathError
 from jmespath.parser import ParsedResult
 
-from amends.schemas._fast_init import fast_init
+from amends.schemas._record import Record
 from amends.schemas.contract import COMPARE, Contract
 from amends.schemas.payload.codec import (
     Cut,
@@ -59,9 +58,7 @@ class Missing:
 MISSING: Final = Missing()
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Resolved:
+class Resolved(Record):
     """An undo's arguments, both decoded and as the bytes that are recorded."""
 
     arguments: dict[str, Any]
@@ -69,8 +66,7 @@ class Resolved:
     id_classes: tuple[tuple[str, str], ...] = ()  # (argument, class name) for those that came from id objects
 
 
-@dataclass(frozen=True, slots=True)
-class Unresolved:
+class Unresolved(Record):
     """The reason why an undo's arguments cannot be resolved. It contains no argument values."""
 
     reason: str
@@ -165,7 +161,7 @@ def needs_outcome(contract: Contract) -> bool:
     # A compare-and-restore undo needs only the before-image, which is recorded before the call.
     if contract.attributes.get(WHOLE_STEP) == "yes" and not contract.undo.arguments and contract.restores != COMPARE:
         return True
-    return any(needs_outcome_for(text) for text in contract.undo.arguments.values())
+    return any(map(needs_outcome_for, contract.undo.arguments.values()))
 
 
 @lru_cache(maxsize=10_000)
@@ -193,8 +189,8 @@ def resolve(
     root = {
         "input": searchable(input),
         "output": None if output is MISSING else searchable(output),
-        "captured": decoded_form(captured),
-        "external_resource_ids": dict(external_resource_ids or {}),
+        "captured": None if captured is None else decoded_form(captured),
+        "external_resource_ids": dict(external_resource_ids) if external_resource_ids else {},
     }
     arguments: dict[str, Any] = {}
     id_classes: tuple[tuple[str, str], ...] = ()
@@ -203,6 +199,9 @@ def resolve(
             value = search(text, root)
         except SEARCH_ERRORS as error:
             return Unresolved(f"{name} = {text} fails on the recorded data: {type(error).__name__}")
+        if type(value) in (str, int):  # the usual id needs none of the checks below
+            arguments[name] = value
+            continue
         if value is None and name in contract.undo.optional_arguments:
             continue
         if value is None:
@@ -212,7 +211,7 @@ def resolve(
         ):
             kinds = (_type_name(leaf) for leaf in leaves(value) if contains_not_kept(leaf))
             return Unresolved(f"{name} = {text} finds a value that was not kept in the ledger: {next(kinds)}")
-        if type(value) is not str and (id_class := id_class_in(value)) is not None:
+        if (id_class := id_class_in(value)) is not None:
             value, id_classes = decoded_form(value), (*id_classes, (name, id_class))
         arguments[name] = value
     data = encode_payload(arguments)

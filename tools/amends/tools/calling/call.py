@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from amends.schemas._fast_init import fast_init
+from amends.schemas._record import Record
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class CallOptions:
+class CallOptions(Record):
     """The options of a single call, as set with `options`."""
 
     timeout_ms: int | None = None  # The time limit for the call.
@@ -20,7 +18,6 @@ class CallOptions:
     approval_within_ms: int | None = None  # How long to wait for approval. None uses the settings.
 
 
-@dataclass(frozen=True, slots=True)
 class RequestOptions(CallOptions):
     """The options of an intercepted request."""
 

@@ -123,6 +123,10 @@ class Shape:
         """
         return {name: self._fit(name, value) for name, value in arguments.items()}
 
+    def fits_as_it_is(self, name: str, value: object) -> bool:
+        """Return whether `value` is a scalar of exactly its parameter's type, so that it needs no validation."""
+        return type(value) is self.hints.get(name) and type(value) in _SCALARS
+
     def result(self, payload: bytes | None) -> object:
         """Convert a recorded result to the annotated return type, for example a dict back to its model.
 
@@ -137,6 +141,8 @@ class Shape:
         return fitting[0] if len(fitting) == 1 else value
 
     def _fit(self, name: str, value: Any) -> Any:
+        if self.fits_as_it_is(name, value):
+            return value
         hint = self.hints.get(name, Any)
         adapter, value = _adapter(hint), for_handler(hint, value)
         if adapter is None:

@@ -14,7 +14,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
-from amends.schemas._fast_init import fast_init
 from amends.schemas.contract import (
     DECLARED,
     HAS_SECRETS,
@@ -37,6 +36,7 @@ from amends.tools.arguments.secrets import redact_secrets, revealed, secret_stri
 from amends.tools.arguments.unset_fields import encode_unset_fields
 from amends.tools.calling.call import NO_OPTIONS, NOTHING_UNRECORDED, CallOptions, Unrecorded
 from amends.tools.calling.dispatch import fresh_key, runner_for, secrets_here
+from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition import recording, validation
 from amends.tools.definition.handlers import Exceptions, Handler, is_one_of, qualified_name
 from amends.tools.definition.signature import AnyCallable, Shape
@@ -45,9 +45,7 @@ from amends.tools.errors import CannotResend, ContractError
 _SECRET_ROUNDS = 10_000  # about 3 ms, to slow down dictionary attacks on a recorded digest
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class BoundCall:
+class BoundCall(SelectiveRecord):
     """A tool call with its arguments bound, ready for a `Runner` to record and make."""
 
     tool: Tool
@@ -58,20 +56,22 @@ class BoundCall:
     invoke: Callable[[str], Any]
     """Calls the tool with the real arguments and the given idempotency key. Returns the tool's result, or an awaitable
     if the tool is asynchronous. Invoke it again with the same key only if the contract allows a re-send."""
-    secrets: tuple[str, ...] = field(default=(), repr=False)
+    secrets: tuple[str, ...] = ()
     """The strings that `redact` removes."""
     unrecorded: Unrecorded = NOTHING_UNRECORDED
     """Objects that distinguish this call from others with the same recorded arguments."""
     unset: str = ""
     """The unset fields of pydantic models among the arguments, encoded for a re-send."""
-    to_encrypt: Mapping[str, Any] | None = field(default=None, repr=False)
+    to_encrypt: Mapping[str, Any] | None = None
     """The secrets that the undo needs, by the name of its parameter."""
-    given: Mapping[str, Any] | None = field(default=None, repr=False)
+    given: Mapping[str, Any] | None = None
     """The live objects behind `arguments`, or None if they are plain data."""
-    injected: Mapping[str, Any] | None = field(default=None, repr=False)
+    injected: Mapping[str, Any] | None = None
     """The arguments that are passed on but not recorded, such as a framework's context."""
-    with_injected: Callable[[], BoundCall] | None = field(default=None, repr=False)
+    with_injected: Callable[[], BoundCall] | None = None
     """Returns the call as 0.2.0 recorded it, with the injected arguments among the others."""
+
+    _NOT_SHOWN = ("secrets", "to_encrypt", "given", "injected", "with_injected")
 
     def redact(self, text: str) -> str:
         """Return `text`, such as an exception message, with the call's secrets removed."""
@@ -290,28 +290,30 @@ class Tool:
         Raises:
             TypeError: The arguments do not match the function's signature, or include the idempotency key.
         """
-        key_name, function = self.shape.key_name, self.shape.function
+        shape = self.shape
+        key_name, function = shape.key_name, shape.function
         if key_name is not None and key_name in keywords:
             raise TypeError(
                 f"{self.name}: do not pass {key_name!r}; amends fills it in so that every attempt has the same key. To "
                 'control which calls count as the same call, use .options(call_id="...").'
             )
-        own = arguments[:1] if self.shape.self_name is not None else ()
-        given = self._plainly_bound(arguments[len(own) :], keywords)
+        own, arguments = ((), arguments) if shape.self_name is None else (arguments[:1], arguments[1:])
+        named: dict[str, Any]
+        given = self._plainly_bound(arguments, keywords)
         if given is not None:
-            positional, named = tuple(given.values()), dict[str, Any]()
+            positional, named = tuple(given.values()), {}
         else:
-            given, positional, named = self._bound_by_inspect(arguments[len(own) :], keywords)
-        if self.shape.calling.wrapped:
-            positional, named = arguments[len(own) :], keywords
+            given, positional, named = self._bound_by_inspect(arguments, keywords)
+        if shape.calling.wrapped:
+            positional, named = arguments, keywords
 
         def invoke(key: str) -> Any:
             filled = named if key_name is None else {**named, key_name: key}
             return function(*own, *positional, **filled)
 
-        if not recording.has_injected(self.shape, given):
+        if not recording.has_injected(shape, given):
             return self._record(own, given, given, options, invoke)
-        kept, injected = recording.split_injected(self.shape, given, self._input_reads())
+        kept, injected = recording.split_injected(shape, given, self._input_reads())
         call = self._record(own, kept, given, options, invoke)
         if not injected:
             return call
@@ -350,11 +352,13 @@ class Tool:
     ) -> BoundCall:
         """Return the call that records `given`. Secrets are redacted from errors if they are anywhere in `passed`."""
         if not self.shape.secrets and not self.shape.masking:
+            if is_plain(given):
+                recorded = snapshot(given)
+                unrecorded = _find_unrecorded(own, given, recorded, options) if own else NOTHING_UNRECORDED
+                return BoundCall(self, recorded, options, invoke, (), unrecorded)
             recorded = {name: snapshot(value) for name, value in given.items()}
-            live = None if is_plain(given) else given
-            unset = "" if live is None else encode_unset_fields(given)
             unrecorded = _find_unrecorded(own, given, recorded, options)
-            return BoundCall(self, recorded, options, invoke, (), unrecorded, unset, None, live)
+            return BoundCall(self, recorded, options, invoke, (), unrecorded, encode_unset_fields(given), None, given)
         hidden = {name: given[name] for name in self.shape.secrets if name in given}
         shown = {name: self._secret(name, hidden[name]) if name in hidden else v for name, v in given.items()}
         recorded = {name: snapshot(value) for name, value in shown.items()}  # the tool may mutate its arguments
@@ -379,11 +383,13 @@ class Tool:
         if defaults is None or len(arguments) > len(defaults):
             return None
         given = dict(zip(defaults, arguments, strict=False))
+        if not keywords and len(given) == len(defaults):
+            return given
         if keywords:
             if not keywords.keys() <= defaults.keys() or not given.keys().isdisjoint(keywords):
                 return None
             given = {name: given[name] if name in given else keywords.get(name, of) for name, of in defaults.items()}
-        elif len(given) < len(defaults):
+        else:
             given = {**defaults, **given}
         missing = inspect.Parameter.empty
         return None if any(value is missing for value in given.values()) else given

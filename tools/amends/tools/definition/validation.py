@@ -340,9 +340,10 @@ def check_argument_types(tool: ToolDeclaration, found: Resolved) -> Resolved | U
                 f"with {id_class} or str"
             )
     for name, value in found.arguments.items():
+        if isinstance(value, SecretDigest) or shape.fits_as_it_is(name, value):
+            continue
         try:
-            if not isinstance(value, SecretDigest):
-                shape.fit({name: value})
+            shape.fit({name: value})
         except ArgumentsDoNotFit as error:
             return Unresolved(f"{name} = {texts[name]} has the wrong type: {error.message}")
     return found
