@@ -15,13 +15,16 @@ from typing import Any
 import confluent_kafka
 import confluent_kafka.admin
 
+from amends.kafka.client.scheduling import without_preemption
+
 
 class Producer(confluent_kafka.Producer):
     """A producer that is never destroyed in a forked child."""
 
     def __init__(self, options: dict[str, Any], **more: Any) -> None:
         _require_token(options)
-        super().__init__(options, **more)
+        with without_preemption():
+            super().__init__(options, **more)
         _HANDLES.add(self)
 
 
@@ -30,7 +33,8 @@ class Consumer(confluent_kafka.Consumer):
 
     def __init__(self, options: dict[str, Any], **more: Any) -> None:
         _require_token(options)
-        super().__init__(options, **more)
+        with without_preemption():
+            super().__init__(options, **more)
         _HANDLES.add(self)
 
 
