@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from amends.schemas._fast_init import fast_init
+from amends.schemas import _record
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
@@ -49,9 +48,7 @@ class Writable(Protocol):
     def headers(self) -> Headers: ...
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Outgoing:
+class Outgoing(_record.Record):
     """A record to write.
 
     If `partition` is None, it is derived from the key with murmur2. A `value` of None is a tombstone.
@@ -139,9 +136,7 @@ def record_from_message(message: Message) -> Record:
     return Record(topic, partition, offset, message.timestamp()[1], message.key(), message.value(), message)
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Batch:
+class Batch(_record.Record):
     """The result of one poll.
 
     Attributes:
@@ -154,8 +149,7 @@ class Batch:
     ends: dict[TopicPartition, int]
 
 
-@dataclass(frozen=True, slots=True)
-class EndObserved:
+class EndObserved(_record.Record):
     """A partition's end offset and the time at which it was requested.
 
     `offset` was the partition's next offset at some moment at or after `observed_at_ms`, which is read from this

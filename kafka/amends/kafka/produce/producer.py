@@ -17,7 +17,8 @@ import os
 import threading
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 from confluent_kafka import KafkaError, KafkaException, Message
 
@@ -82,21 +83,14 @@ class DeliveryWaiter:
 Pending = tuple[DeliveryWaiter, Ack | WriteError]
 
 
-class _Delivery:
-    """The delivery callback of one in-flight record."""
+class _Undecided(NamedTuple):
+    """A failed record that waits for a statistics report to show whether it was sent."""
 
-    __slots__ = ("answer", "client", "requests_before")
-
-    def __init__(self, client: ProducerClient, answer: DeliveryWaiter, requests_before: Requests) -> None:
-        self.client = client
-        self.answer = answer
-        self.requests_before = requests_before
-
-    def __call__(self, error: KafkaError | None, message: Message) -> None:
-        if error is None:
-            self.client.done.append((self.answer, self.client.places.answer(message)))
-        else:
-            self.client.failed(self, error, message)
+    waiter: DeliveryWaiter
+    requests_before: Requests
+    error: KafkaError
+    description: str
+    failed_at: float
 
 
 class OffsetValidator:
@@ -136,11 +130,12 @@ class ProducerClient:
     def __init__(self, settings: KafkaSettings, *, deadline_ms: int, queue_max: int, gather_ms: int = 0) -> None:
         self.pid = os.getpid()
         self.broken = False
-        self.done: list[Pending] = []
-        self.places = OffsetValidator()
+        self._done: list[Pending] = []
+        self._offsets = OffsetValidator()
         self._requests: Requests = {}
-        self._undecided: list[tuple[_Delivery, KafkaError, str, float]] = []
-        self._answered = threading.Condition()
+        self._undecided: list[_Undecided] = []
+        self._lock = threading.Lock()
+        self._answered = threading.Condition(self._lock)
         self._open = 0
         self._gather_s = gather_ms / 1000
         self._hurry = threading.Event()
@@ -171,8 +166,7 @@ class ProducerClient:
         answer: DeliveryWaiter,
     ) -> NotWritten | None:
         """Queue a record. Return the error if that fails; otherwise return None, and `answer` gets the result."""
-        delivery = _Delivery(self, answer, self._requests)
-        with self._answered:
+        with self._lock:
             if self._ending:
                 return NotWritten("this client is closing", code=ENDED)
             self._open += 1
@@ -182,7 +176,7 @@ class ProducerClient:
                 value,
                 key,
                 -1 if partition is None else partition,
-                on_delivery=delivery,
+                partial(self._on_delivery, answer, self._requests),
                 headers=headers if type(headers) is list else list(headers),
             )
         except BufferError:
@@ -229,7 +223,15 @@ class ProducerClient:
         self._thread.join()
         self._producer.close()
 
-    def failed(self, delivery: _Delivery, error: KafkaError, message: Message) -> None:
+    def _on_delivery(
+        self, waiter: DeliveryWaiter, before: Requests, error: KafkaError | None, message: Message
+    ) -> None:
+        if error is None:
+            self._done.append((waiter, self._offsets.answer(message)))
+        else:
+            self._on_failure(waiter, before, error, message)
+
+    def _on_failure(self, waiter: DeliveryWaiter, before: Requests, error: KafkaError, message: Message) -> None:
         """Classify a failed delivery, or hold it until a statistics report shows whether it was sent."""
         code = error.code()
         # If the brokers reject the client, the record's own error does not say so. Add the authentication error.
@@ -239,11 +241,11 @@ class ProducerClient:
             auth_failure_tracker.observe(error)
         self.broken = self.broken or error.fatal() or code in REPLACED
         if code in PERMANENT_ERRORS:
-            self.done.append((delivery.answer, NotWritten(description, code=error.name())))
+            self._done.append((waiter, NotWritten(description, code=error.name())))
         elif code in LOCAL and not self._stop:
-            self._undecided.append((delivery, error, description, time.monotonic()))
+            self._undecided.append(_Undecided(waiter, before, error, description, time.monotonic()))
         else:
-            self.done.append((delivery.answer, MaybeWritten(description, code=error.name())))
+            self._done.append((waiter, MaybeWritten(description, code=error.name())))
 
     def _run(self) -> None:
         producer = self._producer
@@ -256,7 +258,7 @@ class ProducerClient:
                 logger.error("the publisher's Kafka client failed and will be replaced: %s", error.args[0].str())
             if self._undecided:
                 self._give_up_on_reports(time.monotonic() - self._report_wait_s)
-            if self.done:
+            if self._done:
                 self._deliver_results()
                 if self._gather_s:
                     self._hurry.wait(self._gather_s)
@@ -264,7 +266,7 @@ class ProducerClient:
         self._deliver_results()
 
     def _deliver_results(self) -> None:
-        done, self.done = self.done, []
+        done, self._done = self._done, []
         by_loop: dict[Any, list[Pending]] = {}
         for pending in done:
             answer = pending[0]
@@ -277,7 +279,7 @@ class ProducerClient:
         self._mark_finished(len(done))
 
     def _mark_finished(self, count: int) -> None:
-        with self._answered:
+        with self._lock:
             self._open -= count
             if self._open == 0:
                 self._answered.notify_all()
@@ -288,27 +290,28 @@ class ProducerClient:
         # librdkafka's timestamp is the monotonic clock in microseconds. On a platform where it is not, no report
         # matches and the result is MaybeWritten.
         made_at = statistics["ts"] / 1_000_000
-        still: list[tuple[_Delivery, KafkaError, str, float]] = []
-        for delivery, error, description, failed_at in self._undecided:
-            if not failed_at < made_at <= time.monotonic():
-                still.append((delivery, error, description, failed_at))
-            elif _nothing_sent(delivery.requests_before, requests):
-                self.done.append((delivery.answer, NotWritten(f"{description}; it was never sent", code=error.name())))
+        still: list[_Undecided] = []
+        for failed in self._undecided:
+            if not failed.failed_at < made_at <= time.monotonic():
+                still.append(failed)
+            elif _nothing_sent(failed.requests_before, requests):
+                never_sent = NotWritten(f"{failed.description}; it was never sent", code=failed.error.name())
+                self._done.append((failed.waiter, never_sent))
             else:
-                self._fail_as_maybe_written(delivery, error, description)
+                self._fail_as_maybe_written(failed)
         self._undecided = still
         self._requests = requests
 
     def _give_up_on_reports(self, failed_before: float) -> None:
-        late = [undecided for undecided in self._undecided if undecided[3] <= failed_before]
-        self._undecided = [undecided for undecided in self._undecided if undecided[3] > failed_before]
-        for delivery, error, description, _ in late:
-            self._fail_as_maybe_written(delivery, error, description)
+        late = [failed for failed in self._undecided if failed.failed_at <= failed_before]
+        self._undecided = [failed for failed in self._undecided if failed.failed_at > failed_before]
+        for failed in late:
+            self._fail_as_maybe_written(failed)
 
-    def _fail_as_maybe_written(self, delivery: _Delivery, error: KafkaError, description: str) -> None:
+    def _fail_as_maybe_written(self, failed: _Undecided) -> None:
         # After a broker loses its state, a client that has already sent records can wait forever, so replace it.
         self.broken = True
-        self.done.append((delivery.answer, MaybeWritten(description, code=error.name())))
+        self._done.append((failed.waiter, MaybeWritten(failed.description, code=failed.error.name())))
 
     def _error(self, error: KafkaError) -> None:
         auth_failure_tracker.observe(error)
