@@ -16,6 +16,7 @@ from tests.docs.asyncapi_schemas import build_schemas, summary
 from amends.schemas import keys
 from amends.schemas.commands import Command
 from amends.schemas.facts import Fact
+from amends.schemas.rules.status_shards import GUEST, STATUS_SHARD
 from amends.schemas.serialization.codec import ON_TOPICS, fingerprint_of, schema_of
 from amends.schemas.serialization.headers import CONTENT_TYPE
 from amends.schemas.serialization.registry_framing import SCHEMA_HEADER
@@ -63,6 +64,13 @@ CHANNELS = {
         ["WorkflowEcho", "Eviction"],
         "The status of each workflow, on the same partition number as its events.",
     ),
+    "status": (
+        TOPICS.status,
+        ["WorkflowEcho"],
+        f"Optional copies of status records. Each partition is a shard. A workflow's STARTED with the attribute "
+        f"`{STATUS_SHARD}` subscribes that shard. A copy with the header `{GUEST}` promises no further ones; read the "
+        "workflows topic then, or if no copy arrives.",
+    ),
     "undo": (
         TOPICS.undo("{lane}"),
         COMMANDS,
@@ -83,11 +91,12 @@ SEND, RECEIVE = "send", "receive"
 OPERATIONS = [
     ("producer", SEND, "ledger", ["WorkflowEvent", "StepEvent"]),
     ("producer", RECEIVE, "workflows", None),
+    ("producer", RECEIVE, "status", None),
     ("producer", RECEIVE, "ledger", None),
     ("callbackEndpoint", SEND, "ledger", ["UndoEvent", "Resolution"]),
     ("processor", RECEIVE, "ledger", None),
     ("processor", SEND, "ledger", ["WorkflowEvent", "Timeout", "Carry"]),
-    *(("processor", SEND, name, None) for name in ("workflows", "undo", "incidents")),
+    *(("processor", SEND, name, None) for name in ("workflows", "status", "undo", "incidents")),
     *(("processor", SEND, name, None) for name in ("ledgerDeadLetters", "changelog")),
     ("processor", SEND, "undoDeadLetters", ["DeadLetter"]),
     ("processor", RECEIVE, "changelog", None),
@@ -147,7 +156,8 @@ def build_document() -> dict[str, Any]:
 
 
 def _channel(address: str, messages: list[str], description: str) -> dict[str, Any]:
-    (settings,) = (topic.settings for topic in TOPICS.specifications() if topic.name == address)
+    topics = (*TOPICS.specifications(), TOPICS.status_specification())
+    (settings,) = (topic.settings for topic in topics if topic.name == address)
     configuration: dict[str, Any] = {name: text if text.isalpha() else int(text) for name, text in settings.items()}
     configuration["cleanup.policy"] = [settings["cleanup.policy"]]
     lane = {"parameters": {"lane": {"description": "One of `AMENDS_KAFKA__LANES`."}}} if "{lane}" in address else {}

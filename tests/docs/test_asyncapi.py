@@ -98,7 +98,7 @@ def test_the_headers_of_an_unreadable_record_are_documented():
 
 
 def test_every_topic_and_message_has_a_channel():
-    assert set(ADDRESSES.values()) == {topic.name for topic in SETTINGS.topics.specifications()}
+    assert set(ADDRESSES.values()) == {SETTINGS.topics.status, *(t.name for t in SETTINGS.topics.specifications())}
     assert {name for channel in API["channels"].values() for name in channel["messages"]} == set(MESSAGES)
 
 

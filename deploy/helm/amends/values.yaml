@@ -23,6 +23,8 @@ kafka:
   deadLetterPrefix: dlq.
   # Cannot be changed once the topics exist, because workflows would move to other partitions.
   partitions: 8
+  # The partition count of a new status topic. Each agent process reads one. null: four times `partitions`; 0: no topic.
+  statusShards: null
   replicationFactor: 3
   ledgerRetentionMs: 2592000000
   # read: check the topics' configuration at startup. trust: check only that they exist, with the right partition count.

@@ -14,12 +14,13 @@ from amends.kafka.config.loader import load_settings
 from amends.kafka.config.secret_files import is_secret
 from amends.kafka.config.section import Section, milliseconds
 from amends.kafka.errors import SettingsMisfit
+from amends.schemas.rules.status_shards import SHARDS_MAX
 from amends.schemas.serialization.released_schemas import released_versions
-from amends.schemas.topics import DAY_MS, Topics
+from amends.schemas.topics import DAY_MS, HOUR_MS, Topics
 
 __all__ = ["KafkaSettings", "load_settings"]
 
-HOUR_MS = 3_600_000
+SHARDS_PER_PARTITION = 4
 
 Name = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]+$", max_length=100)]
 
@@ -38,6 +39,8 @@ class KafkaSettings(Section):
         dead_letter_prefix: The prefix added to a topic's name to form the name of its dead-letter topic.
         lanes: The names of all undo lanes.
         partitions: The partition count of all co-partitioned topics. It cannot be changed in place.
+        status_shards: The partition count of a new status topic, by default four times `partitions`. Each agent process
+            reads one of these shards instead of all status records. With 0, the topic is neither created nor used.
         replication_factor: The replication factor of new topics, and the minimum accepted for existing ones.
         ledger_retention_ms: The retention of a new ledger, and the minimum accepted for an existing one. Use at least
             twice the duration of the longest workflow, and at least one hour.
@@ -58,6 +61,7 @@ class KafkaSettings(Section):
     dead_letter_prefix: Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]+$")] = "dlq."
     lanes: tuple[Name, ...] = ("default",)
     partitions: PositiveInt = 8
+    status_shards: Annotated[int, Field(ge=0, le=SHARDS_MAX)] | None = None
     replication_factor: PositiveInt = 3
     ledger_retention_ms: Annotated[int, Field(ge=HOUR_MS)] = 30 * DAY_MS
     topic_check: Literal["read", "trust"] = "read"
@@ -114,6 +118,17 @@ class KafkaSettings(Section):
     def topics(self) -> Topics:
         """The topic and consumer group names that follow from these settings."""
         return Topics(prefix=self.topic_prefix, dead_letter_prefix=self.dead_letter_prefix, lanes=self.lanes)
+
+    @property
+    def wanted_shards(self) -> int:
+        """The partition count of a new status topic, or 0 if that topic is not used."""
+        if self.embedded:
+            return 0
+        return (
+            min(SHARDS_PER_PARTITION * self.partitions, SHARDS_MAX)
+            if self.status_shards is None
+            else self.status_shards
+        )
 
     def shown(self) -> dict[str, object]:
         """Return the settings for display, with secrets masked."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-DAY_MS = 86_400_000
+HOUR_MS = 3_600_000
+DAY_MS = 24 * HOUR_MS
 COMPACTION_LAG_MS = DAY_MS
 """How long a changelog record is safe from compaction, even if a newer record has the same key."""
 TRANSACTIONS, FAUST = "transactions", "faust"
@@ -31,9 +32,10 @@ class Topics:
     ledger: str = field(init=False, repr=False)
     workflows: str = field(init=False, repr=False)
     incidents: str = field(init=False, repr=False)
+    status: str = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
-        for name in ("ledger", "workflows", "incidents"):  # precomputed, because every record needs them
+        for name in ("ledger", "workflows", "incidents", "status"):  # precomputed, because every record needs them
             object.__setattr__(self, name, f"{self.prefix}.{name}")
 
     @property
@@ -60,6 +62,17 @@ class Topics:
 
     def undo_dead_letters(self, lane: str) -> str:
         return f"{self.dead_letter_prefix}{self.undo(lane)}"
+
+    def status_specification(self) -> TopicSpecification:
+        """Return the optional topic whose partitions are the status shards."""
+        hour = str(HOUR_MS)
+        settings = {
+            "cleanup.policy": "delete",
+            "retention.ms": hour,
+            "segment.ms": hour,
+            "max.message.bytes": "1048588",
+        }
+        return TopicSpecification(self.status, settings, co_partitioned=False)
 
     def specifications(
         self, *, ledger_retention_ms: int = 30 * DAY_MS, engine: str = TRANSACTIONS

@@ -16,6 +16,7 @@ from amends.console.views.decision_outcomes import RunState, is_operator_decisio
 from amends.console.views.replay import Gaps, StoredRecord, WorkflowReplay, parse_event
 from amends.console.views.run_detail import find_next_retry_ms
 from amends.kafka.records import Record
+from amends.processors.aggregate.status_shards import resuming_agents
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
@@ -194,7 +195,7 @@ class LedgerWriter:
         state = (header.phase.value, _is_open(workflow), header.is_vacant, header.agent_id, tenant)
         progress = (header.started_at_ms, change.at_ms, len(workflow.steps), json.dumps(tools[:TOOLS_LISTED]))
         execute(sql, (sort, *position, *state, *progress, header.rollback_reason))
-        agents = [header.agent_id, *(agent for agent, _ in header.resumptions)]
+        agents = [header.agent_id, *(agent for agent, _ in resuming_agents(header))]
         terms = {*change.terms, ("tenant", tenant), *(("agent", a) for a in agents), *(("tool", t) for t in tools)}
         self._connection.executemany(
             "INSERT OR IGNORE INTO terms VALUES (?, ?, ?)",

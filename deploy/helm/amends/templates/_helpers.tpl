@@ -82,6 +82,10 @@ component's overrides: options, secretOptions and tlsExistingSecret. */}}
   value: {{ include "amends.lanes" .root | quote }}
 - name: AMENDS_KAFKA__PARTITIONS
   value: {{ $kafka.partitions | int64 | quote }}
+{{- if not (kindIs "invalid" $kafka.statusShards) }}
+- name: AMENDS_KAFKA__STATUS_SHARDS
+  value: {{ $kafka.statusShards | int64 | quote }}
+{{- end }}
 - name: AMENDS_KAFKA__REPLICATION_FACTOR
   value: {{ $kafka.replicationFactor | int64 | quote }}
 - name: AMENDS_KAFKA__LEDGER_RETENTION_MS

@@ -46,7 +46,7 @@ def missing_acl_error(what: str, cause: KafkaError, how: str = ACL_HINT) -> Acce
 
 
 def require_acls(admin: AdminClient, rights: Sequence[Acl], how: str = ACL_HINT) -> None:
-    """Check that the brokers grant every topic ACL in `rights`.
+    """Check that the brokers grant every topic ACL in `rights` that is not optional.
 
     A topic whose permissions the broker does not report is skipped. So are groups, because a cluster that has never had
     one takes seconds to answer, and transactional ids, for which Kafka reports nothing. A component uses both as soon
@@ -55,7 +55,7 @@ def require_acls(admin: AdminClient, rights: Sequence[Acl], how: str = ACL_HINT)
     Raises:
         AccessRefused: ACLs are missing. The message lists all of them.
     """
-    topics = [right for right in rights if right.resource is Resource.TOPIC]
+    topics = [right for right in rights if right.resource is Resource.TOPIC and not right.optional]
     response: Mapping[str, Future[Any]] = admin.describe_topics(
         TopicCollection([right.name for right in topics]), include_authorized_operations=True, request_timeout=ANSWER_S
     )

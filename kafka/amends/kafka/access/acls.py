@@ -48,12 +48,16 @@ class Operation(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Acl:
-    """The operations allowed on one resource or, if `prefixed`, on every resource whose name starts with `name`."""
+    """The operations allowed on one resource or, if `prefixed`, on every resource whose name starts with `name`.
+
+    A component works without an `optional` ACL, but less efficiently.
+    """
 
     resource: Resource
     name: str
     operations: tuple[Operation, ...]
     prefixed: bool = False
+    optional: bool = False
 
 
 READS = (Operation.READ,)
@@ -95,7 +99,8 @@ def required_acls(
         case AclRole.DECISIONS:
             return *_console(settings, engine), decision_acl(settings)
         case AclRole.TOPICS:
-            return tuple(_topic(t.name, *CREATES) for t in settings.topics.specifications(engine=engine))
+            required = (_topic(t.name, *CREATES) for t in settings.topics.specifications(engine=engine))
+            return *required, *_status(settings, Operation.CREATE, Operation.DESCRIBE)
         case AclRole.WEB_CONSOLE:
             return _web_console(settings, application_id)
 
@@ -118,7 +123,7 @@ def engine_change_acls(
 
 def _agents(settings: KafkaSettings) -> tuple[Acl, ...]:
     topics = settings.topics
-    return _topic(topics.ledger, *BOTH), _topic(topics.workflows, *READS)
+    return _topic(topics.ledger, *BOTH), _topic(topics.workflows, *READS), *_status(settings, *READS)
 
 
 def _processor(settings: KafkaSettings, application_id: str, engine: str) -> tuple[Acl, ...]:
@@ -133,6 +138,7 @@ def _processor(settings: KafkaSettings, application_id: str, engine: str) -> tup
         # At startup, a processor checks which engine last processed the ledger.
         *(_topic(topics.changelog(other), Operation.DESCRIBE) for other in (TRANSACTIONS, FAUST) if other != engine),
         *(_topic(name, *CHECKS_AND_WRITES) for name in written),
+        *_status(settings, *WRITES),
         Acl(Resource.GROUP, application_id, READS),
         *(transactional if engine == TRANSACTIONS else ()),
     )
@@ -164,10 +170,11 @@ def _console(settings: KafkaSettings, engine: str) -> tuple[Acl, ...]:
     topics = settings.topics
     only_checked = {topics.changelog(), topics.changelog(engine), topics.pages, *map(topics.undo, settings.lanes)}
     checks = (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS)
-    return tuple(
+    required = (
         _topic(topic.name, *(checks if topic.name in only_checked else CHECKS_AND_READS))
         for topic in topics.specifications(engine=engine)
     )
+    return *required, *_status(settings, *DESCRIBES)
 
 
 def _web_console(settings: KafkaSettings, application_id: str) -> tuple[Acl, ...]:
@@ -189,6 +196,11 @@ def _web_console(settings: KafkaSettings, application_id: str) -> tuple[Acl, ...
 
 def _topic(name: str, *operations: Operation) -> Acl:
     return Acl(Resource.TOPIC, name, operations)
+
+
+def _status(settings: KafkaSettings, *operations: Operation) -> tuple[Acl, ...]:
+    """Return the ACL on the status topic, unless the settings turn that topic off."""
+    return (Acl(Resource.TOPIC, settings.topics.status, operations, optional=True),) if settings.wanted_shards else ()
 
 
 def checked_topics(rights: Sequence[Acl]) -> frozenset[str]:

@@ -19,6 +19,7 @@ from amends.kafka.access.acl_check import ACL_ERRORS, missing_acl_error, require
 from amends.kafka.access.acls import Acl, Operation, checked_topics
 from amends.kafka.access.connection_check import ConnectionCheck
 from amends.kafka.access.topic_prefixes import explain_unknown_prefix
+from amends.kafka.admin.status_shards import missing_status_topic
 from amends.kafka.admin.topic_config import compare_config, omissions, required
 from amends.kafka.consume.base import TRANSIENT_ERRORS
 from amends.kafka.errors import ReadTimedOut, TopicsWrong
@@ -43,7 +44,7 @@ class TopicsReport:
     Attributes:
         problems: One message per problem, including what to change.
         not_judged: The checks that were skipped, because the broker does not report the values or `topic_check` is
-            `trust`.
+            `trust`, and a note if the optional status topic is missing.
         prefix_hint: If the topics exist only under other prefixes, a message that names those.
     """
 
@@ -56,7 +57,7 @@ def create_topics(settings: KafkaSettings, engine: str = TRANSACTIONS) -> list[s
     """Create the missing topics and return their names.
 
     Existing topics are neither changed nor checked; use `check_topics` for that. If the broker forbids a setting, the
-    topic is created without it, and a warning is logged.
+    topic is created without it, and a warning is logged. A refusal of the optional status topic is only logged too.
 
     Args:
         engine: The engine that the processors use.
@@ -68,8 +69,9 @@ def create_topics(settings: KafkaSettings, engine: str = TRANSACTIONS) -> list[s
     """
     connection = ConnectionCheck(settings)
     admin, present = connection.admin, connection.topics()
-    new = [topic for topic in expected_topics(settings, engine) if topic.name not in present]
-    created, refused = [], []
+    optional = [settings.topics.status_specification()] if settings.wanted_shards else []
+    new = [topic for topic in (*expected_topics(settings, engine), *optional) if topic.name not in present]
+    created, refused = [], {}
     for topic, cause in zip(new, _create(admin, [_new_topic(settings, topic) for topic in new]), strict=True):
         if cause is not None and cause.code() in FORBIDDEN_SETTING:
             cause = _create_with_fewer_settings(admin, settings, topic, cause)
@@ -77,10 +79,12 @@ def create_topics(settings: KafkaSettings, engine: str = TRANSACTIONS) -> list[s
             created.append(topic.name)
         # A topic that another process has just created is treated like any other existing topic.
         elif cause.code() != KafkaError.TOPIC_ALREADY_EXISTS:
-            refused.append(f"topic {topic.name} could not be created: {_explain_create_error(cause, settings)}")
-    if refused:
-        raise TopicsWrong(refused)
-    _wait_for_leaders(connection, [topic.name for topic in new])
+            refused[topic.name] = f"topic {topic.name} could not be created: {_explain_create_error(cause, settings)}"
+    if required_refused := [why for name, why in refused.items() if name != settings.topics.status]:
+        raise TopicsWrong(required_refused)
+    for why in refused.values():
+        logger.warning("the optional %s", why)
+    _wait_for_leaders(connection, [topic.name for topic in new if topic.name not in refused])
     return created
 
 
@@ -235,10 +239,11 @@ def _examine(
     if embedded:
         names = "cleanup policy, retention, timestamp type and size limits"
         return TopicsReport(problems, [f"not checked, because the embedded broker does not report them: {names}"], hint)
+    lacks_shards = only is None and not problems and settings.wanted_shards and settings.topics.status not in found
+    notes = [missing_status_topic(settings)] if lacks_shards else []
     if settings.topic_check == "trust":
-        return TopicsReport(
-            problems, [f"not checked, because of {TRUST}: topic configuration and replica counts"], hint
-        )
+        skipped = f"not checked, because of {TRUST}: topic configuration and replica counts"
+        return TopicsReport(problems, [skipped, *notes], hint)
     present = [topic for topic in topics if topic.name in found]
     entries = _describe_configs(admin, [topic.name for topic in present])
     unread: dict[str, list[str]] = {}
@@ -257,7 +262,7 @@ def _examine(
         "skips the check"
         for requirement, where in unread.items()
     ]
-    return TopicsReport(problems, not_judged, hint)
+    return TopicsReport(problems, not_judged + notes, hint)
 
 
 def expected_topics(settings: KafkaSettings, engine: str = TRANSACTIONS) -> tuple[TopicSpecification, ...]:
@@ -277,7 +282,7 @@ def expected_topic_config(settings: KafkaSettings, topic: TopicSpecification) ->
 def _new_topic(settings: KafkaSettings, topic: TopicSpecification, omitted: Sequence[str] = ()) -> NewTopic:
     return NewTopic(
         topic.name,
-        num_partitions=settings.partitions,
+        num_partitions=settings.wanted_shards if topic.name == settings.topics.status else settings.partitions,
         replication_factor=settings.replication_factor,
         config={name: value for name, value in expected_topic_config(settings, topic).items() if name not in omitted},
     )

@@ -11,11 +11,21 @@ from typing import NamedTuple
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord, OutputRecord
-from amends.processors.model.state import CLOSED_PHASES, DRAFT, NOWHERE, ParentRequest, Step, StoredIncident, UndoState
+from amends.processors.model.state import (
+    CLOSED_PHASES,
+    DRAFT,
+    NOWHERE,
+    ParentLink,
+    ParentRequest,
+    Step,
+    StoredIncident,
+    UndoState,
+)
 from amends.processors.model.step_notes import amount_attributes
 from amends.processors.model.step_queries import undo_arguments_for
 from amends.processors.output import summaries
 from amends.processors.output.status import StatusSignature, build_status_record, status_signature
+from amends.processors.output.status_routes import route_status
 from amends.processors.planning.compensation_plan import Plan, entry, probe_name
 from amends.processors.steps.undo_attempts import ABANDONED_KINDS
 from amends.processors.transitions import approvals, child_side, parent_side, two_person_rule
@@ -115,7 +125,8 @@ class Outbox:
         self._publish_status(workflow, sent, now_ms)
         if workflow.with_incidents or workflow.header.incidents:
             self._incidents(workflow, sent, now_ms)
-        self._answers(workflow, sent, now_ms)
+        if workflow.header.family is not None:
+            self._answers(workflow, workflow.header.family, sent, now_ms)
         wake_ms = None if made is None else self._commands(workflow, sent, made, now_ms)
         if workflow.header.phase in CLOSED_PHASES and (made is None or not made.commands):
             sent.commands.clear()
@@ -142,7 +153,10 @@ class Outbox:
             return  # only the newest run of an id publishes its status
         sent.echo = said
         status = build_status_record(workflow, now_ms)
-        self._send(self.config.topics.workflows, status, header.workflow_id, now_ms)
+        record = self._build(self.config.topics.workflows, status, header.workflow_id, now_ms, self.partition)
+        self._emissions += route_status(workflow, record, self.config)
+        if workflow.guest_shards and not status.open_undos:  # a query may be waiting for the end of the rollback
+            workflow.guest_shards = frozenset()
 
     # --- incidents and dead letters ---------------------------------------------------------------------------------
 
@@ -287,7 +301,8 @@ class Outbox:
             self._lane_missing(workflow, command.lane, IncidentState.OPEN, now_ms)
             sent.commands[name] = now_ms + self.config.lane_again_ms
             return now_ms + self.config.lane_again_ms
-        self._lane_missing(workflow, command.lane, IncidentState.CLOSED, now_ms)
+        if self.lanes_missing:
+            self._lane_missing(workflow, command.lane, IncidentState.CLOSED, now_ms)
         again_ms = now_ms + self.config.command_repeat_ms
         if isinstance(command, UndoCommand):
             for member in command.entries:
@@ -312,11 +327,8 @@ class Outbox:
         self._send(self.config.topics.ledger, request, request.workflow_id, now_ms, None)
         return again_ms
 
-    def _answers(self, workflow: Workflow, sent: SentRecords, now_ms: int) -> None:
+    def _answers(self, workflow: Workflow, family: ParentLink, sent: SentRecords, now_ms: int) -> None:
         """Answer the parent once for each repeat of its request, and whenever the answer changes."""
-        family = workflow.header.family
-        if family is None:
-            return
         for ask in family.asks:
             if ask.answer and sent.asks.get(ask.announced) != ask:
                 sent.asks[ask.announced] = ask
@@ -410,7 +422,7 @@ class Outbox:
         # The id is derived from the content, because processors can share a source and have no randomness.
         event_id = f"{self.partition}-{now_ms}-{digest(value)[:24]}"
         cloud = headers_of(record, source=self.config.source, event_id=event_id, time_ms=now_ms)
-        return OutputRecord(topic, key.encode(), value, partition, (*cloud, *headers))
+        return OutputRecord(topic, key.encode(), value, partition, [*cloud, *headers] if headers else cloud)
 
 
 def command_name(command: Command) -> tuple[object, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from amends.processors.aggregate.status_shards import resuming_agents
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import NOWHERE, UNDO_DEAD, Step
 from amends.processors.output import summaries
@@ -27,10 +28,10 @@ def status_signature(workflow: Workflow) -> StatusSignature:
     The progress of undos is included only if the phase does not show it: after a rollback to a savepoint, or while an
     incident keeps the workflow open.
     """
-    header = workflow.header
+    header, is_rolled_back = workflow.header, workflow.is_rolled_back
     incidents_open = len(workflow.list_open_incidents()) if workflow.with_incidents or header.incidents else 0
     dead, unwinding = 0, False
-    if header.rollbacks and (incidents_open or not workflow.is_rolled_back):
+    if header.rollbacks and (incidents_open or not is_rolled_back):
         dead = len(dead_undos(workflow))
         unwinding = _open_undos(workflow, dead) > 0
     return (
@@ -44,8 +45,8 @@ def status_signature(workflow: Workflow) -> StatusSignature:
         dead,
         header.fenced_offset,
         approvals.approvals_for_status(workflow) if workflow.asked else (),
-        frozenset(workflow.spared) if workflow.spared and not workflow.is_rolled_back else _NONE,
-        (status_attributes(workflow) or None) if workflow.with_incidents or header.rollback_reason else None,
+        frozenset(workflow.spared) if workflow.spared and not is_rolled_back else _NONE,
+        None if is_rolled_back else status_attributes(workflow) or None,
     )
 
 
@@ -61,13 +62,14 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
     goes_on = bool(header.rollbacks) and not workflow.is_rolled_back
     dead = len(dead_undos(workflow)) if header.rollbacks else 0
     open_undos = _open_undos(workflow, dead) if header.rollbacks else 0
+    reported = summaries.reported_steps(workflow)
     return WorkflowEcho(
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,
         epoch=header.epoch,
         phase=header.phase,
         folded_to=header.folded_to,
-        story=summaries.workflow_report(workflow),
+        story=summaries.workflow_report(workflow, reported),
         incidents_open=len(workflow.list_open_incidents()),
         agent_id=header.agent_id,
         started_at_ms=header.started_at_ms,
@@ -77,8 +79,8 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
         open_undos=open_undos,
         dead_undos=dead,
         savepoint=_savepoint(workflow),
-        turns=tuple(EndedEpoch(t.epoch, t.offset) for t in header.rollbacks if t.epoch != NOWHERE),
-        steps=tuple(_step_status(workflow, s) for s in summaries.at_most(STEPS_MAX, summaries.reported_steps(workflow)))
+        turns=tuple([EndedEpoch(t.epoch, t.offset) for t in header.rollbacks if t.epoch != NOWHERE]),
+        steps=tuple([_step_status(workflow, step) for step in summaries.at_most(STEPS_MAX, reported)])
         if goes_on or (header.rollbacks and not open_undos)
         else (),
         approvals=approvals.approvals_for_status(workflow) if workflow.asked else (),
@@ -88,7 +90,7 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
         owner="" if header.asked_offset == header.started_offset else header.instance,
         parent_workflow_id="" if header.family is None else header.family.parent_id,
         parent_workflow_offset=NOWHERE if header.family is None else header.family.parent_offset,
-        resumptions=tuple(Resumption(*each) for each in header.resumptions) if header.resumptions else (),
+        resumptions=tuple([Resumption(*each) for each in resuming_agents(header)]),
     )
 
 

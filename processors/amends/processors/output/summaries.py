@@ -4,7 +4,17 @@ from __future__ import annotations
 
 from amends.processors.aggregate.abandoned_steps import is_abandoned
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_UNDO, CallStatus, Header, Step, StoredIncident, UndoState
+from amends.processors.model.state import (
+    ABSENT,
+    CLOSED_UNDO,
+    PRESENT,
+    UNDO_DUE,
+    CallStatus,
+    Header,
+    Step,
+    StoredIncident,
+    UndoState,
+)
 from amends.processors.model.step_queries import call_status, is_marked, outstanding_status
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Decision
@@ -79,11 +89,17 @@ def what_to_do(kind: str, incident_id: str = "") -> str:
     return f"{text}.\n{command}" if command else f"{text}."
 
 
-def workflow_report(workflow: Workflow) -> str:
-    """Return a report of the workflow with a headline and one line per step, as of its `folded_to` offset."""
-    steps = reported_steps(workflow)
+def workflow_report(workflow: Workflow, reported: list[Step] | None = None) -> str:
+    """Return a report of the workflow with a headline and one line per step, as of its `folded_to` offset.
+
+    Args:
+        reported: The result of `reported_steps`, if the caller has it.
+    """
+    steps = reported_steps(workflow) if reported is None else reported
+    if not steps:
+        return escape_line(_headline(workflow))
     lines = [_headline(workflow)]
-    lines.extend(f"- {step.tool_name}: {fate(workflow, step)}" for step in at_most(LINES_MAX, steps))
+    lines += [f"- {step.tool_name}: {fate(workflow, step)}" for step in at_most(LINES_MAX, steps)]
     if len(steps) > LINES_MAX:
         lines.append(f"- and {len(steps) - LINES_MAX} other steps")
     return "\n".join(map(escape_line, lines))
@@ -111,11 +127,12 @@ def reported_steps(workflow: Workflow) -> list[Step]:
     Abandoned calls are always listed.
     """
     header = workflow.header
-    newest_first = (workflow.steps[number] for _, number in reversed(workflow.order))
-    if workflow.is_rolled_back or (header.phase is Phase.FINISHING and not header.rollbacks):
-        return list(newest_first)
-    if not header.rollbacks:
+    lists_all = workflow.is_rolled_back or (not header.rollbacks and header.phase is Phase.FINISHING)
+    if not (lists_all or header.rollbacks):
         return []
+    newest_first = [workflow.steps[number] for _, number in reversed(workflow.order)]
+    if lists_all:
+        return newest_first
     before = header.rollbacks[:-1]
     return [
         step
@@ -155,13 +172,13 @@ def fate(workflow: Workflow, step: Step) -> str:
     marked = step.number in workflow.marked
     what = outstanding_status(step, workflow.contract_of(step)) if marked else call_status(step)
     undo = step.undo
-    if what is CallStatus.ABSENT and (undo is None or undo.state not in CLOSED_UNDO):
+    if what is ABSENT and (undo is None or undo.state not in CLOSED_UNDO):
         return "did not happen"
     if undo is None:
-        return "happened, waits to be undone" if marked and what is CallStatus.PRESENT else _OF_CALL[what]
-    if undo.state in CLOSED_UNDO and what is not CallStatus.ABSENT:
+        return "happened, waits to be undone" if marked and what is PRESENT else _OF_CALL[what]
+    if undo.state in CLOSED_UNDO and what is not ABSENT:
         return "was undone, then a new effect was found: being undone again"
-    if undo.state is UndoState.DUE and undo.attempt:
+    if undo.state is UNDO_DUE and undo.attempt:
         return f"waits for attempt {undo.attempt + 1} of its undo"
     return _OF_UNDO[undo.state]
 

@@ -5,24 +5,30 @@ from __future__ import annotations
 import itertools
 import os
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 
 from amends.kafka.consume.group_consumer import HEAD, PartitionReader
+from amends.kafka.consume.recent_reader import RecentReader
 from amends.kafka.errors import KafkaFault, NotWritten, RecordGone, WriteError
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Ack, Record, TopicPartition
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.kafka.signing.keyring import Keyring, load_keyring
+from amends.producers.execution import clock
 from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.status_reader import StatusReader
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
+from amends.producers.model.followers import is_answered
 from amends.producers.model.ledger import OLDEST, History, HistoryGone, Listener, OnWritten
 from amends.producers.settings import ProducerSettings
+from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.facts import Carry, Fact, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
+from amends.schemas.facts import Carry, Fact, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import partition_for, record_key
+from amends.schemas.rules.abandoned_calls import RESOLVE
+from amends.schemas.rules.status_shards import STATUS_SHARD
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as, encode_value
 from amends.schemas.serialization.headers import Headers, headers_of
 from amends.schemas.text import shell_command
@@ -30,22 +36,36 @@ from amends.tools.errors import LedgerUnavailable
 
 HISTORY_FETCH_WAIT_MS = 10
 CLOSE_WITHIN_MS = 3_000
+SHARD_LEAD_MS = 60_000
+"""How far back a lookup reads the shards. They lead `amends.workflows` by a quarter of a second, or by a failover."""
+SHARD_LEAD_RECORDS = 2_000
+
+_STARTED = WorkflowStatus.STARTED
 
 
 class KafkaLedger:
     """A `Ledger` on Kafka. Its clients are created on first use, in the process that uses them.
 
-    With a `keyring`, histories omit the decisions that have no valid signature.
+    Args:
+        keyring: With one, histories omit the decisions that have no valid signature.
+        status_shard: The status shard to read, modulo their number. By default it is chosen at random.
     """
 
     def __init__(
-        self, settings: KafkaSettings, *, write_within_ms: int = 10_000, keyring: Keyring | None = None
+        self,
+        settings: KafkaSettings,
+        *,
+        write_within_ms: int = 10_000,
+        keyring: Keyring | None = None,
+        status_shard: int | None = None,
     ) -> None:
         self._keyring = keyring
         self._settings = settings
         self._topic = settings.topics.ledger
+        self._partitions = settings.partitions
         self._publisher = Publisher(settings, deadline_ms=write_within_ms)
-        self._status_reader = StatusReader(settings, within_ms=write_within_ms)
+        self._status_reader = StatusReader(settings, within_ms=write_within_ms, shard=status_shard)
+        self._readable_shards: int | None = None
         self._source = f"/amends/producers/{os.getpid()}"
         # Containers often share a pid, so event ids start with a random value.
         self._event_prefix = secrets.token_hex(8)
@@ -56,28 +76,35 @@ class KafkaLedger:
         """The settings with which it connects."""
         return self._settings
 
+    @property
+    def status_shard(self) -> int | None:
+        """The shard on which this process gets its status records, or None if it uses none or has followed nothing."""
+        return self._status_reader.shard
+
     def write(self, event: StepEvent | WorkflowEvent) -> Write:
-        key, partition = self._route(event)
+        key, partition = _key_and_partition(event.workflow_id, self._partitions)
+        sent = self._naming_shard(event)
         try:
             ack = self._publisher.publish_sync(
-                self._topic, key=key, value=encode_value(event), headers=self._headers(event), partition=partition
+                self._topic, key=key, value=encode_value(sent), headers=self._headers(sent), partition=partition
             )
         except WriteError as error:
             return _answer(error)
-        return Acknowledged(ack.offset, ack.appended_at_ms)
+        return self._acknowledged(key, sent, ack)
 
     async def write_async(self, event: StepEvent | WorkflowEvent | Resolution | UndoEvent) -> Write:
-        key, partition = self._route(event)
+        key, partition = _key_and_partition(event.workflow_id, self._partitions)
+        sent = self._naming_shard(event)
         try:
             ack = await self._publisher.publish(
-                self._topic, key=key, value=encode_value(event), headers=self._headers(event), partition=partition
+                self._topic, key=key, value=encode_value(sent), headers=self._headers(sent), partition=partition
             )
         except WriteError as error:
             return _answer(error)
-        return Acknowledged(ack.offset, ack.appended_at_ms)
+        return self._acknowledged(key, sent, ack)
 
     def send(self, event: StepEvent | WorkflowEvent, on_written: OnWritten) -> None:
-        key, partition = self._route(event)
+        key, partition = _key_and_partition(event.workflow_id, self._partitions)
         self._publisher.send(
             self._topic,
             key=key,
@@ -118,15 +145,13 @@ class KafkaLedger:
         return tuple((record.offset, event) for record in found if (event := _readable(record)))
 
     def last_status(self, workflow_id: str) -> WorkflowEcho | None:
-        key, topic = record_key(workflow_id), self._settings.topics.workflows
-        found: list[WorkflowEcho] = []
+        key = record_key(workflow_id)
+        self._status_reader.give_up_waiting(key)
         try:
-            with PartitionReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:
-                place = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
-                ends = reader.ends(topic, [place.partition])
-                for batch in reader.read({place: HEAD}, ends, idle_max_ms=10_000):
-                    # A tombstone only says that the workflow was evicted. The record before it is still true.
-                    found += [decode_as(WorkflowEcho, r.value, r) for r in batch if r.key == key and r.value]
+            with RecentReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:
+                # A tombstone only says that the workflow was evicted. The record before it is still true.
+                stored = (r for batch in self._status_batches(reader, key) for r in batch if r.key == key)
+                found = [decode_as(WorkflowEcho, record.value, record) for record in stored if record.value]
         except (KafkaFault, UnreadableRecord) as error:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read ({error}).") from error
         return max(reversed(found), key=lambda status: status.folded_to, default=None)
@@ -135,8 +160,31 @@ class KafkaLedger:
         self._status_reader.close()
         self._publisher.close(CLOSE_WITHIN_MS)
 
-    def _route(self, event: Fact) -> tuple[bytes, int]:
-        return _key_and_partition(event.workflow_id, self._settings.partitions)
+    def _status_batches(self, reader: RecentReader, key: bytes) -> Iterator[list[Record]]:
+        """Yield the key's partition of `amends.workflows`, then the end of each shard, which can be ahead of it."""
+        topics = self._settings.topics
+        place = TopicPartition(topics.workflows, partition_for(key, reader.partitions_of(topics.workflows)))
+        yield from reader.read({place: HEAD}, reader.ends(place.topic, [place.partition]), idle_max_ms=10_000)
+        if self._readable_shards is None:
+            from amends.kafka.admin.status_shards import readable_shards  # the admin client is slow to import
+
+            self._readable_shards = readable_shards(self._settings)
+        if self._readable_shards:
+            since_ms = clock.wall_ms() - SHARD_LEAD_MS
+            yield from reader.read_since(topics.status, self._readable_shards, since_ms, SHARD_LEAD_RECORDS)
+
+    def _naming_shard(self, event: Fact) -> Fact:
+        """Add this process's shard to a workflow's STARTED or a status query."""
+        if type(event) is not WorkflowEvent or not (event.status is _STARTED or RESOLVE in event.attributes):
+            return event
+        shard = self._status_reader.shard_for(record_key(event.workflow_id))
+        return event if shard is None else replace(event, attributes={**event.attributes, STATUS_SHARD: str(shard)})
+
+    def _acknowledged(self, key: bytes, event: Fact, ack: Ack) -> Acknowledged:
+        if is_answered(event):
+            names_shard = type(event) is WorkflowEvent and event.status is _STARTED and STATUS_SHARD in event.attributes
+            self._status_reader.expect(key, ack.offset, names_shard=names_shard)
+        return Acknowledged(ack.offset, ack.appended_at_ms)
 
     def _headers(self, event: Fact) -> Headers:
         event_id = f"{self._event_prefix}-{next(self._events)}"

@@ -1,40 +1,48 @@
-"""One consumer per process that tails the status topic on the partitions that have open workflows.
+"""One consumer per process that reads the status records of the workflows that the process follows.
 
-A partition is read from the end offset that it had before the workflow's STARTED was sent, so the confirmation is never
-missed. Each scope decides for itself which records to accept.
+It tails the process's shard of the status topic, and those partitions of `amends.workflows` to which followers have
+fallen back (see `model.followers`). Each scope decides for itself which records to accept.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import secrets
 import threading
 import time
-from collections import defaultdict
 from collections.abc import Callable
 from concurrent.futures import Future
+from functools import partial
 
-from amends.kafka.access.acls import AclRole, required_acls
-from amends.kafka.admin.topics import connect_with_acls
+from amends.kafka.access.acls import AclRole, Operation, required_acls
 from amends.kafka.consume.base import GATHER_MS
 from amends.kafka.consume.group_consumer import TAIL, PartitionConsumer
-from amends.kafka.errors import KafkaFault, ReadTimedOut, TopicsWrong
+from amends.kafka.errors import AccessRefused, KafkaFault, ReadTimedOut, RecordGone, TopicsWrong
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
+from amends.producers.model.followers import Follower, Followers
 from amends.producers.model.ledger import Listener
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.keys import partition_for, record_key
+from amends.schemas.keys import record_key
+from amends.schemas.rules.status_shards import GUEST
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.errors import LedgerUnavailable
 
 logger = logging.getLogger(__name__)
 
-POLL_MS = 20  # the longest that a newly wanted partition waits for the current poll
-QUIET_AFTER_S = 60.0  # how long to keep reading a partition with no open workflows, in case another starts
+POLL_MS = 20  # the longest that a newly needed partition waits for the current poll
+ROUTED_POLL_MS = 200  # the same while the shard is used, when a partition is rarely needed
+QUIET_AFTER_S = 60.0  # how long to keep reading without followers, in case another workflow starts
+FALLBACK_QUIET_AFTER_S = 5.0  # the same for a partition of `amends.workflows` while the shard is used
+ENDS_EVERY_S = 10.0  # a follower that falls back rereads at most this much from before it began
 FETCH_WAIT_MS = 100  # adding a partition waits for the current fetch, which takes 500 ms by default
-# Adding partitions one by one is slow, so a topic with at most this many is read in full once a second one is wanted.
+# Adding partitions one by one is slow. Without a shard, a topic with at most this many is read in full once a second
+# one is needed.
 ALL_AT_ONCE_MAX = 32
 REQUEST_MS = 5_000
+REFRESH_MS = 1_000  # no record is delivered while the end offsets are refreshed
+TIDY_EVERY_S = 0.5
 RESTART_AFTER_S = 1.0
 
 
@@ -42,52 +50,77 @@ class StatusReader:
     """Delivers status records to listeners, which run in the reader's thread and must not block.
 
     The thread starts with the first `follow`.
+
+    Args:
+        shard: The shard to use, modulo their number. By default it is chosen at random.
     """
 
-    def __init__(self, settings: KafkaSettings, *, within_ms: int = 10_000) -> None:
+    def __init__(self, settings: KafkaSettings, *, within_ms: int = 10_000, shard: int | None = None) -> None:
         self._settings = settings
         self._within_s = within_ms / 1000
+        self._choice = secrets.randbits(32) if shard is None else shard
         self._checked = False
         self._topic = settings.topics.workflows
-        self._lock = threading.Lock()
+        self._shard: TopicPartition | None = None
+        self._lock = threading.Lock()  # guards the followers and the activation
         self._wake = threading.Event()
-        self._listeners: dict[bytes, list[Listener]] = {}
-        self._users: dict[int, int] = defaultdict(int)
-        self._quiet_since: dict[int, float] = {}
-        self._followed: dict[int, Future[None]] = {}
-        self._wanted: list[int] = []
-        self._next: dict[int, int] = {}  # next offset by partition, for resuming with a new consumer
+        self._followers = Followers(settings.partitions)
+        self._activation: Future[None] | None = None  # the pending request to start reading
+        self._is_active = False
+        self._used_at = 0.0
+        self._ends: tuple[int, ...] = ()  # recent end offsets of `amends.workflows`
+        self._ends_at = self._tidied_at = 0.0
+        self._next: dict[TopicPartition, int] = {}  # for resuming with a new consumer
+        self._read_from: dict[int, int] = {}  # by partition of `amends.workflows` that is being read
+        self._needed_at: dict[int, float] = {}
         self._thread: threading.Thread | None = None
         self._stopped = False
-        self._needs_new_consumer = False  # the consumer could not find a partition and must be replaced
+        self._has_warned = False
+
+    @property
+    def shard(self) -> int | None:
+        """The shard on which to ask for status records, or None if the process does not use one now."""
+        shard = self._shard
+        return shard.partition if shard is not None and self._followers.is_routed(time.monotonic()) else None
+
+    def shard_for(self, key: bytes) -> int | None:
+        """Return the shard to name in an event of this workflow, or None if there is none or nobody here follows it."""
+        return self.shard if key in self._followers.by_key else None
 
     def follow(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
         """Subscribe `listener` to the workflow's new status records, and return a function that unsubscribes it.
 
         Raises:
-            LedgerUnavailable: The partition's end offset could not be determined.
+            LedgerUnavailable: The end offsets of the status records could not be determined.
         """
-        ready, unfollow = self._listen(workflow_id, listener)
-        try:
-            ready.result(timeout=self._within_s)
-        except BaseException as error:
-            unfollow()
-            raise _unavailable(workflow_id, error) from error
-        return unfollow
+        if not self._is_active:
+            try:
+                self._request_activation().result(timeout=self._within_s)
+            except Exception as error:
+                raise _unavailable(workflow_id, error) from error
+        return self._listen(workflow_id, listener)
 
     async def follow_async(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
         """Async version of `follow`."""
-        ready, unfollow = self._listen(workflow_id, listener)
-        if ready.done() and ready.exception() is None:
-            return unfollow
-        answer = asyncio.wrap_future(ready)
-        answer.add_done_callback(_consume_exception)
-        try:
-            await asyncio.wait_for(asyncio.shield(answer), self._within_s)
-        except BaseException as error:
-            unfollow()
-            raise _unavailable(workflow_id, error) from error
-        return unfollow
+        if not self._is_active:
+            answer = asyncio.wrap_future(self._request_activation())
+            answer.add_done_callback(_consume_exception)
+            try:
+                await asyncio.wait_for(asyncio.shield(answer), self._within_s)
+            except Exception as error:
+                raise _unavailable(workflow_id, error) from error
+        return self._listen(workflow_id, listener)
+
+    def expect(self, key: bytes, offset: int, *, names_shard: bool) -> None:
+        """Note that the event written at `offset` is answered with a status record."""
+        with self._lock:
+            self._followers.expect(key, offset, time.monotonic(), names_shard=names_shard)
+
+    def give_up_waiting(self, key: bytes) -> None:
+        """Note that the workflow's followers will not ask for its status, so the shard may never have it."""
+        with self._lock:
+            self._followers.give_up_waiting(key, time.monotonic())
+        self._wake.set()
 
     def close(self) -> None:
         """Stop the thread and its consumer. Closing twice is harmless."""
@@ -98,135 +131,214 @@ class StatusReader:
 
     # --- registration -----------------------------------------------------------------------------------------------
 
-    def _listen(self, workflow_id: str, listener: Listener) -> tuple[Future[None], Callable[[], None]]:
-        key = record_key(workflow_id)
-        partition = partition_for(key, self._settings.partitions)
+    def _request_activation(self) -> Future[None]:
         with self._lock:
-            self._listeners.setdefault(key, []).append(listener)
-            self._users[partition] += 1
-            self._quiet_since.pop(partition, None)
-            ready = self._followed.get(partition)
-            if ready is None or (ready.done() and ready.exception() is not None):
-                ready = self._followed[partition] = Future()
-                self._wanted.append(partition)
-                self._wake.set()
+            if self._activation is None:
+                self._activation = Future()
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="amends-echo", daemon=True)
                 self._thread.start()
-        return ready, lambda: self._unfollow(key, partition, listener)
+            self._wake.set()
+            return self._activation
 
-    def _unfollow(self, key: bytes, partition: int, listener: Listener) -> None:
+    def _listen(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
+        follower = Follower(record_key(workflow_id), listener, self._ends)
         with self._lock:
-            left = self._listeners.get(key, [])
-            if listener not in left:
-                return
-            left.remove(listener)
-            if not left:
-                del self._listeners[key]
-            self._users[partition] -= 1
-            if self._users[partition] == 0:
-                self._quiet_since[partition] = time.monotonic()
+            self._used_at = now = time.monotonic()
+            self._followers.add(follower, now)
+        if not self._next:
+            self._wake.set()
+        return partial(self._unfollow, follower)
+
+    def _unfollow(self, follower: Follower) -> None:
+        with self._lock:
+            self._followers.remove(follower)
 
     # --- the thread -------------------------------------------------------------------------------------------------
 
     def _run(self) -> None:
+        fault: Exception | None = None
         while not self._stopped:
             try:
                 with PartitionConsumer(
                     self._settings, fetch_wait_ms=FETCH_WAIT_MS, says_ends=False, gather_ms=GATHER_MS
                 ) as consumer:
-                    self._resume(consumer)
-                    self._needs_new_consumer = False
-                    while not self._stopped and not self._needs_new_consumer:
+                    self._resume(consumer, fault)
+                    fault = None
+                    while not self._stopped:
                         self._poll(consumer)
-            except Exception:  # replace a broken consumer, because every agent stalls without status records
+            except ReadTimedOut as late:
+                # A client can permanently lose track of a topic, for example after all brokers were killed at once.
+                logger.debug("the status reader replaces its consumer: %s", late)
+            except Exception as error:  # replace a broken consumer, because every agent stalls without status records
                 logger.exception("the status reader failed and is restarting")
+                fault = error
                 self._wake.wait(RESTART_AFTER_S)
 
-    def _resume(self, consumer: PartitionConsumer) -> None:
+    def _resume(self, consumer: PartitionConsumer, fault: Exception | None) -> None:
+        """Continue where the last consumer stopped, leaving out what `fault` shows to be unreadable."""
+        if isinstance(fault, RecordGone):
+            for place, at in self._next.items():
+                first, end = consumer.watermarks(place)
+                self._next[place] = at if first <= at <= end else first
+        elif isinstance(fault, TopicsWrong | AccessRefused) and self._shard is not None:
+            self._next.pop(self._shard, None)
+            self._shard, self._followers.has_shard = None, False
+        if fault is not None:
+            with self._lock:
+                self._followers.distrust_shard(time.monotonic())
         if self._next:
-            consumer.add({TopicPartition(self._topic, p): offset for p, offset in self._next.items()})
+            consumer.add(self._next)
 
     def _poll(self, consumer: PartitionConsumer) -> None:
-        self._begin_wanted(consumer)
-        self._end_quiet(consumer)
+        if self._activation is not None:
+            self._activate(consumer, self._activation)
+        now = time.monotonic()
+        if now >= self._followers.next_due_at:
+            self._fall_back(consumer, now)
+        if now >= self._tidied_at + TIDY_EVERY_S:
+            self._tidy(consumer, now)
         if not self._next:
             self._wake.wait(1.0)
             self._wake.clear()
-            return
-        for record in consumer.poll_batch(POLL_MS).records:
-            self._next[record.partition] = record.offset + 1
-            self._dispatch(record)
+        elif records := consumer.poll_batch(ROUTED_POLL_MS if self._followers.is_routed(now) else POLL_MS).records:
+            self._dispatch(records)
 
-    def _begin_wanted(self, consumer: PartitionConsumer) -> None:
-        with self._lock:
-            wanted, self._wanted = self._wanted, []
-            if wanted and self._next and self._reads_all():
-                wanted.extend(p for p in range(self._settings.partitions) if p not in self._followed)
-                now = time.monotonic()
-                for partition in wanted:
-                    self._followed.setdefault(partition, Future())
-                    if not self._users[partition]:
-                        self._quiet_since[partition] = now
-        if not wanted:
-            return
-        waiting = [self._followed[partition] for partition in wanted]
+    def _activate(self, consumer: PartitionConsumer, activation: Future[None]) -> None:
+        """Find the offsets from which to read, before any STARTED is sent, so that no confirmation is missed."""
         try:
-            self._check(consumer)
-            places = {TopicPartition(self._topic, partition): TAIL for partition in wanted}
-            self._next.update({place.partition: at for place, at in consumer.add(places, REQUEST_MS).items()})
-            for ready in waiting:
-                ready.set_result(None)
+            if not self._is_active:
+                self._check(consumer)
+                self._observe_ends(consumer, REQUEST_MS)
+                if self._shard is not None:
+                    self._next.update(consumer.add({self._shard: TAIL}, REQUEST_MS))
         except KafkaFault as error:
-            # A client can permanently lose track of a topic, for example after all brokers were killed at once.
-            self._needs_new_consumer = isinstance(error, ReadTimedOut)
-            for ready in waiting:
-                ready.set_exception(error)
-
-    def _reads_all(self) -> bool:
-        return self._settings.partitions <= ALL_AT_ONCE_MAX
+            self._activation = None
+            activation.set_exception(error)
+            if isinstance(error, ReadTimedOut):
+                raise
+            return
+        with self._lock:
+            self._activation, self._is_active, self._used_at = None, True, time.monotonic()
+        activation.set_result(None)
 
     def _check(self, consumer: PartitionConsumer) -> None:
         """Check access and partition counts once. With the wrong count, events would go to the wrong partition."""
         if self._checked:
             return
-        connect_with_acls(self._settings, required_acls(AclRole.AGENTS, self._settings), REQUEST_MS)
-        ours = self._settings.partitions
-        for topic in (self._settings.topics.ledger, self._topic):
+        from amends.kafka.admin.status_shards import usable_shards  # the admin client is slow to import
+        from amends.kafka.admin.topics import connect_with_acls
+
+        settings = self._settings
+        connection, found = connect_with_acls(settings, required_acls(AclRole.AGENTS, settings), REQUEST_MS)
+        ours = settings.partitions
+        for topic in (settings.topics.ledger, self._topic):
             theirs = consumer.partitions_of(topic, REQUEST_MS)
             if theirs != ours:
                 raise TopicsWrong(
                     [f"topic {topic} has {theirs} partitions, but the settings say {ours}; set partitions to {theirs}"]
                 )
+        if settings.records_of is None and (shards := usable_shards(settings, connection.admin, found, Operation.READ)):
+            self._shard = TopicPartition(settings.topics.status, self._choice % shards)
+            self._followers.has_shard = True
         self._checked = True
 
-    def _end_quiet(self, consumer: PartitionConsumer) -> None:
-        if not self._quiet_since or (self._reads_all() and any(self._users.values())):
-            return
-        horizon = time.monotonic() - QUIET_AFTER_S
-        with self._lock:
-            quiet = [p for p, since in self._quiet_since.items() if since < horizon and p in self._next]
-            for partition in quiet:
-                del self._quiet_since[partition], self._followed[partition], self._next[partition]
-        consumer.remove([TopicPartition(self._topic, partition) for partition in quiet])
+    def _observe_ends(self, consumer: PartitionConsumer, deadline_ms: int) -> None:
+        self._ends_at = time.monotonic()
+        places = [TopicPartition(self._topic, partition) for partition in range(self._settings.partitions)]
+        unread = [place for place in places if place not in self._next]
+        ends = consumer.observe_ends(unread, deadline_ms) if unread else {}
+        self._ends = tuple(ends[place].offset if place in ends else self._next[place] for place in places)
 
-    def _dispatch(self, record: Record) -> None:
-        if record.key is None or record.value is None:
-            return
+    def _fall_back(self, consumer: PartitionConsumer, now: float) -> None:
         with self._lock:
-            listeners = tuple(self._listeners.get(record.key, ()))
-        if not listeners:
+            starts = self._followers.fall_back(now, self._ends)
+        self._needed_at.update(dict.fromkeys(starts, now))
+        starts = {p: start for p, start in starts.items() if start < self._read_from.get(p, start + 1)}
+        if not starts:
             return
-        try:
-            status = decode_as(WorkflowEcho, record.value, record)
-        except UnreadableRecord as error:
-            logger.warning("%s[%d]@%d: %s", record.topic, record.partition, record.offset, error)
-            return
-        for listener in listeners:
-            try:
-                listener(status)
-            except Exception:
-                logger.exception("could not handle a status record of workflow %s", status.workflow_id)
+        if self._read_from and self._reads_all(now):
+            starts = {p: end for p, end in enumerate(self._ends) if p not in self._read_from} | starts
+            self._needed_at.update(dict.fromkeys(starts, now))
+        places = {TopicPartition(self._topic, partition): start for partition, start in starts.items()}
+        self._read_from.update(starts)
+        self._next.update(places)
+        consumer.remove(places)
+        consumer.add(places)
+
+    def _reads_all(self, now: float) -> bool:
+        return self._settings.partitions <= ALL_AT_ONCE_MAX and not self._followers.is_routed(now)
+
+    def _tidy(self, consumer: PartitionConsumer, now: float) -> None:
+        """Notice processors that ignore the shard, stop reading what nobody needs, and refresh the end offsets."""
+        self._tidied_at = now
+        with self._lock:
+            is_unrouted = self._followers.finds_unrouted(now)
+            needed = self._followers.needed_partitions()
+            if self._followers.by_key:
+                self._used_at = now
+            elif now - self._used_at > QUIET_AFTER_S:
+                self._is_active = False
+        if is_unrouted:
+            self._warn_unrouted()
+        self._needed_at.update(dict.fromkeys(self._read_from if needed and self._reads_all(now) else needed, now))
+        horizon = now - (FALLBACK_QUIET_AFTER_S if self._followers.is_routed(now) else QUIET_AFTER_S)
+        quiet = [TopicPartition(self._topic, p) for p in self._read_from if self._needed_at[p] < horizon]
+        for place in quiet:
+            del self._read_from[place.partition]
+        if not self._is_active and self._shard is not None and self._shard in self._next:
+            quiet.append(self._shard)
+        for place in quiet:
+            del self._next[place]
+        if quiet:
+            consumer.remove(quiet)
+        if self._is_active and now >= self._ends_at + ENDS_EVERY_S:
+            self._observe_ends(consumer, REFRESH_MS)
+
+    def _warn_unrouted(self) -> None:
+        logger.log(
+            logging.DEBUG if self._has_warned else logging.WARNING,
+            "a processor does not write to topic %s, so this process reads the status records of all workflows. Check "
+            "that the processors are upgraded, have the ACLs that `amends acls` prints, and were started after the "
+            "topic was created",
+            self._settings.topics.status,
+        )
+        self._has_warned = True
+
+    def _dispatch(self, records: list[Record]) -> None:
+        followed, heard = self._followers.by_key, []
+        for record in records:
+            if record.key in followed and (status := _readable(record)) is not None:
+                heard.append((record, status))
+        if heard:
+            self._deliver(heard)
+        last = {(record.topic, record.partition): record.offset for record in records}
+        for place, offset in last.items():
+            self._next[TopicPartition(*place)] = offset + 1
+
+    def _deliver(self, heard: list[tuple[Record, WorkflowEcho]]) -> None:
+        followers, now = self._followers, time.monotonic()
+        with self._lock:
+            for record, status in heard:
+                key = record.key or b""
+                if record.topic == self._topic:
+                    followers.heard_by_fallback(key, status.folded_to, now)
+                else:
+                    followers.heard_on_shard(key, status.folded_to, now, is_guest=record.header(GUEST) is not None)
+        for record, status in heard:
+            for follower in followers.by_key.get(record.key or b"", ()):
+                try:
+                    follower.listener(status)
+                except Exception:
+                    logger.exception("could not handle a status record of workflow %s", status.workflow_id)
+
+
+def _readable(record: Record) -> WorkflowEcho | None:
+    try:
+        return None if record.value is None else decode_as(WorkflowEcho, record.value, record)
+    except UnreadableRecord as error:
+        logger.warning("%s[%d]@%d: %s", record.topic, record.partition, record.offset, error)
+        return None
 
 
 def _consume_exception(answer: asyncio.Future[None]) -> None:
@@ -235,9 +347,7 @@ def _consume_exception(answer: asyncio.Future[None]) -> None:
         answer.exception()
 
 
-def _unavailable(workflow_id: str, error: BaseException) -> BaseException:
-    if not isinstance(error, Exception):
-        return error
+def _unavailable(workflow_id: str, error: Exception) -> LedgerUnavailable:
     return LedgerUnavailable(
         f"workflow {workflow_id!r}: cannot read its status from Kafka: {str(error) or 'no answer in time'}"
     )
