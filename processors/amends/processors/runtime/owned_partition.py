@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from amends.processors.model.messages import LedgerRecord, OutputRecord
+from amends.processors.output.held_records import HeldRecords
 from amends.processors.runtime.interfaces import LedgerHoleError, PartitionStateMachine, ReplayRange
 
 CLOCK_JUMP_MS = 60_000
@@ -62,7 +63,9 @@ class OwnedPartition:
         "_due_at_ms",
         "_due_is_known",
         "_emitted",
+        "_held",
         "_kept_to",
+        "_released",
         "_unconfirmed",
         "_unkept",
         "folded_time_ms",
@@ -82,6 +85,8 @@ class OwnedPartition:
         self._kept_to = next_offset
         self._changed = False  # set when a replay changes the state without a new event
         self._emitted = 0
+        self._held = HeldRecords()
+        self._released: list[tuple[int, OutputRecord]] = []  # no longer held, and not sent yet
         self._unconfirmed: dict[int, None] = {}  # in the order sent
         self._unkept: dict[bytes, bytes | None] = dict.fromkeys(drop)
         self._due_at_ms: int | None = None
@@ -148,9 +153,23 @@ class OwnedPartition:
         else:
             found = self.state_machine.outputs(now_ms)
         self._due_is_known = False
+        if self._held.is_due(now_ms):
+            self.release()
+        released, self._released = self._released, []
         if not found:  # true after most events
-            return []
-        numbered = list(enumerate(found, start=self._emitted))
+            return released
+        return released + self._number(self._held.sift(found, now_ms))
+
+    def release(self) -> None:
+        """Have the next `emissions` return the records that are being held back."""
+        self._released += self._number(self._held.take())
+
+    def has_held_output(self, now_ms: int) -> bool:
+        """Return whether `emissions` would return records that were held back."""
+        return bool(self._released) or self._held.is_due(now_ms)
+
+    def _number(self, records: list[OutputRecord]) -> list[tuple[int, OutputRecord]]:
+        numbered = list(enumerate(records, start=self._emitted))
         self._emitted += len(numbered)
         for number, _ in numbered:
             self._unconfirmed[number] = None
@@ -178,6 +197,7 @@ class OwnedPartition:
     def cut(self) -> PendingCheckpoint:
         """Take a checkpoint, or return the pending one. Call it right after sending all pending output."""
         if self._cut is None:
+            self.release()  # the checkpoint waits for these records too
             self._unkept.update(self.state_machine.changes())
             self._changed = False
             self._cut = PendingCheckpoint(self._unkept, self.next_offset, self._emitted)

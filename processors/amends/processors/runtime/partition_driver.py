@@ -72,12 +72,22 @@ class PartitionDriver:
         if emissions := owned.emissions(wall_ms(), timers=False):
             self._emitter.send(owned, emissions)
 
+    def send_held(self, *, at_once: bool = False) -> None:
+        """Send the output that has been held back for long enough or, with `at_once`, all of it."""
+        now_ms = wall_ms()
+        for owned in self._held:
+            if at_once:
+                owned.release()
+            if owned.has_held_output(now_ms):
+                self.send(owned)
+
     def confirm(self) -> None:
         """Pass new acknowledgements to their partitions. Raises the same errors as `Emitter.confirm`."""
         self._emitter.confirm(self._held.__contains__)
 
     def flush(self, deadline_ms: int) -> None:
         """Wait until every record has been acknowledged or has failed. `confirm` then reports the results."""
+        self.send_held(at_once=True)
         self._emitter.flush(deadline_ms)
 
     # --- replay -------------------------------------------------------------------------------------------------------

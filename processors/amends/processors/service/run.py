@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import os
 import signal
 import socket
 import sys
+from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from amends.kafka.access.default_broker import load_kafka_settings
+from amends.kafka.admin.status_shards import writable_shards
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
 from amends.kafka.monitoring.logs import faust_log_options
@@ -55,8 +59,9 @@ def run(kafka: KafkaSettings, settings: ProcessorSettings, *, refold: bool = Fal
     if settings.engine == FAUST:
         app = faust_app(kafka, settings, refold=refold, accept_loss=accept_loss)
         app.Worker(loglevel=logging.getLogger().level or logging.INFO, **faust_log_options()).execute_from_commandline()
-    factory = state_machine_factory(kafka, settings)
-    _check(kafka, settings, refold=refold, accept_loss=accept_loss)
+    shards = functools.cache(lambda: writable_shards(kafka))
+    factory = state_machine_factory(kafka, settings, shards)
+    _check(kafka, settings, shards, refold=refold, accept_loss=accept_loss)
     engine = TransactionalEngine(kafka, settings, factory, refold=refold)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: engine.stop())
@@ -89,12 +94,13 @@ def faust_app(
             "unset AMENDS_PROCESSOR__ENGINE"
         ) from missing
 
+    shards = functools.cache(lambda: writable_shards(kafka))
     return make_app(
         kafka,
         settings,
-        state_machine_factory(kafka, settings),
+        state_machine_factory(kafka, settings, shards),
         refold=refold,
-        before_start=lambda: _check(kafka, settings, refold=refold, accept_loss=accept_loss),
+        before_start=lambda: _check(kafka, settings, shards, refold=refold, accept_loss=accept_loss),
     )
 
 
@@ -128,13 +134,18 @@ def _require_servers_and_schemas(settings: ProcessorSettings) -> None:
         raise SettingsRefusedError(str(wrong)) from wrong
 
 
-def _check(kafka: KafkaSettings, settings: ProcessorSettings, *, refold: bool, accept_loss: bool) -> None:
+def _check(
+    kafka: KafkaSettings, settings: ProcessorSettings, shards: Callable[[], int], *, refold: bool, accept_loss: bool
+) -> None:
     check_start(
         kafka, refold=refold, accept_loss=accept_loss, engine=settings.engine, application_id=settings.application_id
     )
+    shards()  # asks the brokers now, so that the engine's loop does not have to
 
 
-def state_machine_factory(kafka: KafkaSettings, settings: ProcessorSettings) -> StateMachineFactory:
+def state_machine_factory(
+    kafka: KafkaSettings, settings: ProcessorSettings, status_shards: Callable[[], int] = lambda: 0
+) -> StateMachineFactory:
     """Return a factory for partition state machines with these settings. Raises SettingsRefusedError."""
     try:
         keyring = load_keyring(kafka)
@@ -161,7 +172,11 @@ def state_machine_factory(kafka: KafkaSettings, settings: ProcessorSettings) -> 
         lane_undos_per_minute=settings.lane_undos_per_minute,
         tool_undos_per_minute=settings.tool_undos_per_minute,
     )
+
+    def config() -> PartitionConfig:
+        return replace(terms, status_shards=status_shards())
+
     if keyring is None:
-        return lambda partition: Partition(partition, terms)
+        return lambda partition: Partition(partition, config())
     logger.info("decisions need a signature by a key in %s", keyring.trust_file)
-    return lambda partition: ScreenedPartition(partition, terms, keyring.screen, ignored_decisions.report)
+    return lambda partition: ScreenedPartition(partition, config(), keyring.screen, ignored_decisions.report)

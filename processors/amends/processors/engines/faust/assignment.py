@@ -153,6 +153,7 @@ class PartitionAssignment:
             self._drop()
 
     async def _last_checkpoints(self) -> None:
+        self._serving.send_held(at_once=True)
         while self._serving.unconfirmed:
             self._serving.confirm()
             await asyncio.sleep(LOOK_S)

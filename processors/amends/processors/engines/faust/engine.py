@@ -190,6 +190,7 @@ class FaustEngine:
             self._driver.apply_again()
             for writer in self._holding:
                 writer.advance(now_ms)
+            self._driver.send_held()
             self._begin_timers(now_ms)
             self._begin_rewinds()
             for writer in self._repair.due(now_ms):

@@ -169,6 +169,8 @@ class MemoryEngine:
     def send_next(self, partition: int) -> StoredRecord | None:
         """Send and acknowledge the oldest queued record. Return it as stored, or None if the queue is empty."""
         held = self._held[partition]
+        if held.owned.has_held_output(self._now_ms()):
+            self._collect(held, timers=False)
         if not held.outbox:
             return None
         number, emission = held.outbox.popleft()
@@ -229,6 +231,7 @@ class MemoryEngine:
 
     def _send_all(self, held: _Held) -> int:
         sent = 0
+        held.owned.release()
         while self.send_next(held.owned.partition) is not None:
             sent += 1
         return sent

@@ -173,6 +173,7 @@ class TransactionalEngine:
         now_ms = wall_ms()
         self._fire_timers(ends_reader, now_ms)
         self._checkpoint(consumer, now_ms)
+        self._driver.send_held()
         if now_ms >= self._lag_at_ms:
             self._update_lag(ends_reader, now_ms)
         self._wait_for_confirmations()
