@@ -56,7 +56,7 @@ BREAKER_PREFIX = b"\x00breaker\x00"
 INCIDENT_PREFIX = b"\x00incident\x00"
 _LIVE = b"[1,"
 
-_encode = json.Encoder().encode
+_ENCODER = json.Encoder()
 _decode = json.Decoder().decode
 
 _S = TypeVar("_S", bound=Struct)
@@ -158,6 +158,11 @@ def decode_partition(data: bytes) -> tuple[IdleGaps, set[tuple[str, str]]]:
         raise ValueError(f"the state has layout {layout}, but this release of amends reads layouts up to {LAYOUT}")
     lanes_missing = {(workflow_id, lane) for workflow_id, lane in (more[0] if more else [])}
     return IdleGaps(last_at_ms, [(at, gap) for at, gap in gaps]), lanes_missing
+
+
+def _encode(row: object) -> bytes:
+    # msgspec returns its whole buffer, up to half of it unused, and the store keeps these bytes for the grace period.
+    return memoryview(_ENCODER.encode(row)).tobytes()
 
 
 def _row_reader(kind: type[_S], **converters: Callable[[Any], object]) -> Callable[[list[Any]], _S]:
