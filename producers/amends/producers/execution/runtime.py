@@ -9,6 +9,7 @@ import secrets
 import threading
 import weakref
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 from amends.producers.encryption import Encrypter
 from amends.producers.execution.heartbeat import HeartbeatThread
@@ -16,9 +17,11 @@ from amends.producers.execution.overlay_file import read_overlay
 from amends.producers.execution.scope import Scope
 from amends.producers.flows.preflight import Preflight
 from amends.producers.model.ledger import Ledger
-from amends.producers.settings import ProducerSettings
 from amends.schemas.payload.encrypted import EncryptionContext
 from amends.tools.overrides.precedence import ContractSources
+
+if TYPE_CHECKING:
+    from amends.producers.settings import ProducerSettings  # importing `amends.producers` must not load pydantic
 
 logger = logging.getLogger(__name__)
 

@@ -10,12 +10,14 @@ import typing
 from collections.abc import Callable, Collection, Mapping
 from datetime import date, datetime, time
 from decimal import Decimal
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from pydantic import BaseModel, TypeAdapter
-
 from amends.schemas.payload.stand_ins import is_array_class, is_id_class, library_of
+from amends.tools.arguments.pydantic_types import is_model_class
+
+if TYPE_CHECKING:
+    from pydantic import TypeAdapter
 
 _FROM_TEXT: dict[type, TypeAdapter[Any]] = {}
 _PARSED = (int, float, bool, Decimal, UUID, date, datetime, time)
@@ -74,7 +76,7 @@ def _field_hints(kind: type) -> dict[str, Any]:
     marks = getattr(kind, "__pydantic_decorators__", None)
     if marks is not None and (marks.field_validators or marks.model_validators or marks.validators):
         return {}
-    if issubclass(kind, BaseModel):
+    if is_model_class(kind):
         return {name: field.rebuild_annotation() for name, field in kind.model_fields.items()}
     has_fields = typing.is_typeddict(kind) or dataclasses.is_dataclass(kind)
     return typing.get_type_hints(kind, include_extras=True) if has_fields else {}
@@ -103,5 +105,7 @@ def _parsed(kind: type, value: Any) -> Any:
     if kind not in _PARSED or type(value) is not str:
         return value
     if kind not in _FROM_TEXT:
+        from pydantic import TypeAdapter  # slow to import, and declaring a tool does not need it
+
         _FROM_TEXT[kind] = TypeAdapter(kind)
     return _FROM_TEXT[kind].validate_python(value)

@@ -15,9 +15,8 @@ import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Annotated, Any, cast
 
-from pydantic import BaseModel, RootModel, SecretBytes, SecretStr
-
 from amends.schemas.payload.values import DEPTH_MAX, fields_of
+from amends.tools.arguments.pydantic_types import is_model, is_model_class, is_root_model, secret_classes
 from amends.tools.arguments.type_hints import evaluated
 from amends.tools.errors import ContractError
 
@@ -93,7 +92,7 @@ def unmasked(value: object, within: tuple[int, ...] = ()) -> object:
 
     A cyclic or too deeply nested part is replaced by an opaque object.
     """
-    value = revealed(cast("RootModel[object]", value).root if isinstance(value, RootModel) else value)
+    value = revealed(value.root if is_root_model(value) else value)
     if id(value) in within or len(within) >= DEPTH_MAX:
         return object()
     fields, within = fields_of(value) or value, (*within, id(value))
@@ -109,7 +108,7 @@ def secret_strings(value: object, within: tuple[int, ...] = (), *, whole: bool =
 
     With `whole`, everything in the value is secret. Otherwise only its pydantic secrets are.
     """
-    whole = whole or isinstance(value, SecretStr | SecretBytes)
+    whole = whole or isinstance(value, secret_classes())
     value = revealed(value)
     parts = _parts_of(value)
     if parts is not None:
@@ -126,7 +125,7 @@ def _parts_of(value: object) -> Iterable[object] | None:
         return cast("Mapping[object, object]", value).values()
     if isinstance(value, list | tuple | set | frozenset):
         return cast("Iterable[object]", value)
-    if isinstance(value, BaseModel):
+    if is_model(value):
         return [*vars(value).values(), *(value.model_extra or {}).values()]
     if dataclasses.is_dataclass(value):
         return [getattr(value, field.name, None) for field in dataclasses.fields(value)]
@@ -170,7 +169,7 @@ def _is_mark(part: Any) -> bool:
 
 
 def _is_mask(part: Any) -> bool:
-    return "Secret" in part if isinstance(part, str) else part is SecretStr or part is SecretBytes
+    return "Secret" in part if isinstance(part, str) else any(part is kind for kind in secret_classes())
 
 
 def _types_in(hint: Any, seen: set[int], *, is_field: bool = False) -> Iterator[tuple[Any, bool]]:
@@ -192,7 +191,7 @@ def _made_of(hint: Any) -> list[Any]:
     try:
         if not isinstance(hint, type):
             return [getattr(hint, name) for name in ("__value__", "__supertype__") if hasattr(hint, name)]
-        if issubclass(hint, BaseModel):
+        if is_model_class(hint):
             return [field.rebuild_annotation() for field in hint.model_fields.values()]
         return [
             evaluated(annotation, getattr(inspect.getmodule(base), "__dict__", {}))

@@ -15,25 +15,24 @@ from collections import deque
 from collections.abc import Iterator, Mapping, Set
 from typing import cast
 
-from pydantic import BaseModel
-
 from amends.schemas.payload.codec import DEPTH_MAX, canonical
 from amends.schemas.payload.stand_ins import id_text, is_array_class
 from amends.schemas.payload.values import fields_of
+from amends.tools.arguments.pydantic_types import is_model
 
 
 def encode_unset_fields(arguments: Mapping[str, object]) -> str:
     """Return JSON lists, or "" if all are empty: each model's unset fields in traversal order, then the classes."""
     found = list(_objects(arguments, ()))
-    names = [sorted(type(it).model_fields.keys() - it.model_fields_set) for it in found if isinstance(it, BaseModel)]
-    if classes := {type(it).__name__ for it in found if not isinstance(it, BaseModel)}:
+    names = [sorted(type(it).model_fields.keys() - it.model_fields_set) for it in found if is_model(it)]
+    if classes := {type(it).__name__ for it in found if not is_model(it)}:
         names.append(sorted(classes))
     return json.dumps(names, separators=(",", ":")) if any(names) else ""
 
 
 def restore_unset_fields(arguments: Mapping[str, object], unset: str) -> bool:
     """Mark the recorded fields of rebuilt models as unset. Return False if the models do not match the record."""
-    models, names = [it for it in _objects(arguments, ()) if isinstance(it, BaseModel)], json.loads(unset)
+    models, names = [it for it in _objects(arguments, ()) if is_model(it)], json.loads(unset)
     for model, of_it in zip(models, names, strict=False):
         model.model_fields_set.difference_update(of_it)
     rebuilt = json.loads(encode_unset_fields(arguments) or "[]")
@@ -44,7 +43,7 @@ def _objects(value: object, above: tuple[int, ...]) -> Iterator[object]:
     if id(value) in above or len(above) > DEPTH_MAX:  # the same limits as in payload encoding
         return
     try:
-        if isinstance(value, BaseModel) or is_array_class(type(value)) or _is_id_object(value):
+        if is_model(value) or is_array_class(type(value)) or _is_id_object(value):
             yield value
         parts = _parts(value)
     except Exception:  # the object's own code raised, so it was not recorded either and is never re-sent
@@ -58,7 +57,7 @@ def _is_id_object(value: object) -> bool:
 
 
 def _parts(value: object) -> list[object]:
-    if isinstance(value, BaseModel):
+    if is_model(value):
         return [getattr(value, name) for name in type(value).model_fields]
     if isinstance(value, Mapping):
         return list(cast("Mapping[object, object]", value).values())

@@ -8,9 +8,9 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Literal, Unpack, cast, overload
 
+from amends.schemas._record import Record
 from amends.schemas.contract import Effect
 from amends.tools.contracts.foreign_tool import ForeignTool, default_lane, read_by_interceptor
 from amends.tools.contracts.parameters import Parameters, build_shape, check_resource
@@ -43,8 +43,7 @@ ARGUMENT_OPTIONS = ("key_argument", "secrets", "request")
 """The options that say what a decorated function says in its signature."""
 
 
-@dataclass(frozen=True, slots=True)
-class _DeclaredHandler:
+class _DeclaredHandler(Record):
     decorator: str
     function: AnyCallable
     options: Mapping[str, Any]

@@ -6,9 +6,10 @@ import functools
 import importlib
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
+from amends.schemas._record import Record
 from amends.schemas.contract import HTTP, LANE, MCP, PYTHON, Contract
 from amends.tools.contracts.declaration import (
     ARGUMENT_OPTIONS,
@@ -41,8 +42,7 @@ _KEYS = ("effect", *HANDLER_DECORATORS, *_OF_UNDO, *ARGUMENT_OPTIONS, *ToolOptio
 _REFERENCE = re.compile(r"(\w+(?:\.\w+)*):(\w+(?:\.\w+)*)")
 
 
-@dataclass(frozen=True, slots=True)
-class Entry:
+class Entry(Record):
     """What a file says about one name or pattern."""
 
     name: str
@@ -104,8 +104,7 @@ class Entry:
         return replace(contract, attributes={key: value for key, value in contract.attributes.items() if key != LANE})
 
 
-@dataclass(frozen=True, slots=True)
-class Declaration:
+class Declaration(Record):
     """A contract with Python handlers. `requests` holds the other handlers of the same entry."""
 
     declared: ToolContract

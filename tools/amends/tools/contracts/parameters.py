@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 from inspect import Parameter, Signature
 from typing import Any, NoReturn
 
+from amends.schemas._record import Record, field
 from amends.tools.arguments.expressions import paths_read
 from amends.tools.definition.signature import AnyCallable, Shape, inspect_callable
 from amends.tools.definition.wrappers import Calling
@@ -15,8 +15,7 @@ from amends.tools.errors import CannotResend, ContractError
 from amends.tools.overrides.request_spec import checked_expression
 
 
-@dataclass(frozen=True, slots=True)
-class Parameters:
+class Parameters(Record):
     """What is known about the parameters of a tool."""
 
     names: tuple[str, ...] = ()

@@ -8,15 +8,14 @@ means the set.
 from __future__ import annotations
 
 import importlib
-import importlib.metadata
 import importlib.util
 import sys
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from types import FunctionType
 from typing import Any
 
+from amends.schemas._record import Record
 from amends.tools.contracts.declaration import ToolContract
 from amends.tools.definition.declared import declared_contracts, declared_tools, with_submodules
 from amends.tools.definition.tool import Tool
@@ -36,8 +35,7 @@ HIDDEN_TEXT = "(a secret that amends did not record)"
 _DESCRIPTION = ("docs", "tested_against")
 
 
-@dataclass(frozen=True, slots=True)
-class ContractSet:
+class ContractSet(Record):
     """The contracts for one vendor's API.
 
     Attributes:
@@ -103,5 +101,7 @@ def _must_not_import(name: str, origin: Path) -> bool:
     script = getattr(sys.modules.get("__main__"), "__file__", None)
     if script is not None and Path(script).resolve() == origin:
         return True
-    installed = (each for sdk in SDKS[name] for each in importlib.metadata.distributions(name=sdk))
+    from importlib.metadata import distributions  # slow to import
+
+    installed = (each for sdk in SDKS[name] for each in distributions(name=sdk))
     return any(Path(str(each.locate_file(name))).resolve() == origin.parent for each in installed)

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
+from amends.schemas._record import Record
 from amends.schemas.contract import HTTP
 from amends.tools.arguments.expressions import paths_read
 from amends.tools.contracts.parameters import Parameters
@@ -45,16 +45,14 @@ _KEYS = ("method", "url", "when", "key_header", "key_field", "headers", "redact"
 _FORM_FIELD = re.compile(r"[\w.-]+(\[[\w.-]+\])*")
 
 
-@dataclass(frozen=True, slots=True)
-class RequestCapture:
+class RequestCapture(Record):
     """The GET that reads a before-image. Unless `has_url`, it goes to the URL of the request itself."""
 
     spec: RequestSpec
     has_url: bool
 
 
-@dataclass(frozen=True, slots=True)
-class RequestContract:
+class RequestContract(Record):
     """The parsed option. Header names are lowercase, except for `key_header`. `cases` is keyed by option name."""
 
     methods: frozenset[str]

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
+from amends.schemas._record import Record
 from amends.tools.errors import ContractError
 
 _URL = re.compile(r"(https?)://([a-z0-9._-]+|\[[0-9a-f:.]+\])(?::(\d{1,5}))?(/[^?#\s]*)?", re.IGNORECASE)
@@ -36,8 +37,7 @@ def _decode(text: str) -> str:
     return _ESCAPES.sub(lambda found: bytes.fromhex(found[0].replace("%", "")).decode(errors="backslashreplace"), text)
 
 
-@dataclass(frozen=True, slots=True)
-class _Segment:
+class _Segment(Record):
     """Literal text (`prefix` alone), or a parameter with the text around it."""
 
     prefix: str
@@ -62,8 +62,7 @@ class _Segment:
         return starts and (self.suffix.endswith(other.suffix) or other.suffix.endswith(self.suffix))
 
 
-@dataclass(frozen=True, slots=True)
-class UrlPattern:
+class UrlPattern(Record):
     """A host and a path with parameters. The scheme is not compared.
 
     Attributes:

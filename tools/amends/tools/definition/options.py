@@ -5,9 +5,9 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Literal, TypedDict, cast, get_args
 
+from amends.schemas._record import Record
 from amends.schemas.contract import (
     ALLOW,
     COMPARE,
@@ -179,8 +179,7 @@ class CaptureOptions(TypedDict, total=False):
     capture runs again after the call to read it."""
 
 
-@dataclass(frozen=True, slots=True)
-class DataShape:
+class DataShape(Record):
     """Replaces the `Shape` of a tool or handler that is declared as data and has no function."""
 
     location: str

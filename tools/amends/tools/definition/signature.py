@@ -14,10 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
-from typing import Any, Final, cast
-
-from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
-from pydantic.errors import PydanticSchemaGenerationError, PydanticUndefinedAnnotation
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from amends.schemas.payload.codec import decode_payload, decoded_form
 from amends.tools.arguments.conversion import for_handler
@@ -28,6 +25,9 @@ from amends.tools.arguments.type_hints import evaluated
 from amends.tools.definition.wrappers import Calling, calling_of
 from amends.tools.errors import ArgumentsDoNotFit, ContractError
 from amends.tools.step import Step
+
+if TYPE_CHECKING:
+    from pydantic import TypeAdapter  # it is slow to import, and declaring a tool does not need it
 
 AnyCallable = Callable[..., Any]
 _SCALARS = (str, int, float, bool, bytes)
@@ -149,7 +149,11 @@ class Shape:
             return value
         try:
             return _rebuilt(adapter, value)
-        except ValidationError as error:
+        except ValueError as error:
+            from pydantic import ValidationError
+
+            if not isinstance(error, ValidationError):
+                raise
             found = error.errors(include_input=False, include_url=False, include_context=False)
             why = "; ".join(entry["type"].replace("_", " ") for entry in found[:3])
             raise ArgumentsDoNotFit(
@@ -173,6 +177,8 @@ def _rebuilt(adapter: TypeAdapter[Any], value: object) -> Any:
     Models are recorded by field name, whereas a service's own JSON uses the aliases.
     """
     if type(value) in (dict, list):
+        from pydantic import ValidationError
+
         with suppress(ValidationError):
             by_names = adapter.validate_python(deepcopy(value), by_name=True, by_alias=False)  # validators may mutate
             if decoded_form(by_names) == value:
@@ -293,6 +299,9 @@ def _adapter(hint: Any) -> TypeAdapter[Any] | None:
 def _adapter_of(hint: Any) -> TypeAdapter[Any] | None:
     if hint is Any or hint is object or isinstance(hint, str):
         return None
+    from pydantic import ConfigDict, PydanticUserError, TypeAdapter
+    from pydantic.errors import PydanticSchemaGenerationError, PydanticUndefinedAnnotation
+
     try:
         return TypeAdapter(hint)
     except (PydanticSchemaGenerationError, PydanticUndefinedAnnotation):

@@ -11,17 +11,18 @@ import ast
 import functools
 import inspect
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from inspect import Parameter, Signature
 from types import FunctionType, MethodType
 from typing import Any
+
+from amends.schemas._record import Record
 
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _VARIABLE = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
-@dataclass(frozen=True, slots=True)
-class Calling:
+class Calling(Record):
     """How a callable is called from the outside."""
 
     signature: Signature

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
 
+from amends.schemas._record import Record, field
 from amends.schemas.contract import HTTP, PYTHON
 from amends.schemas.rules.amounts import AMOUNT, CURRENCY, is_currency, money_of
 from amends.tools.arguments.amounts import AMOUNT_UNIT, is_fixed_currency
@@ -47,16 +47,14 @@ _HOST = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])"
 _ADDRESS = re.compile(rf"https?://{_HOST}(:\d{{1,5}})?(/[A-Za-z0-9._~%/-]*)?|tcp://{_HOST}:\d{{1,5}}")
 
 
-@dataclass(frozen=True, slots=True)
-class Limits:
+class Limits(Record):
     """The most that a workflow may plan. `amounts` is by currency, in major units."""
 
     calls: int | None = None
     amounts: Mapping[str, Decimal] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class CheckSpec:
+class CheckSpec(Record):
     """One parsed check. Which fields are set depends on its name and its form."""
 
     is_on: bool = True

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 
+from amends.schemas._record import Record
 from amends.schemas.inputs.text_files import UnreadableFileError, odd_space_hint, read_text
 from amends.tools.errors import ContractError
 from amends.tools.overrides.file_limits import FILE_BYTES_MAX, LineError
 from amends.tools.overrides.json_file import json_key_lines, parse_json
 
 
-@dataclass(frozen=True, slots=True)
-class ContractFile:
+class ContractFile(Record):
     """The value of a file, and the line of each path of keys in it."""
 
     value: object

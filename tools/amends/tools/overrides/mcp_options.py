@@ -13,10 +13,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
+from amends.schemas._record import Record
 from amends.schemas.contract import COMPARE, MCP, Contract
 from amends.tools.arguments.expressions import paths_read
 from amends.tools.definition.handlers import Role
@@ -37,8 +38,7 @@ _KEYS = (_CAPTURE, "undo_if_absent", "undo_then", "refused_when", "output")
 _CAPTURE_KEYS = (MCP, "present_when", "absent_when", "output", "writes")
 
 
-@dataclass(frozen=True, slots=True)
-class McpOptions:
+class McpOptions(Record):
     """The parsed options. `refusal` holds only the cases of `refused_when`."""
 
     capture: RequestSpec | None = None

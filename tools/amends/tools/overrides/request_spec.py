@@ -16,11 +16,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any, cast
 
 from jmespath.exceptions import JMESPathError
 
+from amends.schemas._record import Record
 from amends.schemas.contract import HTTP, MCP
 from amends.tools.arguments.expressions import ROOTS, paths_read
 from amends.tools.definition.expression_checks import find_function_error
@@ -66,8 +66,7 @@ _FORBIDDEN_HEADERS = re.compile(
 _REMOTE = re.compile(rf"(\S+) by ({HTTP}|{MCP}) at ({CONNECTION_NAME.pattern})")
 
 
-@dataclass(frozen=True, slots=True)
-class RequestHandlerName:
+class RequestHandlerName(Record):
     """The parsed name of an HTTP or MCP handler.
 
     Commands carry handler names but no contracts, so the name says which connection the compensator needs. It contains
@@ -88,16 +87,14 @@ def parse_handler_name(handler: str) -> RequestHandlerName | None:
     return None if found is None else RequestHandlerName(*found.groups())
 
 
-@dataclass(frozen=True, slots=True)
-class ResponseCase:
+class ResponseCase(Record):
     """Matches responses with this status (None: any success) for which `condition` holds ("": always)."""
 
     status: int | str | None
     condition: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class RequestSpec:
+class RequestSpec(Record):
     """A parsed specification. `template` is the mapping under `http` or `mcp`."""
 
     kind: str

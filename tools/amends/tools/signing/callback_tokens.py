@@ -14,9 +14,9 @@ import hmac
 import json
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
 
+from amends.schemas._record import Record
 from amends.schemas.facts import UNKNOWN_OFFSET
 from amends.schemas.inputs.settings_file import file_setting, split_list
 from amends.schemas.inputs.text_files import UnreadableFileError, read_secret
@@ -36,8 +36,7 @@ class UnknownToken(Exception):  # noqa: N818 - what it is
     __module__ = "amends.tools.callbacks"  # the ledger records exception types by this path
 
 
-@dataclass(frozen=True, slots=True)
-class CallbackToken:
+class CallbackToken(Record):
     """Identifies the attempt that a callback reports on: of a call, or of an undo if `generation` is set."""
 
     workflow_id: str
