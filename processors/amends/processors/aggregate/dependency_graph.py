@@ -25,10 +25,11 @@ own step. A step's dependencies are called its *bases*.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Iterator
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct, field
 
 from amends.processors.model.state import ABSENT, DataFlow, Step
 from amends.processors.model.step_queries import call_status
@@ -56,7 +57,7 @@ _READS: Final = ClaimRole.READS
 _MAKES: Final = ClaimRole.MAKES
 
 
-class Claim(NamedTuple):
+class Claim(Struct, frozen=True, gc=False):
     name: str
     role: ClaimRole
 
@@ -74,8 +75,11 @@ def claims_of(step: Step) -> frozenset[Claim]:
     made = flow.makes or ()
     given = _READS if flow.touches else _WRITES
     claims = {Claim(name, given) for name in flow.uses if name not in made and name[:1] != VALUE}
-    claims.update(Claim(name, _WRITES) for name in made if name != UNKNOWN_ID)
-    claims.update(Claim(f"key {name}", _WRITES) for name in flow.touches)
+    for name in made:
+        if name != UNKNOWN_ID:
+            claims.add(Claim(name, _WRITES))
+    for name in flow.touches:
+        claims.add(Claim(f"key {name}", _WRITES))
     seen = flow.makes is not None and UNKNOWN_ID not in made
     claims.add(Claim(ANY, _READS if seen else _MAKES))
     return frozenset(claims)
@@ -90,8 +94,7 @@ def may_be_independent(flow: DataFlow) -> bool:
     return False
 
 
-@dataclass(slots=True)
-class _Name:
+class _Name(Struct, gc=False):
     """The steps that claim one name, sorted by position."""
 
     writers: list[StepPosition] = field(default_factory=list)
@@ -103,23 +106,24 @@ class _Name:
             return self.writers
         return self.readers if role is _READS else self.makers
 
-    def after(self, place: StepPosition, role: ClaimRole) -> Iterator[int]:
-        """Yield the nearest dependents of the claim at `place`."""
-        writer = _next(self.writers, place)
-        if role is not _READS:
+    def after(self, place: StepPosition, role: ClaimRole) -> list[StepPosition]:
+        """Return the nearest dependents of the claim at `place`."""
+        writer = _next(self.writers, place) if self.writers else _LAST
+        if role is not _READS and self.makers:
             writer = min(writer, _next(self.makers, place))
-            yield from _between(self.readers, place, writer)
+        found = _between(self.readers, place, writer) if role is not _READS and self.readers else []
         if writer is not _LAST:
-            yield writer[1]
+            found.append(writer)
+        return found
 
-    def before(self, place: StepPosition, role: ClaimRole) -> Iterator[int]:
-        """Yield the nearest dependencies of the claim at `place`."""
-        writer, maker = _previous(self.writers, place), _previous(self.makers, place)
-        if role is _WRITES:
-            yield from _between(self.readers, writer, place)
-        nearest = max(writer, maker)
+    def before(self, place: StepPosition, role: ClaimRole) -> list[StepPosition]:
+        """Return the nearest dependencies of the claim at `place`."""
+        writer = _previous(self.writers, place) if self.writers else _FIRST
+        found = _between(self.readers, writer, place) if role is _WRITES and self.readers else []
+        nearest = max(writer, _previous(self.makers, place)) if self.makers else writer
         if nearest is not _FIRST:
-            yield nearest[1]
+            found.append(nearest)
+        return found
 
 
 def _next(places: list[StepPosition], place: StepPosition) -> StepPosition:
@@ -132,13 +136,11 @@ def _previous(places: list[StepPosition], place: StepPosition) -> StepPosition:
     return places[at - 1] if at else _FIRST
 
 
-def _between(places: list[StepPosition], low: StepPosition, high: StepPosition) -> Iterator[int]:
-    for at in range(bisect_right(places, low), bisect_left(places, high)):
-        yield places[at][1]
+def _between(places: list[StepPosition], low: StepPosition, high: StepPosition) -> list[StepPosition]:
+    return places[bisect_right(places, low) : bisect_left(places, high)]
 
 
-@dataclass(slots=True)
-class _Node:
+class _Node(Struct, gc=False):
     place: StepPosition
     claims: frozenset[Claim]
     queue: str = ""
@@ -166,17 +168,17 @@ class DependencyGraph:
     def built_on(self, number: int) -> set[int]:
         """Return the direct dependents of a step."""
         node = self._nodes[number]
-        found = {n for n in node.declared_dependents if self._nodes[n].place > node.place}
-        for claim in node.claims:
-            found.update(self._names[claim.name].after(node.place, claim.role))
+        found = {n for claim in node.claims for _, n in self._names[claim.name].after(node.place, claim.role)}
+        if node.declared_dependents:
+            found.update(n for n in node.declared_dependents if self._nodes[n].place > node.place)
         return found
 
     def bases_of(self, number: int) -> set[int]:
         """Return the direct dependencies of a step."""
         node = self._nodes[number]
-        found = {n for n in node.declared_bases if self._nodes[n].place < node.place}
-        for claim in node.claims:
-            found.update(self._names[claim.name].before(node.place, claim.role))
+        found = self._before(node.place, node.claims)
+        if node.declared_bases:
+            found.update(n for n in node.declared_bases if self._nodes[n].place < node.place)
         return found
 
     def holds(self, number: int) -> bool:
@@ -203,7 +205,7 @@ class DependencyGraph:
 
     # --- updates ----------------------------------------------------------------------------------------------------
 
-    def build(self, steps: Iterable[tuple[Step, Iterable[int], bool, int]]) -> None:
+    def build(self, steps: Iterable[tuple[Step, Collection[int], bool, int]]) -> None:
         """Build the graph from (step, declared dependencies, whether it is pending, when its undo window closes)."""
         self._names, self._nodes, self.ready = {}, {}, {}
         for step, declared, pending, closes_at_ms in sorted(
@@ -212,7 +214,8 @@ class DependencyGraph:
             node = self._node(step, closes_at_ms)
             node.claims, node.pending = self._claims(step), pending
             self._add(node.place, node.claims)
-            self._declare(step.number, declared)
+            if declared:
+                self._declare(step.number, declared)
         for number in sorted(self._nodes, key=lambda n: self._nodes[n].place, reverse=True):
             self._count(number)
 
@@ -269,9 +272,8 @@ class DependencyGraph:
         for claim in claims:
             insort(self._names.setdefault(claim.name, _Name()).of(claim.role), place)
 
-    def _before(self, place: StepPosition, claims: Iterable[Claim]) -> Iterator[int]:
-        for claim in claims:
-            yield from self._names[claim.name].before(place, claim.role)
+    def _before(self, place: StepPosition, claims: Iterable[Claim]) -> set[int]:
+        return {number for claim in claims for _, number in self._names[claim.name].before(place, claim.role)}
 
     def _declare(self, number: int, declared: Iterable[int]) -> None:
         """Record a step's declared dependencies. Queries ignore any that come after the step."""
@@ -282,7 +284,7 @@ class DependencyGraph:
 
     def _count(self, number: int) -> None:
         node = self._nodes[number]
-        node.held_by = sum(1 for other in self.built_on(number) if self.holds(other))
+        node.held_by = sum(map(self.holds, self.built_on(number)))
         self._remark(number)
 
     def _mark(self, node: _Node, *, ready: bool) -> None:

@@ -43,9 +43,10 @@ def undo_target_key(step: Step, contract: Contract | None) -> UndoTargetKey | No
 def outstanding_with_same_target(workflow: WorkflowView, kept: Step) -> list[int]:
     """Return the outstanding steps whose undo would also revert `kept`."""
     aim = undo_target_key(kept, workflow.contract_of(kept))
-    return (
-        [] if aim is None else [n for n in sorted(workflow.outstanding) if _has_aim(workflow, workflow.steps[n], aim)]
-    )
+    if aim is None:
+        return []
+    found = workflow.marked_by_target.get(aim, set()) & workflow.outstanding
+    return [number for number in sorted(found) if _has_aim(workflow, workflow.steps[number], aim)]
 
 
 def guard_repeated_call(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:

@@ -24,6 +24,7 @@ class WorkflowView(Protocol):
     undoing: set[int]
     coverage: CoverageIndex
     kept_by_target: dict[UndoTargetKey, set[int]]
+    marked_by_target: dict[UndoTargetKey, set[int]]
 
     def contract_of(self, step: Step) -> Contract | None: ...
 

@@ -53,7 +53,18 @@ from amends.processors.model.undo_window import Timetable, closes_at_ms, next_at
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Around, Contract, Effect, Idempotency
 
-_SETS = ("live", "unsure", "undoing", "with_incidents", "asked", "marked", "outstanding", "timer_driven", "spared")
+_SETS = (
+    "live",
+    "unsure",
+    "undoing",
+    "with_incidents",
+    "asked",
+    "marked",
+    "outstanding",
+    "timer_driven",
+    "spared",
+    "abandoned",
+)
 (
     _LIVE,
     _UNSURE,
@@ -64,6 +75,7 @@ _SETS = ("live", "unsure", "undoing", "with_incidents", "asked", "marked", "outs
     _OUTSTANDING,
     _TIMER_DRIVEN,
     _SPARED,
+    _ABANDONED,
 ) = (1 << bit for bit in range(len(_SETS)))
 _LEASED = _LIVE | _UNDOING
 _IN_FLIGHT = _LIVE | _UNSURE
@@ -94,6 +106,7 @@ class Workflow(Struct):
     marked: set[int] = field(default_factory=set)  # steps that a rollback has marked for compensation
     outstanding: set[int] = field(default_factory=set)  # marked steps with an effect that may remain to be undone
     undoing: set[int] = field(default_factory=set)  # steps whose undo is OPEN
+    abandoned: set[int] = field(default_factory=set)  # outstanding steps whose undo is DEAD
     timer_driven: set[int] = field(default_factory=set)  # outstanding steps that a timer can advance
     spared: set[int] = field(default_factory=set)  # steps that only look marked: see `is_spared`
     with_incidents: set[int] = field(default_factory=set)  # steps that have or had an incident
@@ -112,8 +125,11 @@ class Workflow(Struct):
     coverage: CoverageIndex = NO_COVERAGE  # covering undos and the agent's own undos
     # steps that rollbacks kept; some may be marked since
     kept_by_target: dict[UndoTargetKey, set[int]] = field(default_factory=dict)
+    # marked steps, unless the rollback is of the whole workflow and so keeps none
+    marked_by_target: dict[UndoTargetKey, set[int]] = field(default_factory=dict)
     order: list[tuple[int, int]] = field(default_factory=list)  # (first offset, number), ascending
     changed: set[int | None] = field(default_factory=set)
+    guest_shards: frozenset[int] = frozenset()  # see `status_shards`
     is_quiet: bool = False
     """Whether only its leases need attention. The partition sets this once a healthy workflow's output is complete.
 
@@ -128,7 +144,6 @@ class Workflow(Struct):
             return False
         return not (header.incidents or self.with_incidents or self.asked or self.reconciliations.known)
 
-    guest_shards: frozenset[int] = frozenset()  # see `status_shards`
 
     @property
     def is_rolled_back(self) -> bool:
@@ -271,8 +286,10 @@ class Workflow(Struct):
         more = (_MARKED if marked else 0) | (_OUTSTANDING if outstanding else 0)
         if not marked and is_spared(step, self.header.rollbacks):
             more |= _SPARED
-        if not marked and (aim := undo_target_key(step, contract)) is not None:
-            self.kept_by_target.setdefault(aim, set()).add(number)
+        if outstanding and step.undo is not None and step.undo.state is UNDO_DEAD:
+            more |= _ABANDONED
+        if not self.header.rollbacks[0].is_whole and (aim := undo_target_key(step, contract)) is not None:
+            (self.marked_by_target if marked else self.kept_by_target).setdefault(aim, set()).add(number)
         covered = False
         if outstanding and self.coverage.is_used:
             self._mark(number, marks | more)  # the coverage check below reads these sets
@@ -352,7 +369,7 @@ class Workflow(Struct):
     def first_in_order(self) -> Step | None:
         """Return the step that blocks all others in a chain, or None if no step is pending."""
         for _, number in reversed(self.order):
-            if self._holds(self.steps[number]):
+            if number in self.outstanding and self._holds(self.steps[number]):
                 return self.steps[number]
         return None
 
@@ -376,9 +393,7 @@ class Workflow(Struct):
 
     def _is_pending(self, step: Step) -> bool:
         """Whether the step's dependencies wait for it. An abandoned undo blocks them only under `halt`."""
-        if step.number not in self.outstanding or step.undo is None or step.undo.state is not UNDO_DEAD:
-            return step.number in self.outstanding
-        return self.halts_around(step)
+        return self.halts_around(step) if step.number in self.abandoned else step.number in self.outstanding
 
     def halts_around(self, step: Step) -> bool:
         """Whether the step's dependencies must wait while its undo waits for an operator."""

@@ -61,6 +61,8 @@ class IdleGaps:
                 against the records before it.
         """
         due_ms = armed_at_ms + lease_ms
+        if not self.gaps or self.gaps[-1][0] <= armed_at_ms:  # nearly always
+            return due_ms
         short_ms = 0
         for ended_ms, gap_ms in reversed(self.gaps):
             if ended_ms <= armed_at_ms:

@@ -220,6 +220,11 @@ class StoredRollback(NamedTuple):
     reason: str
     final: bool = True  # the workflow does not continue, so steps of any epoch are marked
 
+    @property
+    def is_whole(self) -> bool:
+        """Whether it marks every step."""
+        return self.offset == NOWHERE and self.final
+
 
 class UnconfirmedDecision(NamedTuple):
     """An operator decision that waits for a second operator (see `transitions.two_person_rule`)."""

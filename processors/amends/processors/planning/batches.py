@@ -8,7 +8,6 @@ the one whose undo window closes first goes first, then the later step.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from heapq import heappop, heappush
@@ -18,10 +17,11 @@ from amends.processors.aggregate.covered_steps import may_be_going_with_another,
 from amends.processors.aggregate.dependency_graph import DependencyGraph, Rank
 from amends.processors.aggregate.linear_order import LinearOrder
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_UNDO, Step, UndoState
+from amends.processors.model.state import CLOSED_UNDO, UNDO_DUE, UNDO_OPEN, Step
 from amends.processors.model.step_queries import has_open_attempt, settles_at_ms, undo_arguments_for
 from amends.processors.model.undo_window import is_closed
 from amends.processors.steps.undo_attempts import abandoned_at_ms
+from amends.schemas._record import Record
 from amends.schemas.contract import Contract, lane_of
 
 UNDO_BATCH_MAX = 32
@@ -42,29 +42,29 @@ BOUNDS = WorkflowUndoLimits()
 UndoBatch = list[tuple[Step, Contract]]
 
 
-@dataclass(slots=True)
-class ReadyWork:
-    """The work that is ready: batches of undos, steps that may need a re-send, and child workflows."""
+class ReadyWork(Record):
+    """The work that is ready: the first undo of each batch, steps that may need a re-send, and child workflows."""
 
-    runs: list[UndoBatch]
+    order: DependencyGraph | LinearOrder
+    heads: list[tuple[Step, Contract]]
     unsure: list[tuple[Step, Contract]]
     children: list[Step]  # to be sent a rollback request
 
 
 def ready(workflow: Workflow, bounds: WorkflowUndoLimits, now_ms: int, wake: Callable[[int], None]) -> ReadyWork:
     """Return the work that is ready now, and call `wake` with each time at which more will be."""
-    made = ReadyWork([], [], [])
     dependencies, kept_back = workflow.undo_order(), workflow.kept_back()
-    under_way: Counter[str] = Counter()
+    made = ReadyWork(dependencies, [], [], [])
+    under_way: dict[str, int] = {}  # by lane
     heads: list[tuple[Rank, Step, Contract]] = []
     for queue in dependencies.ready.values():
         free = (rank for rank in queue if rank[2] not in kept_back) if kept_back else queue
         heads.extend(_of_tool(workflow, islice(free, EXAMINED_MAX), bounds, now_ms, wake, under_way, made))
-    for _, step, contract in sorted(heads, key=lambda head: head[0]):
+    for _, step, contract in sorted(heads):
         lane = lane_of(contract)
-        if under_way[lane] < bounds.of_lane:
-            under_way[lane] += 1
-            made.runs.append(_run(workflow, dependencies, step, contract, now_ms))
+        if (running := under_way.get(lane, 0)) < bounds.of_lane:
+            under_way[lane] = running + 1
+            made.heads.append((step, contract))
     return made
 
 
@@ -74,7 +74,7 @@ def _of_tool(
     bounds: WorkflowUndoLimits,
     now_ms: int,
     wake: Callable[[int], None],
-    under_way: Counter[str],
+    under_way: dict[str, int],
     made: ReadyWork,
 ) -> list[tuple[Rank, Step, Contract]]:
     """Return the steps of one tool that can start a batch, within the limit left by its running undos."""
@@ -82,14 +82,18 @@ def _of_tool(
     free = bounds.of_tool
     for rank in queue:
         step = workflow.steps[rank[2]]
+        if step.undo is not None and step.undo.state is UNDO_DUE:
+            if step.child is not None:
+                made.children.append(step)
+            elif len(found) >= bounds.of_tool:  # it cannot start before one of those does
+                continue
         contract = workflow.contract_of(step)
-        if step.child is not None and step.undo is not None and step.undo.state is UndoState.DUE:
-            made.children.append(step)
         if contract is None or _waits_for_an_end(workflow, step):
             continue
-        if step.undo is not None and step.undo.state is UndoState.OPEN:
+        if step.undo is not None and step.undo.state is UNDO_OPEN:
             free -= 1
-            under_way[lane_of(contract)] += 1
+            lane = lane_of(contract)
+            under_way[lane] = under_way.get(lane, 0) + 1
         elif step.undo is None or step.undo.state in CLOSED_UNDO:
             if len(made.unsure) < bounds.of_lane:
                 made.unsure.append((step, contract))
@@ -117,7 +121,7 @@ def _due_at_ms(step: Step, contract: Contract, now_ms: int) -> int | None:
     For example, an undo that is already too late waits for the Timeout that abandons it.
     """
     undo = step.undo
-    if undo is None or undo.state is not UndoState.DUE or contract.undo is None or undo_arguments_for(step) is None:
+    if undo is None or undo.state is not UNDO_DUE or contract.undo is None or undo_arguments_for(step) is None:
         return None
     given_up_ms = abandoned_at_ms(undo, contract)
     if (given_up_ms is not None and now_ms >= given_up_ms) or is_closed(step, contract, now_ms):
@@ -125,7 +129,7 @@ def _due_at_ms(step: Step, contract: Contract, now_ms: int) -> int | None:
     return max(undo.not_before_ms, settles_at_ms(step, contract))
 
 
-def _run(
+def build_batch(
     workflow: Workflow, dependencies: DependencyGraph | LinearOrder, step: Step, contract: Contract, now_ms: int
 ) -> UndoBatch:
     """Build a batch from `step` and the steps that only members of the batch hold."""

@@ -9,8 +9,9 @@ other step.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from types import MappingProxyType
+
+from msgspec import Struct, field
 
 from amends.processors.aggregate.covered_steps import may_cover
 from amends.processors.aggregate.reconciliation_schedule import NEVER, Due
@@ -18,7 +19,6 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
     CLOSED_PHASES,
     CLOSED_UNDO,
-    NOWHERE,
     UNDO_DEAD,
     UNDO_DUE,
     CallStatus,
@@ -33,7 +33,7 @@ from amends.processors.model.step_queries import (
     outstanding_status,
     undo_arguments_for,
 )
-from amends.processors.planning.batches import BOUNDS, UndoBatch, WorkflowUndoLimits, ready
+from amends.processors.planning.batches import BOUNDS, UndoBatch, WorkflowUndoLimits, build_batch, ready
 from amends.processors.steps.reconciliation import (
     ReconciliationStage,
     next_reconciliation_stage,
@@ -46,18 +46,17 @@ from amends.schemas.contract import COMPARE, Contract, Idempotency, UndoTerms, l
 from amends.schemas.keys import forward_key, undo_key
 
 COMMANDED_MAX = 32
-"""With more outstanding steps than this, `_is_commanded` is skipped, because the incremental graph is cheaper."""
+"""With more outstanding steps than this, the graph finds the steps to check for a recent command, which is cheaper."""
 NONE: Mapping[tuple[object, ...], int] = MappingProxyType({})
 
 
-@dataclass(slots=True)
-class Plan:
+class Plan(Struct):
     """The commands that can be sent now, and when to plan again."""
 
     commands: list[Command]
     as_of: int
     wake_at_ms: int | None = None
-    children: list[Step] = field(default_factory=list[Step])  # child workflows to be sent a rollback request
+    children: list[Step] = field(default_factory=list)  # child workflows to be sent a rollback request
     is_held_up: bool = False  # all outstanding steps were examined, and no undo can start
 
     def wake(self, at_ms: int) -> None:
@@ -90,10 +89,8 @@ def plan(
             _probe(workflow, s, c, as_of, now_ms) for s, c in asked if s.number not in workflow.outstanding
         )
     if workflow.outstanding and not _is_commanded(workflow, fresh, now_ms, made):
-        made.commands.extend(
-            _probe(workflow, s, c, as_of, now_ms) for s, c in asked if s.number in workflow.outstanding
-        )
-        _plan_undos(workflow, bounds, now_ms, made)
+        made.commands += [_probe(workflow, s, c, as_of, now_ms) for s, c in asked if s.number in workflow.outstanding]
+        _plan_undos(workflow, bounds, fresh, now_ms, made)
     return made
 
 
@@ -140,8 +137,13 @@ def _is_commanded(workflow: Workflow, fresh: Mapping[tuple[object, ...], int], n
         owed_now = [] if first is None else [first]
     else:
         owed_now = [workflow.steps[number] for number in workflow.outstanding]
+    return _are_commanded(owed_now, fresh, now_ms, made)
+
+
+def _are_commanded(steps: list[Step], fresh: Mapping[tuple[object, ...], int], now_ms: int, made: Plan) -> bool:
+    """Whether none of these steps needs a command now. If so, wake the plan when the first must be repeated."""
     soonest_ms: int | None = None
-    for step in owed_now:
+    for step in steps:
         undo = step.undo
         if undo is None or undo.state in CLOSED_UNDO:
             return False
@@ -173,12 +175,20 @@ def _probe_due(workflow: Workflow, step: Step, now_ms: int) -> Due:
     )
 
 
-def _plan_undos(workflow: Workflow, bounds: WorkflowUndoLimits, now_ms: int, made: Plan) -> None:
+def _plan_undos(
+    workflow: Workflow, bounds: WorkflowUndoLimits, fresh: Mapping[tuple[object, ...], int], now_ms: int, made: Plan
+) -> None:
     found = ready(workflow, bounds, now_ms, made.wake)
-    made.children, made.is_held_up = found.children, not found.runs
+    made.children, made.is_held_up = found.children, not found.heads
     for step, contract in found.unsure:
         _plan_resend(workflow, step, contract, now_ms, made)
-    made.commands.extend(_run(workflow, run, made.as_of, now_ms) for run in found.runs)
+    if len(workflow.outstanding) > COMMANDED_MAX and workflow.header.phase not in CLOSED_PHASES:
+        if found.heads and _are_commanded([step for step, _ in found.heads], fresh, now_ms, made):
+            return
+    for step, contract in found.heads:
+        made.commands.append(
+            _run(workflow, build_batch(workflow, found.order, step, contract, now_ms), made.as_of, now_ms)
+        )
 
 
 def _plan_resend(workflow: Workflow, step: Step, contract: Contract, now_ms: int, made: Plan) -> None:
@@ -206,7 +216,7 @@ def probe_name(step_id: str, number: int, attempts: tuple[str, ...]) -> tuple[ob
 
 def _run(workflow: Workflow, run: UndoBatch, as_of: int, now_ms: int) -> UndoCommand:
     header = workflow.header
-    entries = tuple(entry(workflow, step, contract, now_ms) for step, contract in run)
+    entries = tuple([entry(workflow, step, contract, now_ms) for step, contract in run])
     # Starting a batch at once leaves each of its undos possibly done. That is unsafe for an undo that is not
     # idempotent, and for one that another undo covers.
     safe = all(e.idempotency is not Idempotency.NEITHER and not e.covered_by for e in entries)
@@ -220,7 +230,7 @@ def _run(workflow: Workflow, run: UndoBatch, as_of: int, now_ms: int) -> UndoCom
         at_once=safe and len(entries) > 1,
         timestamp_ms=now_ms,
         traceparent=header.traceparent,
-        whole=any(rollback.final and rollback.offset == NOWHERE for rollback in header.rollbacks),
+        whole=any(rollback.is_whole for rollback in header.rollbacks),
     )
 
 

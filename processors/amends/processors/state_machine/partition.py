@@ -151,7 +151,7 @@ class Partition:
     def _apply_event(self, record: LedgerRecord) -> None:
         found = self._applier.apply_record(record)
         if isinstance(found, Slot):
-            self._touch(found)
+            self._touched[found] = self._dirty[found] = None
         elif found is Unrouted.NOBODY:
             self._touch(self._applier.apply_to_workflow(NOWHERE, record))
         elif found is Unrouted.FORGOTTEN:

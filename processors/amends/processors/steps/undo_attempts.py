@@ -49,7 +49,9 @@ from amends.processors.model.state import (
     NOWHERE,
     UNDO_DEAD,
     UNDO_DUE,
+    UNDO_NOTHING,
     UNDO_OPEN,
+    UNDONE,
     Step,
     Undo,
     UndoState,
@@ -237,7 +239,7 @@ def _apply_started(step: Step, undo: Undo, event: UndoEvent, offset: int, at_ms:
     if event.generation != undo.generation:
         return step
     changes: dict[str, Any] = {}
-    if all(attempt != event.attempt for attempt, _ in undo.started):
+    if not undo.started or all(attempt != event.attempt for attempt, _ in undo.started):
         changes["started"] = (*undo.started, (event.attempt, offset))[-_STARTED_KEPT_MAX:]
     if undo.first_opened_at_ms == 0:
         changes["first_opened_at_ms"] = at_ms
@@ -270,7 +272,7 @@ def _apply_closing_outcome(
         since = first_attempt_offset(undo, since)
     closed = replace(
         undo,
-        state=UndoState.UNDONE if undone else UndoState.NOTHING,
+        state=UNDONE if undone else UNDO_NOTHING,
         done_from_attempt=_done_from(undo, event.attempt) if event.generation == undo.generation else NOWHERE,
         covered_before=since,
         over_offset=offset,

@@ -18,6 +18,7 @@ from amends.processors.model.state import (
     PRESENT,
     UNDO_DEAD,
     UNDO_DUE,
+    UNDO_OPEN,
     CallStatus,
     Step,
     Undo,
@@ -140,7 +141,8 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
     if number not in workflow.marked or workflow.header.observe:
         return
     step = workflow.steps[number]
-    undo, what = step.undo, outstanding_status(step, workflow.contract_of(step))
+    undo = step.undo
+    what = outstanding_status(step, workflow.contract_of(step)) if number in workflow.outstanding else ABSENT
     if step.child is not None:
         workflow.put(parent_side.advance_child(step, what, at_ms))
         return
@@ -148,6 +150,8 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         if step.incidents or (undo is not None and undo.state in (UNDO_DUE, UNDO_DEAD)):
             workflow.put(_without_warning(_cancel_abandoned_undo(_cancel_due_undo(step), at_ms), at_ms))
         return
+    if undo is not None and undo.state is UNDO_OPEN and not workflow.coverage.is_used:
+        return  # only the end of its attempt can advance it
     if what is PRESENT and workflow.coverage.is_used and covered_steps.close_if_covered(workflow, step, at_ms):
         return
     if undo is not None and undo.state is UNDO_DEAD and _is_given_up_unseen(step):

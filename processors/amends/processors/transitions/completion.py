@@ -14,6 +14,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.keys import retried_step
 
 _FINISHING: Final = Phase.FINISHING
+_LOSS: Final = UndoState.LOSS
 _TURNED: Final = Phase.TURNED
 
 DUPLICATE_EFFECT = "duplicate_effect"
@@ -45,7 +46,7 @@ def _closing_phase(workflow: Workflow) -> Phase:
     lost = (
         workflow.outstanding
         or child_side.is_gone(header)
-        or any(s.undo is not None and s.undo.state is UndoState.LOSS for s in workflow.steps)
+        or any(s.undo is not None and s.undo.state is _LOSS for s in workflow.steps)
     )
     return Phase.CLOSED_WITH_LOSS if lost else Phase.COMPENSATED
 
