@@ -25,12 +25,21 @@ class PartitionConsumer(BaseConsumer):
         says_ends: Whether batches report the partition ends that were reached. Each report costs as much as a record,
             and under light traffic there is one for almost every record.
         gather_ms: How long to let records accumulate between batches under load.
+        fetch_min_bytes: The broker holds a fetch for `fetch_wait_ms` unless it has this much to return.
     """
 
     def __init__(
-        self, settings: KafkaSettings, *, fetch_wait_ms: int | None = None, says_ends: bool = True, gather_ms: int = 0
+        self,
+        settings: KafkaSettings,
+        *,
+        fetch_wait_ms: int | None = None,
+        says_ends: bool = True,
+        gather_ms: int = 0,
+        fetch_min_bytes: int | None = None,
     ) -> None:
         options = consumer_options(settings, group="amends-reader", fetch_wait_ms=fetch_wait_ms)
+        if fetch_min_bytes is not None and not settings.embedded:
+            options["fetch.min.bytes"] = fetch_min_bytes
         super().__init__(
             options | {"enable.partition.eof": says_ends}, create_end_offset_finder(settings), gather_ms=gather_ms
         )

@@ -1,10 +1,10 @@
 """Read the ledger records of one key between two offsets, with low latency.
 
 One thread reads the requested partitions, starting at the first requested offset, into an in-memory index of the last
-few minutes. If reads are frequent, it keeps tailing the partition, and the next read is served from memory (0.3 ms at
-p90). If they are rare, it releases the partition and seeks on the next read (2 ms). Both cases use the same code and
-differ only in when the partition is released. `tail_or_seek.py` makes that choice, which never affects a result. A
-partition that is not being read costs nothing.
+few minutes. If reads are frequent, it keeps tailing the partition, and the next read waits for at most one fetch. If
+they are rare, it releases the partition and seeks on the next read. Both cases use the same code and differ only in
+when the partition is released. `tail_or_seek.py` makes that choice, which never affects a result. A partition that is
+not being read costs nothing.
 
 Records older than the index are read by `range_reader.py`, in a second thread.
 """
@@ -18,7 +18,6 @@ import time
 from concurrent.futures import Future
 from functools import partial
 
-from amends.kafka.consume.base import GATHER_MS, SHORT_FETCH_WAIT_MS
 from amends.kafka.consume.partition_reader import PartitionConsumer
 from amends.kafka.errors import KafkaFault, ReadTimedOut, RecordGone, TopicsWrong
 from amends.kafka.ledger_cache.index import Mailbox, PartitionIndex, PendingRead
@@ -31,6 +30,13 @@ logger = logging.getLogger(__name__)
 
 _NO_KEY = b""
 """A key that no event has. Reading it waits for an offset without selecting any records."""
+FETCH_EVERY_MS = 5
+"""How long the broker collects records for one fetch, unless it has `FETCH_BYTES` of them sooner.
+
+By default, every write of every agent would complete a fetch, which costs the broker and this process far more than the
+record does.
+"""
+FETCH_BYTES = 256 * 1024
 POLL_MS = 50
 REST_MS = 25
 """How long the thread sleeps while no read is waiting, so that one poll returns several records."""
@@ -171,7 +177,9 @@ class LedgerFollower:
     def _read_cached(self, partition: int, key: bytes, from_offset: int, to_offset: int) -> list[Record] | None:
         """Count a read in the cost model, and return its records if the index covers the whole range."""
         with self._lock:
-            index = self._indexes.setdefault(partition, PartitionIndex())
+            index = self._indexes.get(partition)
+            if index is None:
+                index = self._indexes[partition] = PartitionIndex()
             index.ask(from_offset, to_offset, _now_ms(), self._seek_events)
             if not index.reached(to_offset) or from_offset < index.begins_at or self._failure is not None:
                 return None
@@ -220,7 +228,7 @@ class LedgerFollower:
         try:
             while not self._stopping.is_set():
                 with PartitionConsumer(
-                    self._settings, fetch_wait_ms=SHORT_FETCH_WAIT_MS, says_ends=False, gather_ms=GATHER_MS
+                    self._settings, fetch_wait_ms=FETCH_EVERY_MS, fetch_min_bytes=FETCH_BYTES, says_ends=False
                 ) as consumer:
                     self._follow_with(consumer)
         except KafkaFault as error:
@@ -263,17 +271,14 @@ class LedgerFollower:
             consumer.add({place: start})
 
     def _read_with(self, consumer: PartitionConsumer) -> None:
-        slept = False
         while not self._stopping.is_set():
             self._update_assignment(consumer)
             # A new read can interrupt a sleep but not a poll, so block in the poll only if a read is already waiting.
             records = consumer.poll_batch(POLL_MS if self._has_waiters() else 0).records if self._read_now else []
             self.looks += 1
-            if slept:
-                consumer.hurry()  # Records that accumulated during a sleep do not indicate load.
             self._index_records(records)
             self._check_deadlines()
-            slept = self._sleep_if_idle()
+            self._sleep_if_idle()
 
     def _update_assignment(self, consumer: PartitionConsumer) -> None:
         """Assign exactly the partitions that have waiting reads or are worth tailing."""
@@ -301,13 +306,11 @@ class LedgerFollower:
         with self._lock:
             return any(index.awaited for index in self._indexes.values())
 
-    def _sleep_if_idle(self) -> bool:
-        """If no read is waiting, sleep until one arrives or the next poll is due. Return whether the thread slept."""
+    def _sleep_if_idle(self) -> None:
+        """If no read is waiting, sleep until one arrives or the next poll is due."""
         self._wanted.clear()
-        if self._has_waiters() or self._stopping.is_set():
-            return False
-        self._wanted.wait((REST_MS if self._read_now else FORGET_MS) / 1000)
-        return True
+        if not self._has_waiters() and not self._stopping.is_set():
+            self._wanted.wait((REST_MS if self._read_now else FORGET_MS) / 1000)
 
     def _index_records(self, records: list[Record]) -> None:
         """Index the new records, evict old ones, and complete the reads that can be answered."""

@@ -8,6 +8,7 @@ import contextlib
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable
+from operator import attrgetter
 
 from amends.kafka.ledger_cache.tail_or_seek import TailCredit, after_read
 from amends.kafka.records import Record
@@ -20,6 +21,7 @@ seek for every read that needs them.
 """
 _RECORD_COST_BYTES = 400
 """The approximate memory overhead of a record, in addition to its key and value."""
+_offset_of = attrgetter("offset")
 
 
 ReadResult = list[Record] | Exception
@@ -140,12 +142,12 @@ class PartitionIndex:
 
     def add(self, record: Record, now_ms: int) -> None:
         """Add the next record. Records before the current position, prefetched before a seek, are ignored."""
-        if self._unverified and _is_same(record, self._order[-1][1]):
-            self._unverified = False
-            return
-        if record.offset < self.resumes_at:
-            return
-        if self._unverified or record.offset > self.next_offset:
+        if self._unverified or record.offset != self.next_offset:
+            if self._unverified and _is_same(record, self._order[-1][1]):
+                self._unverified = False
+                return
+            if record.offset < self.resumes_at:
+                return
             self.place(record.offset)
         self._order.append((now_ms, record))
         self._by_key.setdefault(record.key or b"", []).append(record)
@@ -170,8 +172,8 @@ class PartitionIndex:
     def select(self, key: bytes, from_offset: int, to_offset: int) -> list[Record]:
         """Return the cached records of `key` in the inclusive offset range."""
         of_key = self._by_key.get(key, [])
-        first = bisect_left(of_key, from_offset, key=lambda record: record.offset)
-        last = bisect_right(of_key, to_offset, key=lambda record: record.offset)
+        first = bisect_left(of_key, from_offset, key=_offset_of)
+        last = bisect_right(of_key, to_offset, key=_offset_of)
         return of_key[first:last]
 
     def at(self, offset: int) -> Record | None:

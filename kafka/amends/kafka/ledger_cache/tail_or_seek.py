@@ -15,18 +15,17 @@ tailed.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 SEEK_COST_RECORDS = 30
 """The cost of one seek, in records read. Measured with `python -m bench read-back`."""
 SEEKS_KEPT = 20
 """The maximum credit, in seeks. It limits the wasted reads after a mass rollback."""
-QUIET_MS = 50
+QUIET_MS = 10
 """Tailing for this long costs as much as one record, because even an idle partition causes empty fetches."""
 
 
-@dataclass(frozen=True, slots=True)
-class TailCredit:
+class TailCredit(Struct, frozen=True):
     """The state of the cost model for one partition.
 
     Attributes:
