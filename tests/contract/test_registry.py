@@ -264,6 +264,20 @@ async def test_only_one_claim_waits_for_a_redis_that_was_silent_before() -> None
     await client.aclose()
 
 
+async def test_a_delayed_settlement_precedes_the_next_claim_and_is_sent_on_close(
+    client: Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("amends.compensators.redis.registry.SETTLE_DELAY_MS", 600_000)
+    registry = RedisRegistry(client, prefix=f"test-{uuid.uuid4().hex[:8]}", ttl_ms=10_000)
+    rig = RegistryRig(registry, lambda: asyncio.sleep(0))
+    first = registry.settle("k", 1, await rig.go("k", 1, "a"), State.FAILED, None)
+    assert not registry._is_sending()
+    assert await rig.claim("k", 1, "b") == Ended()
+    last = registry.settle("k", 2, await rig.go("k", 2, "a"), State.FAILED, None)
+    await registry.close()
+    assert (first.result(), last.result()) == (True, True)
+
+
 async def test_a_full_redis_takes_no_claim_and_is_asked_over_a_new_connection_then(client: Redis) -> None:
     registry = RedisRegistry(client, prefix=f"test-{uuid.uuid4().hex[:8]}", ttl_ms=10_000)
     rig = RegistryRig(registry, lambda: asyncio.sleep(0))

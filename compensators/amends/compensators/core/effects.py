@@ -7,12 +7,12 @@ effect's docstring names its result.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Generator, Mapping, Sequence
 from typing import Any, TypeVar
 
+from msgspec import Struct, field
+
 from amends.compensators.core.idempotency_registry import ClaimRequest, Closing, State
-from amends.schemas._fast_init import fast_init
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.facts import Decision, Fact, Failure, StepEvent, StepStatus, UndoEvent, UndoStatus
 from amends.schemas.rules.truncation import without_output
@@ -20,17 +20,13 @@ from amends.schemas.rules.truncation import without_output
 # --- answers --------------------------------------------------------------------------------------------------------
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Written:
+class Written(Struct, frozen=True):
     """The event was written at `offset` of the workflow's ledger partition."""
 
     offset: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Unwritten:
+class Unwritten(Struct, frozen=True):
     """The write was not acknowledged.
 
     Unless `certain` is set, the event may still be in the ledger. If `too_large` is set, a retry cannot succeed.
@@ -40,26 +36,20 @@ class Unwritten:
     too_large: bool = False
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class LedgerEvent:
+class LedgerEvent(Struct, frozen=True):
     """A ledger record as the ownership check sees it. `fact` is the event, or None if the record is unreadable."""
 
     offset: int
     fact: Fact | None
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Unreadable:
+class Unreadable(Struct, frozen=True):
     """The offset range could not be read: the ledger is unreachable, no longer holds it, or has been replaced."""
 
     reason: str
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Succeeded:
+class Succeeded(Struct, frozen=True):
     """The handler succeeded or found the work already done. `nothing` is set if there was nothing to undo."""
 
     nothing: bool = False
@@ -69,9 +59,7 @@ class Succeeded:
     external_resource_ids: Mapping[str, str] = field(default_factory=dict)
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Refused:
+class Refused(Struct, frozen=True):
     """The handler reported a definite failure: the request had no effect."""
 
     error: Failure
@@ -80,9 +68,7 @@ class Refused:
     retry_after_ms: int = 0
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Uncertain:
+class Uncertain(Struct, frozen=True):
     """The outcome is unknown: an undeclared exception, an expired lease, a dead process or a "not yet" answer."""
 
     error: Failure
@@ -91,25 +77,19 @@ class Uncertain:
     key_refused: bool = False  # the service may have saved this error as its answer to the idempotency key
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class NotBegun:
+class NotBegun(Struct, frozen=True):
     """The handler was not called and will not be, so there was no effect."""
 
     reason: str
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class NotDeployed:
+class NotDeployed(Struct, frozen=True):
     """This compensator does not have the handler, or cannot call it with the recorded data."""
 
     error: Failure
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Deferred:
+class Deferred(Struct, frozen=True):
     """A circuit breaker prevented the handler from running."""
 
     reason: str
@@ -118,22 +98,16 @@ class Deferred:
 CallAnswer = Succeeded | Refused | Uncertain | NotBegun | NotDeployed | Deferred
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class IsUndone:
+class IsUndone(Struct, frozen=True):
     evidence: str = ""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class IsStillThere:
+class IsStillThere(Struct, frozen=True):
     evidence: str = ""
     retry_after_ms: int = 0
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Inconclusive:
+class Inconclusive(Struct, frozen=True):
     """A verify or capture handler gave no usable answer."""
 
     error: Failure | None = None
@@ -144,23 +118,17 @@ class Inconclusive:
 VerifyAnswer = IsUndone | IsStillThere | Inconclusive
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class MatchesAfterImage:
+class MatchesAfterImage(Struct, frozen=True):
     """The resource holds the value that the call wrote."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class MatchesBeforeImage:
+class MatchesBeforeImage(Struct, frozen=True):
     """The resource holds the value that it had before the call, so there is nothing to restore."""
 
     evidence: str = ""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class MatchesNeitherImage:
+class MatchesNeitherImage(Struct, frozen=True):
     """The resource holds a value that may come from another writer, which a restore would overwrite."""
 
     error: Failure
@@ -169,9 +137,7 @@ class MatchesNeitherImage:
 Comparison = MatchesAfterImage | MatchesBeforeImage | MatchesNeitherImage | Inconclusive
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ProbeAnswer:
+class ProbeAnswer(Struct, frozen=True):
     """The result of a probe. `decision` is PRESENT, ABSENT or UNKNOWN."""
 
     decision: Decision
@@ -186,17 +152,13 @@ class ProbeAnswer:
 # --- effects --------------------------------------------------------------------------------------------------------
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Claim:
+class Claim(Struct, frozen=True):
     """Claim undo attempts in the idempotency registry. Result: `tuple[ClaimAnswer, ...]`, as from `Registry.claim`."""
 
     requests: tuple[ClaimRequest, ...]
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Renew:
+class Renew(Struct, frozen=True):
     """Extend the lease of a claim. Result: a bool, which is ignored."""
 
     key: str
@@ -206,10 +168,8 @@ class Renew:
     group: str = ""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Settle:
-    """Record an attempt's outcome in the idempotency registry. Result: a bool, which is ignored."""
+class Settle(Struct, frozen=True):
+    """Record an attempt's outcome in the idempotency registry. The driver need not wait for it. Result: ignored."""
 
     key: str
     attempt: int
@@ -219,9 +179,7 @@ class Settle:
     group: str = ""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Write:
+class Write(Struct, frozen=True):
     """Write events to the ledger and wait. Result: one `Written` or `Unwritten` per event.
 
     The driver sets `timestamp_ms`, which is informational only.
@@ -230,47 +188,36 @@ class Write:
     facts: tuple[Fact, ...]
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(Struct, frozen=True):
     """Queue events for writing, after all earlier writes, without waiting. Result: None.
 
-    Timestamps are set as for `Write`. Nothing may rely on the events until `AwaitSent` has returned.
+    Timestamps are set as for `Write`. The driver may hold the events briefly, to write them together with later ones.
+    Nothing may rely on them until `AwaitSent` has returned.
     """
 
     facts: tuple[Fact, ...]
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AwaitSent:
+class AwaitSent(Struct, frozen=True):
     """Wait for the events queued by `Send`. Result: one `Written` or `Unwritten` per event, in order."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ReadBack:
+class ReadBack(Struct, frozen=True):
     """Read the workflow's events in an inclusive offset range. Result: `tuple[LedgerEvent, ...]` or `Unreadable`."""
 
     from_offset: int
     to_offset: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ReadClock:
+class ReadClock(Struct, frozen=True):
     """Read the lease clock, which is monotonic and runs during a suspend. Result: milliseconds."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ReadWallClock:
+class ReadWallClock(Struct, frozen=True):
     """Read the wall clock, only to check whether an idempotency key has expired. Result: Unix milliseconds."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class CallUndo:
+class CallUndo(Struct, frozen=True):
     """Run the undo handler. Result: `CallAnswer`.
 
     The result is `NotBegun` if the handler cannot start within `begin_within_ms`, and `Uncertain` if it is still
@@ -284,9 +231,7 @@ class CallUndo:
     owner: str = ""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AskVerify:
+class AskVerify(Struct, frozen=True):
     """Run the verify handler. Result: `VerifyAnswer`; any failure gives `Inconclusive`."""
 
     command: UndoCommand
@@ -294,9 +239,7 @@ class AskVerify:
     end_within_ms: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Compare:
+class Compare(Struct, frozen=True):
     """Capture the current value and compare it with the call's before-image and after-image.
 
     Result: `Comparison`; any failure gives `Inconclusive`.
@@ -307,17 +250,13 @@ class Compare:
     end_within_ms: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class AskProbe:
+class AskProbe(Struct, frozen=True):
     """Run the probe handler. Result: `ProbeAnswer`; any failure gives UNKNOWN."""
 
     command: ProbeCommand
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class CallForward:
+class CallForward(Struct, frozen=True):
     """Re-send the step's call with its original key. Result: `CallAnswer`, with the time limits of `CallUndo`."""
 
     command: ResendCommand
@@ -326,9 +265,7 @@ class CallForward:
     attempt: str = ""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Wait:
+class Wait(Struct, frozen=True):
     """Sleep for `duration_ms`. Result: None."""
 
     duration_ms: int
@@ -353,9 +290,7 @@ Effect = (
 )
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Report:
+class Report(Struct, frozen=True):
     """The result of a command, for metrics: (tool name, outcome) for each undo, probe or re-send that was reached."""
 
     ends: tuple[tuple[str, str], ...] = ()
@@ -368,20 +303,19 @@ Steps = Generator[Effect, Any, T]
 WRITE_AGAIN_MS = 500
 
 
-def read_back(as_of: int, own_offset: int, owner: str) -> Steps[tuple[LedgerEvent, ...] | Unreadable]:
-    """Return the workflow's events after `as_of`, up to the STARTED that `owner` wrote at `own_offset`.
+def read_back(as_of: int, own_offsets: Sequence[int], owner: str) -> Steps[tuple[LedgerEvent, ...] | Unreadable]:
+    """Return the workflow's other events between `as_of` and the last STARTED that `owner` wrote at `own_offsets`.
 
-    A range that does not end with that STARTED is rejected. It may come from another ledger, or from this one before it
-    was truncated or recreated, and could therefore be missing another compensator's STARTED.
+    A range that does not end with the last STARTED is rejected. It may come from another ledger, or from this one
+    before it was truncated or recreated, and could therefore be missing another compensator's STARTED.
     """
-    events: tuple[LedgerEvent, ...] | Unreadable = yield ReadBack(as_of + 1, own_offset)
+    last = max(own_offsets)
+    events: tuple[LedgerEvent, ...] | Unreadable = yield ReadBack(as_of + 1, last)
     if isinstance(events, Unreadable):
         return events
-    if not events or events[-1].offset != own_offset or not _is_started_by(events[-1].fact, owner):
-        return Unreadable(
-            f"the STARTED event just written is not in the ledger between offsets {as_of} and {own_offset}"
-        )
-    return events
+    if not events or events[-1].offset != last or not _is_started_by(events[-1].fact, owner):
+        return Unreadable(f"the STARTED event just written is not in the ledger between offsets {as_of} and {last}")
+    return tuple(found for found in events if not (found.offset in own_offsets and _is_started_by(found.fact, owner)))
 
 
 def _is_started_by(event: Fact | None, owner: str) -> bool:

@@ -102,6 +102,8 @@ def _no_success(value: object) -> Failure | None:
 
 def undo_answer(value: object) -> CallAnswer:
     """Classify an undo's return value. Any ordinary value, including None, means that the undo succeeded."""
+    if value is None:
+        return Succeeded()
     odd = find_invalid_result(value) or _no_success(value)
     if odd is not None:
         return Uncertain(odd)
@@ -123,8 +125,6 @@ def undo_answer(value: object) -> CallAnswer:
             return Uncertain(error, retry_after_ms=_delay_ms(value), key_refused=key_refused)
         case Present() | Absent():
             return Uncertain(Failure("amends.OddEnd", f"it answered {type(value).__name__}, which is a probe's answer"))
-        case None:
-            return Succeeded()
         case _:
             return Succeeded(output_payload=encode_bounded(value, OUTPUT_BYTES_MAX).data)
 

@@ -19,11 +19,12 @@ in docs/internals/protocol.md.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Protocol
 
-from amends.schemas._fast_init import fast_init
+from msgspec import Struct
+from msgspec.structs import replace
+
 from amends.schemas.facts import UndoStatus
 
 NO_FENCE = -1
@@ -37,10 +38,8 @@ class State(StrEnum):
     IN_DOUBT = "IN_DOUBT"
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Closing:
-    """The outcome that closed an undo, as stored in a DONE entry."""
+class Closing(Struct, frozen=True):
+    """The outcome that closed an undo, as stored in a DONE entry. The field names are its JSON keys in Redis."""
 
     attempt: int
     status: UndoStatus  # UNDONE or NOTHING_TO_UNDO
@@ -49,9 +48,7 @@ class Closing:
     evidence: str = ""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ClaimRequest:
+class ClaimRequest(Struct, frozen=True):
     key: str
     attempt: int
     owner: str
@@ -59,29 +56,21 @@ class ClaimRequest:
     group: str = ""  # the workflow id; claims made together share it and are stored in one cluster slot
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ClaimGranted:
+class ClaimGranted(Struct, frozen=True):
     """The claim succeeded and the attempt may start. The ownership check still decides whether it runs."""
 
     fence: int
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Busy:
+class Busy(Struct, frozen=True):
     """Another delivery holds this attempt, and its lease has not expired."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Ended:
+class Ended(Struct, frozen=True):
     """This attempt has ended, or a later one was claimed."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Done:
+class Done(Struct, frozen=True):
     """The registry has the undo recorded as done. The ownership check decides whether this ledger agrees."""
 
     closing: Closing
@@ -115,9 +104,7 @@ class Registry(Protocol):
         ...
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class _Entry:
+class _Entry(Struct, frozen=True):
     state: State
     attempt: int
     owner: str

@@ -26,11 +26,11 @@ Otherwise the attempt is **owned**.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import takewhile
 
+from msgspec import Struct
+
 from amends.compensators.core.effects import LedgerEvent
-from amends.schemas._fast_init import fast_init
 from amends.schemas.commands import ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.facts import (
     ACCEPTED,
@@ -56,23 +56,17 @@ SETTLES_OTHERS = frozenset({Decision.RETRY, Decision.EDIT_ARGS, Decision.MARK_UN
 """Operator decisions on one undo that may also close the undos that it covers."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Owned:
+class Owned(Struct, frozen=True):
     """The attempt belongs to this compensator, and the plan that granted it is still valid."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Released:
+class Released(Struct, frozen=True):
     """The attempt belongs to this compensator but must not run, because the plan may be stale."""
 
     reason: str
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Lost:
+class Lost(Struct, frozen=True):
     """The attempt belongs to another compensator or has ended. `closed` is set if the undo is known to be closed."""
 
     closed: bool

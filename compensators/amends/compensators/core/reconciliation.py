@@ -98,7 +98,7 @@ def decide_resend(command: ResendCommand, attempt: str, by: str) -> Steps[Report
 
 
 def _send(command: ResendCommand, started: StepEvent, own_offset: int, started_at_ms: int) -> Steps[StepEvent]:
-    events = yield from read_back(command.as_of, own_offset, started.attempt)
+    events = yield from read_back(command.as_of, [own_offset], started.attempt)
     if isinstance(events, Unreadable):
         return _not_executed(started, events.reason)
     void = find_resend_obstacle(command, started.attempt, own_offset, events)

@@ -27,7 +27,9 @@ the read and the handler is overwritten, unless the handler's own request is con
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
+
+from msgspec import Struct
 
 from amends.compensators.core.effects import (
     AskVerify,
@@ -56,7 +58,6 @@ from amends.compensators.core.effects import (
     is_key_expired,
 )
 from amends.compensators.core.ownership import CLOSING
-from amends.schemas._fast_init import fast_init
 from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import CHANGED_SINCE, COVERED_BY, Failure, UndoEvent, UndoStatus
@@ -69,9 +70,7 @@ _OVERWRITTEN = Failure(
 )
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class ClaimedAttempt:
+class ClaimedAttempt(Struct, frozen=True):
     """One attempt of an undo in a batch, with its owner and the fencing token of its claim."""
 
     command: UndoCommand

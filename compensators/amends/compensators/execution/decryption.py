@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from msgspec import Struct, structs
 from pydantic import SecretStr
 
 from amends.schemas.facts import Failure
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 SETTING = "AMENDS_COMPENSATOR__DECRYPTION_KEYS_FILE"
 _NEXT_KEY = re.compile(r"(?=-----BEGIN )")
 
-Said = TypeVar("Said")
+Said = TypeVar("Said", bound=Struct)
 
 
 class NotDecrypted(Exception):  # noqa: N818 - named after the condition
@@ -91,18 +92,15 @@ def redact_answer(answer: Said, secrets: Collection[str]) -> Said:
 
     The return value is only informational, and could contain the secrets in any encoding.
     """
-    assert dataclasses.is_dataclass(answer)
-    assert not isinstance(answer, type)
     changed: dict[str, object] = {}
-    for field in dataclasses.fields(answer):
-        value = getattr(answer, field.name)
+    for name, value in structs.asdict(answer).items():
         if isinstance(value, Failure):
-            changed[field.name] = dataclasses.replace(value, message=_mask_secrets(value.message, secrets))
+            changed[name] = dataclasses.replace(value, message=_mask_secrets(value.message, secrets))
         elif type(value) is str:
-            changed[field.name] = _mask_secrets(value, secrets)
+            changed[name] = _mask_secrets(value, secrets)
         elif type(value) is bytes:
-            changed[field.name] = None
-    return dataclasses.replace(answer, **changed)
+            changed[name] = None
+    return structs.replace(answer, **changed)
 
 
 def _mask_secrets(message: str, secrets: Collection[str]) -> str:

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
+from msgspec import Struct
+
 from amends.compensators.declarative.connections import Connection
-from amends.schemas._fast_init import fast_init
 from amends.tools.definition.handlers import Role
 from amends.tools.runner import RunningStep
 from amends.tools.step import Step
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Invocation:
+class Invocation(Struct, frozen=True):
     """Everything that is needed to run one handler."""
 
     role: Role

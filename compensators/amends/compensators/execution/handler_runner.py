@@ -6,10 +6,14 @@ Handlers receive only data from the ledger: the arguments in the command and, if
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Protocol, cast
+
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.effects import (
@@ -36,8 +40,6 @@ from amends.compensators.execution.process_pool import ProcessPool
 from amends.compensators.execution.thread_tracking import TrackingExecutor, tracking_context, wait_for_threads
 from amends.compensators.execution.watchdog import LoopWatchdog
 from amends.kafka.monitoring.tracing import current_traceparent
-from amends.schemas._fast_init import fast_init
-from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import PYTHON, Contract
 from amends.schemas.facts import Failure, Resolution, StepEvent
 from amends.schemas.keys import forward_key
@@ -67,9 +69,7 @@ class StepOutOfReach(Exception):  # noqa: N818 - named after the condition
     """The ledger is temporarily unreachable."""
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class PastStep:
+class PastStep(Struct, frozen=True):
     """A step as recorded in the ledger, with its contract and the encrypted secrets that its undo needs."""
 
     step: Step
@@ -89,9 +89,7 @@ class StepSource(Protocol):
         ...
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class _HandlerRequest:
+class _HandlerRequest(Struct, frozen=True):
     """A request to run one handler. `begin_by_ms` and `end_by_ms` are lease clock times."""
 
     role: Role
@@ -140,22 +138,22 @@ class Handlers:
 
     async def call_undo(self, effect: CallUndo, source: StepSource) -> CallAnswer:
         now_ms = lease_clock_ms()
-        asked = _about_undo(effect.command, effect.entry, Role.UNDO, effect.entry.handler, effect.owner)
-        answer = await self._ask(asked(now_ms + effect.begin_within_ms, now_ms + effect.end_within_ms), source)
-        return cast("CallAnswer", answer)
+        begin_by_ms, end_by_ms = now_ms + effect.begin_within_ms, now_ms + effect.end_within_ms
+        asked = _about_undo(effect, Role.UNDO, effect.entry.handler, begin_by_ms, end_by_ms, effect.owner)
+        return cast("CallAnswer", await self._ask(asked, source))
 
     async def ask_verify(self, effect: AskVerify, source: StepSource) -> VerifyAnswer:
         end_by_ms = lease_clock_ms() + effect.end_within_ms
-        name = effect.entry.verify or effect.entry.handler
-        asked = _about_undo(effect.command, effect.entry, Role.VERIFY, name)
-        return cast("VerifyAnswer", await self._ask(asked(end_by_ms, end_by_ms), source))
+        asked = _about_undo(effect, Role.VERIFY, effect.entry.verify or effect.entry.handler, end_by_ms, end_by_ms)
+        return cast("VerifyAnswer", await self._ask(asked, source))
 
     async def compare(self, effect: Compare, source: StepSource) -> Comparison:
         end_by_ms = lease_clock_ms() + effect.end_within_ms
         # A capture that is a request uses the connection of its undo.
         name = effect.entry.tool_name if effect.entry.kind == PYTHON else effect.entry.handler
-        asked = _about_undo(effect.command, effect.entry, Role.CAPTURE, name)
-        return cast("Comparison", await self._ask(asked(end_by_ms, end_by_ms), source))
+        return cast(
+            "Comparison", await self._ask(_about_undo(effect, Role.CAPTURE, name, end_by_ms, end_by_ms), source)
+        )
 
     async def ask_probe(self, effect: AskProbe, source: StepSource) -> ProbeAnswer:
         command = effect.command
@@ -212,14 +210,13 @@ class Handlers:
         ):
             failure = Failure(REQUEST_NOT_ALLOWED, why)
             return Refused(failure, retryable=False) if asked.role is Role.UNDO else not_deployed(asked.role, failure)
+        run = self._in_loop if asynchronous else self._in_pool
         if not opened:
-            return await self._run(invocation, asynchronous=asynchronous)
+            return await run(invocation)
         invocation = replace(invocation, arguments={**invocation.arguments, **opened})
-        return redact_answer(await self._run(invocation, asynchronous=asynchronous), set(secret_strings(opened)))
+        return redact_answer(await run(invocation), set(secret_strings(opened)))
 
-    async def _run(self, asked: Invocation, *, asynchronous: bool) -> Answer:
-        if asynchronous:
-            return await self._in_loop(asked)
+    async def _in_pool(self, asked: Invocation) -> Answer:
         if self._pool is None:
             return not_deployed(asked.role, Failure("amends.NoProcesses", "this worker has no processes for handlers"))
         return await self._pool.run(asked)
@@ -257,7 +254,7 @@ class Handlers:
         wants_step = connection or asked.role in _OF_THE_STEP or self._tools.handler(asked.role, asked.name).needs_step
         past = await source.past_step(*asked.offsets, asked.step_key()) if wants_step else None
         if asked.role is Role.PROBE and past is not None:  # the caller may have sent a key of its own
-            asked = replace(asked, step_running=replace(asked.step_running, key=past.step.key))
+            asked = replace(asked, step_running=dataclasses.replace(asked.step_running, key=past.step.key))
         if asked.role in _OF_THE_INPUT and past is not None:
             arguments: dict[str, Any] = dict(past.step.input)
         else:
@@ -308,8 +305,9 @@ class Handlers:
 
 
 def _about_undo(
-    command: UndoCommand, entry: UndoEntry, role: Role, name: str, owner: str = ""
-) -> Callable[[int, int], _HandlerRequest]:
+    effect: CallUndo | AskVerify | Compare, role: Role, name: str, begin_by_ms: int, end_by_ms: int, owner: str = ""
+) -> _HandlerRequest:
+    command, entry = effect.command, effect.entry
     running = RunningStep(
         command.workflow_id,
         entry.step_id,
@@ -321,18 +319,6 @@ def _about_undo(
         generation=entry.generation,
         owner=owner,
     )
-
-    def asked(begin_by_ms: int, end_by_ms: int) -> _HandlerRequest:
-        return _HandlerRequest(
-            role,
-            name,
-            entry.kind,
-            running,
-            entry.arguments,
-            (entry.started_offset, entry.outcome_offset),
-            lambda: forward_key(entry.step_id),
-            begin_by_ms,
-            end_by_ms,
-        )
-
-    return asked
+    offsets = (entry.started_offset, entry.outcome_offset)
+    step_key = partial(forward_key, entry.step_id)
+    return _HandlerRequest(role, name, entry.kind, running, entry.arguments, offsets, step_key, begin_by_ms, end_by_ms)

@@ -7,8 +7,9 @@ import inspect
 import logging
 import traceback
 from collections.abc import Awaitable
-from dataclasses import replace
 from typing import Any, cast
+
+from msgspec.structs import replace
 
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.compare_and_restore import compare_with_images

@@ -8,6 +8,9 @@ Calls that arrive during a round trip are sent together in the next one. Sending
 redis-py's connection pool at about a hundred concurrent calls. On Redis Cluster, keys that are claimed together must be
 in one slot, so a workflow's keys share a hash tag.
 
+A settlement waits up to `SETTLE_DELAY_MS` for the next claim and travels ahead of it, so a command usually costs one
+round trip. Until then the entry is still claimed, which turns away only other deliveries of an attempt that has ended.
+
 An unreachable Redis is not an error: claims return `ClaimGranted(NO_FENCE)`, and the ownership check decides. The
 outage is logged once and counted in a metric. Redis is then skipped for one second, after which a single call tries it
 again, so that other calls do not wait for its timeouts.
@@ -21,10 +24,12 @@ import logging
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from functools import lru_cache
 from hashlib import sha1
 from typing import Any, TypeVar, cast
 
+from msgspec import Struct
+from msgspec.json import encode as encode_json
 from redis.asyncio import Redis
 from redis.asyncio.cluster import RedisCluster
 from redis.exceptions import NoScriptError, RedisClusterException, RedisError
@@ -55,6 +60,7 @@ T = TypeVar("T")
 TTL_MS = 8 * 86_400_000
 """Longer than a lane retains a command (seven days), so an entry cannot expire before its command does."""
 
+SETTLE_DELAY_MS = 50
 LEFT_ALONE_MS = 1_000
 TRIED_TTL_MS = 1_000
 _BATCH_MAX = 256
@@ -114,8 +120,7 @@ return 1
 """
 
 
-@dataclass(slots=True)
-class _Call:
+class _Call(Struct):
     script: str
     keys: Sequence[str]
     arguments: Sequence[str | int]
@@ -143,6 +148,7 @@ class RedisRegistry:
         self._now_s = now_s
         self._waiting: list[_Call] = []
         self._sender: asyncio.Task[None] | None = None
+        self._delay: asyncio.TimerHandle | None = None
         self._away = False
         self._left_alone_until_s = 0.0
 
@@ -169,34 +175,50 @@ class RedisRegistry:
         if fence == NO_FENCE:
             return self._completed_future(False)
         arguments: list[str | int] = [self._ttl_ms, attempt, fence, state.value, _closing_text(closing)]
-        return self._begin(_SETTLE, [self._key(key, group)], arguments, bool)
+        return self._begin(_SETTLE, [self._key(key, group)], arguments, bool, may_wait=not self._away)
 
     def _key(self, key: str, group: str) -> str:
         if not group:
             return f"{self._prefix}:undo:{{{key}}}"
-        # Hash the workflow id, because it may be long or contain a brace, which would end the hash tag.
-        tag = sha1(group.encode(), usedforsecurity=False).hexdigest()[:_TAG_DIGITS]
-        return f"{self._prefix}:undo:{{{tag}}}:{key}"
+        return f"{self._prefix}:undo:{{{_hash_tag(group)}}}:{key}"
 
     # --- sending ----------------------------------------------------------------------------------------------------
 
-    async def _run(self, script: str, keys: Sequence[str], arguments: Sequence[str | int]) -> Any:
+    def _run(self, script: str, keys: Sequence[str], arguments: Sequence[str | int]) -> Awaitable[Any]:
         """Run a script and return its reply, or None if Redis is unreachable."""
-        return await self._begin(script, keys, arguments, lambda said: said)
+        return self._begin(script, keys, arguments, lambda said: said)
 
     def _begin(
-        self, script: str, keys: Sequence[str], arguments: Sequence[str | int], read: Callable[[Any], T]
+        self,
+        script: str,
+        keys: Sequence[str],
+        arguments: Sequence[str | int],
+        read: Callable[[Any], T],
+        *,
+        may_wait: bool = False,
     ) -> asyncio.Future[T]:
         """Queue a script, and return a future for `read(reply)`. The reply is None if Redis is unreachable."""
-        is_sending = self._sender is not None and not self._sender.done()
-        if self._now_s() < self._left_alone_until_s or (self._away and is_sending):
+        if self._now_s() < self._left_alone_until_s or (self._away and self._is_sending()):
             self._on_away()
             return self._completed_future(read(None))
-        call = _Call(script, keys, arguments, read, asyncio.get_running_loop().create_future())
+        loop = asyncio.get_running_loop()
+        call = _Call(script, keys, arguments, read, loop.create_future())
         self._waiting.append(call)
-        if not is_sending:
-            self._sender = asyncio.create_task(self._send_all(), name="amends-registry")
+        if not may_wait:
+            self._start_sending()
+        elif self._delay is None:
+            self._delay = loop.call_later(SETTLE_DELAY_MS / 1000, self._start_sending)
         return call.answer
+
+    def _is_sending(self) -> bool:
+        return self._sender is not None and not self._sender.done()
+
+    def _start_sending(self) -> None:
+        if self._delay is not None:
+            self._delay.cancel()
+            self._delay = None
+        if self._waiting and not self._is_sending():
+            self._sender = asyncio.create_task(self._send_all(), name="amends-registry")
 
     def _completed_future(self, answer: T) -> asyncio.Future[T]:
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
@@ -270,6 +292,7 @@ class RedisRegistry:
 
     async def close(self) -> None:
         """Wait for pending calls and release the connection. The caller still has to close the client."""
+        self._start_sending()
         if self._sender is not None:
             await asyncio.gather(self._sender, return_exceptions=True)
         if self._wire is not None:
@@ -313,18 +336,14 @@ def _claim_answer(answer: Sequence[Any]) -> ClaimAnswer:
             return Done(_closing(text_of(answer[1])))
 
 
+@lru_cache(maxsize=1_024)
+def _hash_tag(group: str) -> str:
+    """Hash a workflow id, because it may be long or contain a brace, which would end the hash tag."""
+    return sha1(group.encode(), usedforsecurity=False).hexdigest()[:_TAG_DIGITS]
+
+
 def _closing_text(closing: Closing | None) -> str:
-    if closing is None:
-        return ""
-    return json.dumps(
-        {
-            "attempt": closing.attempt,
-            "status": closing.status.value,
-            "owner": closing.owner,
-            "verified": closing.verified,
-            "evidence": closing.evidence,
-        }
-    )
+    return "" if closing is None else encode_json(closing).decode()
 
 
 def _closing(text: str) -> Closing:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import uuid
+import os
 from dataclasses import dataclass
 
 from amends.compensators.core.execute_command import decide
@@ -66,9 +66,11 @@ async def carry_out(parts: CommandContext, delivery: Delivery) -> None:
         spans=parts.spans,
     )
     with continued_trace(command.traceparent) if command.traceparent else _UNTRACED:
-        report = await driver.play(decide(command, uuid.uuid4().hex, parts.instance))
+        report = await driver.play(decide(command, os.urandom(16).hex(), parts.instance))
         for tool_name, end in report.ends:
-            parts.metrics.ends.labels(tool_name, end).inc()
+            parts.metrics.ends_of(tool_name, end).inc()
             # Closed undos are already in the ledger and the metrics, so only other outcomes are logged at INFO.
             level = logging.DEBUG if end in CLOSED else logging.INFO
-            log.log(level, "%s: %s: %s%s", command.workflow_id, tool_name, end, driver.take_reason(tool_name, end))
+            if log.isEnabledFor(level):
+                reason = driver.take_reason(tool_name, end)
+                log.log(level, "%s: %s: %s%s", command.workflow_id, tool_name, end, reason)

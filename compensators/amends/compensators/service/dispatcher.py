@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
+from functools import partial
 
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.service.lane_consumer import Delivery
@@ -52,7 +53,7 @@ class Dispatcher:
 
     def __init__(
         self,
-        carry_out: Callable[[Delivery], Awaitable[None]],
+        carry_out: Callable[[Delivery], Coroutine[object, object, None]],
         superseded: Callable[[Delivery], None],
         *,
         concurrency_max: int,
@@ -105,15 +106,12 @@ class Dispatcher:
                 self._release(tool)
                 continue
             self._of_tool[tool] += 1
-            task = asyncio.create_task(self._run(delivery))
+            task = asyncio.create_task(self._carry_out(delivery))
             self._running[task] = delivery
-            task.add_done_callback(lambda ended, line=line: self._on_task_done(ended, line))  # type: ignore[misc]
+            task.add_done_callback(partial(self._on_task_done, line, tool))
 
-    async def _run(self, delivery: Delivery) -> None:
-        await self._carry_out(delivery)
-
-    def _on_task_done(self, task: asyncio.Task[None], line: Line) -> None:
-        tool = tool_of(self._running.pop(task))
+    def _on_task_done(self, line: Line, tool: str, task: asyncio.Task[None]) -> None:
+        del self._running[task]
         self._of_tool[tool] -= 1
         if not self._of_tool[tool]:
             del self._of_tool[tool]

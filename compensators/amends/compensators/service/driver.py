@@ -1,7 +1,7 @@
 """Perform the core's effects against Kafka, Redis and the handlers. This module makes no decisions.
 
-`Settle` effects run in the background while the batch continues, because the registry's reply changes nothing. They are
-awaited before the command finishes, and therefore before its offset can be committed.
+Two effects do not wait. `Send` holds its events for up to `HOLD_MS`, so that the outcomes of a batch of quick undos
+share one produce request. `Settle` is left to the registry, because its reply changes nothing and it may be lost.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 import uuid
+from collections.abc import Awaitable, Sequence
 from itertools import count
 from typing import Any
 
@@ -41,10 +42,13 @@ from amends.compensators.service.handler_spans import HandlerSpans
 from amends.compensators.service.ledger_reader import WorkflowReader
 from amends.kafka.errors import NotWritten, WriteError
 from amends.kafka.produce.publisher import Begun, Publisher
-from amends.kafka.records import Ack, Outgoing
+from amends.kafka.records import Ack, Outgoing, Writable
 from amends.schemas.facts import Fact, Resolution, StepEvent, UndoEvent
 from amends.schemas.serialization.codec import encode_value
 from amends.schemas.serialization.headers import headers_of
+
+HOLD_MS = 10
+"""The longest time that an outcome waits for later outcomes of its batch."""
 
 _EVENTS = f"{uuid.uuid4().hex[:16]}-"
 _numbers = count()
@@ -75,7 +79,9 @@ class Driver:
         self._partition = partition
         self._key = key
         self._source = source
-        self._settling: list[asyncio.Future[bool]] = []
+        self._unconfirmed: list[Fact] = []  # the events of `_sent`, followed by those of `_held`
+        self._held: list[Outgoing] = []
+        self._hold_timer: asyncio.TimerHandle | None = None
         self._sent: list[Begun] = []
         self._errors: dict[str | None, StepEvent | UndoEvent | Resolution] = {}  # by step id
 
@@ -85,27 +91,25 @@ class Driver:
         try:
             while True:
                 effect = steps.send(answer)
-                if type(effect) is Settle:
-                    self._settling.append(self._settle(effect))
-                    answer = True
-                elif type(effect) is ReadClock:
+                if type(effect) is ReadClock:
                     answer = lease_clock_ms()
                 elif type(effect) is Send:
-                    self._send(effect.facts)
+                    self._hold(effect.facts)
                     answer = None
+                elif type(effect) is Settle:
+                    answer = self._settle(effect)
+                elif type(effect) is ReadWallClock:
+                    answer = int(time.time() * 1000)
                 elif self._spans is None:
                     answer = await self._do(effect)
                 else:
                     answer = await self._spans.perform(effect, self._do, self._reader)
         except StopIteration as stop:
             report: Report = stop.value
-            for settlement in self._settling:
-                await settlement
             return report
         finally:
             steps.close()
-            for settlement in self._settling:
-                settlement.cancel()  # has no effect on those that have finished
+            self._send_held()  # a known outcome is worth writing even if the command was interrupted
             for _, future in self._sent:
                 future.cancel()
 
@@ -118,42 +122,33 @@ class Driver:
                 return f": {event.error.type}: {event.error.message}"
         return ""
 
-    async def _do(self, effect: Effect) -> object:
+    def _do(self, effect: Effect) -> Awaitable[object]:
+        """Start an effect that has to be awaited."""
         match effect:
-            case Claim(requests=requests):
-                return await self._registry.claim(requests)
-            case Renew():
-                return await self._registry.renew(
-                    effect.key, effect.attempt, effect.fence, effect.lease_ms, effect.group
-                )
-            case Settle():
-                return await self._settle(effect)
-            case Write(facts=events):
-                return tuple(map(_written, await self._publisher.publish_each(self._outgoing_each(events))))
-            case Send(facts=events):
-                self._send(events)
-                return None
-            case AwaitSent():
-                return await self._await_write_results()
-            case ReadBack(from_offset=from_offset, to_offset=to_offset):
-                return await self._reader.read_back(from_offset, to_offset)
-            case ReadClock():
-                return lease_clock_ms()
-            case ReadWallClock():
-                return int(time.time() * 1000)
             case CallUndo():
-                return await self._handlers.call_undo(effect, self._reader)
+                return self._handlers.call_undo(effect, self._reader)
+            case Claim():
+                return self._registry.claim(effect.requests)
+            case Write():
+                return self._write(effect.facts)
+            case AwaitSent():
+                return self._await_sent()
+            case ReadBack():
+                return self._reader.read_back(effect.from_offset, effect.to_offset)
             case AskVerify():
-                return await self._handlers.ask_verify(effect, self._reader)
+                return self._handlers.ask_verify(effect, self._reader)
             case Compare():
-                return await self._handlers.compare(effect, self._reader)
+                return self._handlers.compare(effect, self._reader)
             case AskProbe():
-                return await self._handlers.ask_probe(effect, self._reader)
+                return self._handlers.ask_probe(effect, self._reader)
             case CallForward():
-                return await self._handlers.call_forward(effect, self._reader)
-            case Wait(duration_ms=duration_ms):
-                await asyncio.sleep(duration_ms / 1000)
-                return None
+                return self._handlers.call_forward(effect, self._reader)
+            case Renew():
+                return self._registry.renew(effect.key, effect.attempt, effect.fence, effect.lease_ms, effect.group)
+            case Wait():
+                return asyncio.sleep(effect.duration_ms / 1000)
+            case _:
+                raise AssertionError(f"{type(effect).__name__} needs no waiting")
 
     def _settle(self, effect: Settle) -> asyncio.Future[bool]:
         settled = self._registry.settle(
@@ -161,12 +156,40 @@ class Driver:
         )
         return asyncio.ensure_future(settled)
 
-    def _send(self, events: tuple[Fact, ...]) -> None:
-        self._sent += self._publisher.begin(self._outgoing_each(events))
+    async def _write(self, events: tuple[Fact, ...]) -> tuple[Written | Unwritten, ...]:
+        self._send_held()
+        records = self._outgoing_each(events)
+        return self._results(events, records, await self._publisher.publish_each(records))
 
-    async def _await_write_results(self) -> tuple[Written | Unwritten, ...]:
-        sent, self._sent = self._sent, []
-        return tuple(map(_written, await self._publisher.answers(sent)))
+    def _hold(self, events: tuple[Fact, ...]) -> None:
+        self._unconfirmed += events
+        self._held += self._outgoing_each(events)
+        if self._hold_timer is None:
+            self._hold_timer = asyncio.get_running_loop().call_later(HOLD_MS / 1000, self._send_held)
+
+    def _send_held(self) -> None:
+        if self._hold_timer is not None:
+            self._hold_timer.cancel()
+            self._hold_timer = None
+            records, self._held = self._held, []
+            self._sent += self._publisher.begin(records)
+
+    async def _await_sent(self) -> tuple[Written | Unwritten, ...]:
+        self._send_held()
+        events, sent, self._unconfirmed, self._sent = self._unconfirmed, self._sent, [], []
+        return self._results(events, [record for record, _ in sent], await self._publisher.answers(sent))
+
+    def _results(
+        self, events: Sequence[Fact], records: Sequence[Writable], answers: Sequence[Ack | WriteError]
+    ) -> tuple[Written | Unwritten, ...]:
+        results: list[Written | Unwritten] = []
+        for event, record, answer in zip(events, records, answers, strict=True):
+            if isinstance(answer, Ack):
+                self._reader.note_written(answer.offset, record.value, event)
+                results.append(Written(answer.offset))
+            else:
+                results.append(Unwritten(certain=isinstance(answer, NotWritten), too_large=answer.too_large))
+        return tuple(results)
 
     def _outgoing_each(self, events: tuple[Fact, ...]) -> list[Outgoing]:
         now_ms = int(time.time() * 1000)
@@ -177,9 +200,3 @@ class Driver:
             self._errors[event.step_id] = event
         headers = headers_of(event, source=self._source, event_id=f"{_EVENTS}{next(_numbers)}", time_ms=now_ms)
         return Outgoing(self._ledger, self._key, encode_value(event, now_ms), self._partition, headers)
-
-
-def _written(answer: Ack | WriteError) -> Written | Unwritten:
-    if isinstance(answer, Ack):
-        return Written(answer.offset)
-    return Unwritten(certain=isinstance(answer, NotWritten), too_large=answer.too_large)

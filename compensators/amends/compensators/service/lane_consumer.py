@@ -12,6 +12,8 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from msgspec import Struct
+
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.service.offset_tracker import PartitionProgress
 from amends.kafka.consume.base import GATHER_MS
@@ -19,7 +21,6 @@ from amends.kafka.consume.group_consumer import GroupConsumer
 from amends.kafka.errors import AccessRefused, InstanceIdTaken, KafkaFault, OwnershipLost, RecordGone, TopicsWrong
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
-from amends.schemas._fast_init import fast_init
 from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand
 from amends.schemas.keys import record_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode
@@ -27,7 +28,8 @@ from amends.schemas.serialization.codec import UnreadableRecord, decode
 log = logging.getLogger(__name__)
 
 POLL_MS = 50
-COMMIT_MS = 100
+COMMIT_MS = 1_000
+"""The interval between offset commits. Commands that are delivered again after a crash lose the ownership check."""
 AFTER_FAULT_MS = 500
 
 
@@ -61,9 +63,7 @@ class PartitionAssignment:
     committed: int | None = None
 
 
-@fast_init
-@dataclass(frozen=True, slots=True)
-class Delivery:
+class Delivery(Struct, frozen=True):
     """One delivery of a command. The same command may be delivered several times."""
 
     lane: str

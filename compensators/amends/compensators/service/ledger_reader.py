@@ -2,6 +2,9 @@
 
 This module only fetches and decodes. `amends.kafka` chooses between tailing and seeking, and `core/ownership.py`
 decides which events matter.
+
+An acknowledgement already says which event is at its offset. A range in which the command itself wrote every offset has
+no room for another record, so it is not fetched. That is the usual case on a quiet partition.
 """
 
 from __future__ import annotations
@@ -32,11 +35,17 @@ class WorkflowReader:
         self._partition = partition
         self._key = key
         self._fetched: dict[int, Record] = {}  # caches the last step, which an attempt may read several times
+        self._written: dict[int, tuple[bytes | None, Fact]] = {}
+
+    def note_written(self, offset: int, value: bytes | None, event: Fact) -> None:
+        """Note that Kafka has acknowledged this workflow's `event`, encoded as `value`, at `offset`."""
+        self._written[offset] = value, event
 
     async def read_back(self, from_offset: int, to_offset: int) -> tuple[LedgerEvent, ...] | Unreadable:
         """Return all of the workflow's records in the inclusive range, including unreadable ones."""
-        if from_offset > to_offset:
-            return ()
+        offsets = range(from_offset, to_offset + 1)
+        if all(offset in self._written for offset in offsets):
+            return tuple(LedgerEvent(offset, self._written[offset][1]) for offset in offsets)
         try:
             records = await self._follower.read(
                 self._partition, self._key, from_offset, to_offset, deadline_ms=DEADLINE_MS
@@ -45,7 +54,11 @@ class WorkflowReader:
             return Unreadable(str(error))
         if self._keyring is not None:
             records = self._keyring.admitted(records, report=True)
-        return tuple(LedgerEvent(record.offset, _fact(record)) for record in records)
+        return tuple(LedgerEvent(record.offset, self._event_in(record)) for record in records)
+
+    def _event_in(self, record: Record) -> Fact | None:
+        own = self._written.get(record.offset)
+        return own[1] if own is not None and own[0] == record.value else _fact(record)
 
     async def past_step(self, started_offset: int, outcome_offset: int, key: str) -> PastStep:
         """Return the step whose STARTED and outcome are at these offsets. `outcome_offset` is -1 if there is none.

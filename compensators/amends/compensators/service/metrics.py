@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 from prometheus_client.core import CounterMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -25,6 +27,8 @@ class Metrics:
         self.ends = Counter(
             "amends_undo_ends", "Undos, probes and re-sends, by tool and outcome", ["tool", "end"], registry=new
         )
+        self.ends_of = lru_cache(maxsize=1_024)(self.ends.labels)
+        """Return the counter of a tool name and an outcome. Cached, because `labels` costs more than counting."""
         self.unreadable = Counter("amends_undo_unreadable", "Commands that could not be read", ["lane"], registry=new)
         self.broken = Counter("amends_undo_broken", "Commands abandoned because of a compensator bug", registry=new)
         self.registry_away = Counter(

@@ -271,9 +271,9 @@ def another_ledger(facts: tuple[LedgerEvent, ...]) -> tuple[LedgerEvent, ...]:
     own = facts[-1]
     match own.fact:
         case UndoEvent():
-            return (*facts[:-1], replace(own, fact=replace(own.fact, owner="somebody")))
+            return (*facts[:-1], LedgerEvent(own.offset, replace(own.fact, owner="somebody")))
         case StepEvent():
-            return (*facts[:-1], replace(own, fact=replace(own.fact, attempt="somebody")))
+            return (*facts[:-1], LedgerEvent(own.offset, replace(own.fact, attempt="somebody")))
         case _:
             raise AssertionError(own)
 
