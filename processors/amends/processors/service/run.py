@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 import os
 import signal
@@ -13,7 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from amends.kafka.access.default_broker import load_kafka_settings
-from amends.kafka.admin.status_shards import writable_shards
+from amends.kafka.admin.status_shards import WritableShards
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
 from amends.kafka.monitoring.logs import faust_log_options
@@ -59,7 +58,7 @@ def run(kafka: KafkaSettings, settings: ProcessorSettings, *, refold: bool = Fal
     if settings.engine == FAUST:
         app = faust_app(kafka, settings, refold=refold, accept_loss=accept_loss)
         app.Worker(loglevel=logging.getLogger().level or logging.INFO, **faust_log_options()).execute_from_commandline()
-    shards = functools.cache(lambda: writable_shards(kafka))
+    shards = WritableShards(kafka)
     factory = state_machine_factory(kafka, settings, shards)
     _check(kafka, settings, shards, refold=refold, accept_loss=accept_loss)
     engine = TransactionalEngine(kafka, settings, factory, refold=refold)
@@ -94,7 +93,7 @@ def faust_app(
             "unset AMENDS_PROCESSOR__ENGINE"
         ) from missing
 
-    shards = functools.cache(lambda: writable_shards(kafka))
+    shards = WritableShards(kafka)
     return make_app(
         kafka,
         settings,
