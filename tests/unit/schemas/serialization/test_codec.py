@@ -17,8 +17,9 @@ from tests.support.record_samples import any_record, avro_body, full, least
 
 from amends.schemas.commands import Incident
 from amends.schemas.facts import Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
-from amends.schemas.serialization.avro_primitives import write_long
+from amends.schemas.serialization.avro_primitives import read_long, write_long
 from amends.schemas.serialization.codec import (
+    FINGERPRINTS,
     RECORDS,
     Record,
     UnreadableRecord,
@@ -91,6 +92,17 @@ def test_numbers_of_every_length_are_those_of_another_avro_library() -> None:
         expected = io.BytesIO()
         fastavro.schemaless_writer(expected, "long", value)
         assert write_long(value) == expected.getvalue(), value
+        assert read_long(expected.getvalue(), 0) == (value, expected.tell())
+
+
+def test_a_number_of_65_bits_is_rejected() -> None:
+    with pytest.raises(ValueError, match="more than 64 bits"):
+        read_long(b"\x80" * 9 + b"\x02", 0)
+
+
+@pytest.mark.parametrize("record", RECORDS, ids=names(RECORDS))
+def test_the_listed_fingerprint_is_that_of_the_schema(record: type[Record]) -> None:
+    assert FINGERPRINTS[record] == fingerprint_of(schema_of(record)).hex()
 
 
 @pytest.mark.parametrize("record", RECORDS, ids=names(RECORDS))

@@ -1,0 +1,108 @@
+"""A `Record` behaves like a frozen dataclass with slots."""
+
+import copy
+import dataclasses
+import importlib
+import pickle
+from collections.abc import Mapping
+
+import pytest
+from pydantic import TypeAdapter
+from tests.support.record_samples import full
+
+from amends.schemas._record import Record, field, replace
+from amends.schemas.facts import Failure, StepEvent
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Plain:
+    name: str
+    count: int = 3
+    more: Mapping[str, str] = dataclasses.field(default_factory=dict)
+
+
+class Compact(Record):
+    name: str
+    count: int = 3
+    more: Mapping[str, str] = field(default_factory=dict)
+
+
+@pytest.mark.parametrize(
+    ("positional", "named"),
+    [(("a",), {}), (("a", 4, {"b": "c"}), {}), ((), {"name": "a", "more": {"b": "c"}}), (("a",), {"more": None})],
+)
+def test_it_has_the_values_of_the_dataclass(positional, named):
+    made, plain = Compact(*positional, **named), Plain(*positional, **named)
+    assert dataclasses.asdict(made) == dataclasses.asdict(plain)
+    assert dataclasses.astuple(made) == dataclasses.astuple(plain)
+    assert repr(made) == repr(plain).replace("Plain", "Compact")
+    assert made == Compact(*positional, **named) == copy.deepcopy(made) == pickle.loads(pickle.dumps(made))
+    assert dataclasses.replace(made, count=9) == replace(made, count=9) == Compact(made.name, 9, made.more)
+
+
+def test_it_has_the_fields_of_the_dataclass():
+    def described(kind):
+        return [(f.name, f.type, f.default, f.default_factory, f.kw_only) for f in dataclasses.fields(kind)]
+
+    assert dataclasses.is_dataclass(Compact)
+    assert described(Compact) == described(Compact("a")) == described(Plain)
+    assert Compact("a").more is not Compact("a").more
+
+
+def test_keyword_only_and_inherited_fields_are_described():
+    class Named(Compact, kw_only=True):
+        first: int = 1
+        second: int
+
+    found = [(f.name, f.default, f.kw_only) for f in dataclasses.fields(Named)]
+    assert found[1] == ("count", 3, False)
+    assert found[3:] == [("first", 1, True), ("second", dataclasses.MISSING, True)]
+
+
+@pytest.mark.parametrize(("positional", "named"), [((), {}), (("a", 1, {}, 2), {}), (("a",), {"other": 1})])
+def test_it_rejects_wrong_arguments(positional, named):
+    with pytest.raises(TypeError):
+        Compact(*positional, **named)
+
+
+def test_it_is_frozen():
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        Compact("a").name = "b"
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        del Compact("a").name
+
+
+def test_equal_records_are_one_key_and_other_classes_differ():
+    class Other(Record):
+        type: str
+        message: str
+
+    assert len({Failure("a", "b"), Failure("a", "b"), Failure("a", "c"), Other("a", "b")}) == 3
+
+
+def test_it_matches_by_position():
+    match Compact("a"):
+        case Compact(name, count):
+            assert (name, count) == ("a", 3)
+        case _:
+            pytest.fail("no match")
+
+
+def test_the_pickle_of_a_dataclass_loads():
+    written_by_0_2_0 = b"\x80\x02camends.schemas.facts\nFailure\n)\x81](X\x01\x00\x00\x00aX\x01\x00\x00\x00beb."
+    assert pickle.loads(written_by_0_2_0) == Failure("a", "b")
+
+
+def test_pydantic_dumps_and_validates_it():
+    adapter, event = TypeAdapter(StepEvent), full(StepEvent)
+    assert adapter.validate_python(adapter.dump_python(event)) == event
+
+
+def test_no_record_uses_the_field_function_of_dataclasses():
+    """msgspec would take the `Field` object itself as the default value."""
+    for module in ("producers", "processors.command", "compensators.command"):
+        importlib.import_module(f"amends.{module}")
+    kinds = Record.__subclasses__()
+    for kind in kinds:
+        kinds += kind.__subclasses__()
+        assert not any(isinstance(default, dataclasses.Field) for default in kind.__struct_defaults__), kind
