@@ -33,7 +33,14 @@ from collections.abc import Iterable
 from functools import lru_cache
 
 from amends.producers.deduplication.equivalence import are_equivalent
-from amends.producers.deduplication.known_steps import WITHOUT_EFFECT, KnownStep, is_key_expired, result_for_repeat
+from amends.producers.deduplication.known_steps import (
+    STARTED,
+    SUCCEEDED,
+    WITHOUT_EFFECT,
+    KnownStep,
+    is_key_expired,
+    result_for_repeat,
+)
 from amends.producers.deduplication.own_keys import OwnKeys, continues_step, needs_own_step
 from amends.producers.deduplication.retries import Retries, can_be_retry, can_fetch_result, is_matched_by_arguments
 from amends.producers.deduplication.self_undone import SelfUndoTracker
@@ -125,12 +132,12 @@ class CallLog:
             if isinstance(event, StepEvent):
                 self._register_contract(_contract(event.contract) if event.contract else None)
                 self._join(event, here=False, kept=True)
-                if event.status is StepStatus.STARTED:
+                if event.status is STARTED:
                     self._remembered[event.call_digest] = holds_opaque(event.input_payload or b"")
                     self._own_keys.remember(self._steps[event.step_id])
                 elif event.status is StepStatus.REQUESTED:
                     self._requested.add(event.call_digest)
-                if event.status is StepStatus.STARTED or event.attempt not in self._steps[event.step_id].places:
+                if event.status is STARTED or event.attempt not in self._steps[event.step_id].places:
                     self.placed(event, offset)  # if STARTED was not seen, this offset is an upper bound for it
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.SAVEPOINT and event.savepoint:
                 written = (event.timestamp_ms, event.attributes.get(BEHIND, ""))
@@ -141,7 +148,7 @@ class CallLog:
                 self._resolve(event)
             elif isinstance(event, Timeout) and event.kind is TimeoutKind.STEP and event.step_id in self._steps:
                 attempts = self._steps[event.step_id].attempts
-                if event.attempt is not None and attempts.get(event.attempt) is StepStatus.STARTED:
+                if event.attempt is not None and attempts.get(event.attempt) is STARTED:
                     attempts[event.attempt] = StepStatus.UNKNOWN
 
     def knows(self, call_digest: str) -> bool:
@@ -192,7 +199,7 @@ class CallLog:
         again = bool(step.attempts) and (step.open() or step.unknown())
         step.here, step.call_digest, step.unrecorded = True, call.call_digest, call.unrecorded
         self._retries.begin(call, step, attempt, retried, again=again)
-        step.attempts[attempt] = StepStatus.STARTED
+        step.attempts[attempt] = STARTED
         step.own_attempt = attempt
         step.places[attempt] = LedgerPosition(epoch, IN_FLIGHT)
         after, deciding = call.after and self._step_ids(call.after), self._self_undos.deciding(tool_name)
@@ -204,7 +211,7 @@ class CallLog:
 
     def _register_contract(self, contract: Contract | None) -> None:
         if contract is not None and contract.undo is not None:
-            self.undoes_naturally |= contract.undo.idempotency is Idempotency.NATURAL
+            self.undoes_naturally = self.undoes_naturally or contract.undo.idempotency is Idempotency.NATURAL
             self._self_undos.declared(contract.tool_name, contract.undo)
 
     def _answer(self, call: Admit, identity: str, step: KnownStep, wall_ms: int) -> NotMade | None:
@@ -256,7 +263,7 @@ class CallLog:
                 self._retries.answered(admitted.attempt)
                 refused = call.contract.duplicates == REFUSE and step.call_id != admitted.call_id
                 return Repeated(step.step_id, step.payload) if refused else Recorded(step.step_id, step.payload)
-            return Pending(step.step_id, open=StepStatus.STARTED in statuses)
+            return Pending(step.step_id, open=STARTED in statuses)
         return admitted
 
     def withdraw(self, admitted: Admitted) -> None:
@@ -337,9 +344,9 @@ class CallLog:
         if event.status in _ENDS:
             self._retries.end(event.attempt)
         step = self._steps.get(event.step_id)
-        if step is None or self._self_undos.needs(step) or self._retries.needs(step):
+        if step is None or step.kept or self._self_undos.needs(step) or self._retries.needs(step):
             return
-        if not step.kept and not step.open() and not step.unsent():
+        if not step.open() and not step.unsent():
             # This scope never uses the call's count again, so drop the step to limit memory in long runs.
             del self._steps[event.step_id]
             self._newest.pop(step.call_id, None)
@@ -495,26 +502,26 @@ class CallLog:
         step.requested = step.requested or event.status is StepStatus.REQUESTED
         step.undo_arguments = event.undo_arguments or step.undo_arguments
         is_taken = not step.present and event.error is not None and event.error.type == ACCEPTED
-        if is_taken or event.status is StepStatus.SUCCEEDED:  # a 202 response is the result until a final one is known
+        if is_taken or event.status is SUCCEEDED:  # a 202 response is the result until a final one is known
             whole = event.payload_digest is None and (step.kept or kept)
             step.payload = _unless_cut(event.output_payload) if whole else None
-        if event.status is StepStatus.SUCCEEDED:
+        if event.status is SUCCEEDED:
             step.present, step.makes = True, event.makes
             step.images.clear()
-        if event.status is StepStatus.STARTED:
+        if event.status is STARTED:
             step.first_wall_ms = min(step.first_wall_ms, event.timestamp_ms or step.first_wall_ms)
             step.key = step.key or event.attributes.get(OWN_KEY, "")
             if event.captured is not None and not step.present:
                 step.images.setdefault(event.attempt, event.captured)
             step.attempts.setdefault(event.attempt, event.status)
-        elif event.status in _ENDS and before not in WITHOUT_EFFECT and before is not StepStatus.SUCCEEDED:
+        elif event.status in _ENDS and before not in WITHOUT_EFFECT and before is not SUCCEEDED:
             step.attempts[event.attempt] = event.status
 
     def _resolve(self, event: Resolution) -> None:
         step = self._steps.get(event.step_id or "")
         if step is None:
             return
-        if event.decision is Decision.PRESENT and StepStatus.SUCCEEDED not in step.attempts.values():
+        if event.decision is Decision.PRESENT and SUCCEEDED not in step.attempts.values():
             step.present, step.makes = True, event.makes or step.makes
             step.payload = step.payload if event.output_payload is None else _unless_cut(event.output_payload)
             step.undo_arguments = event.undo_arguments or step.undo_arguments

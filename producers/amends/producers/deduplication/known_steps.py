@@ -10,6 +10,9 @@ from amends.schemas.contract import CallTerms, Idempotency
 from amends.schemas.facts import StepStatus
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
+# Every call compares these several times, and before Python 3.12 reading an enum's attribute is slow.
+STARTED, SUCCEEDED = StepStatus.STARTED, StepStatus.SUCCEEDED
+
 WITHOUT_EFFECT = frozenset({StepStatus.FAILED, StepStatus.NOT_EXECUTED})
 
 
@@ -50,7 +53,7 @@ class KnownStep(Struct):
         return IN_FLIGHT if place is None else place.offset
 
     def open(self) -> bool:
-        return StepStatus.STARTED in self.attempts.values()
+        return STARTED in self.attempts.values()
 
     def may_stand(self) -> bool:
         """Return whether the step took effect or may have."""
@@ -72,8 +75,8 @@ class KnownStep(Struct):
     def ended_before(self, offset: int) -> None:
         """Use `offset` as the position of every ended attempt whose STARTED was not acknowledged."""
         for attempt, place in self.places.items():
-            if place.offset == IN_FLIGHT and self.attempts.get(attempt, StepStatus.STARTED) is not StepStatus.STARTED:
-                self.places[attempt] = place._replace(offset=offset)
+            if place.offset == IN_FLIGHT and self.attempts.get(attempt, STARTED) is not STARTED:
+                self.places[attempt] = LedgerPosition(place.epoch, offset)
 
     def marked(self, status: StatusView) -> bool:
         """Return whether a rollback has marked the step for compensation and the processor has not spared it."""
@@ -93,7 +96,7 @@ def result_for_repeat(call: Admit, step: KnownStep, wall_ms: int) -> Recorded | 
     keyed = terms.idempotency is not Idempotency.NEITHER
     if step.present:
         return Recorded(step.step_id, step.payload)
-    if step.open() and (not keyed or step.attempts.get(step.own_attempt) is StepStatus.STARTED):
+    if step.open() and (not keyed or step.attempts.get(step.own_attempt) is STARTED):
         return Pending(step.step_id, open=True)
     if (step.open() or step.unknown()) and (not keyed or is_key_expired(terms, step, wall_ms)):
         return Pending(step.step_id, open=False)

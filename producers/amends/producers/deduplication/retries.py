@@ -14,7 +14,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from amends.producers.deduplication.equivalence import are_equivalent
-from amends.producers.deduplication.known_steps import KnownStep, is_key_expired
+from amends.producers.deduplication.known_steps import SUCCEEDED, KnownStep, is_key_expired
 from amends.producers.model.effects import Admit
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, Effect, Idempotency
@@ -22,6 +22,7 @@ from amends.schemas.facts import ACCEPTED, LATE, StepEvent, StepStatus
 from amends.tools.runner import Unrecorded
 
 _NOT_AWAITED = "amends.NotAwaited"  # the tool returned a generator or an awaitable
+_MAY_HAVE_EFFECT = (StepStatus.SUCCEEDED, StepStatus.UNKNOWN)
 
 
 class TriedCall(Struct, eq=False):
@@ -118,7 +119,7 @@ class Retries:
     def note(self, event: StepEvent) -> None:
         """Note an attempt's outcome. One without effect changes nothing: an earlier attempt may have had one."""
         tried = self._running.get(event.attempt)
-        if tried is not None and event.status in (StepStatus.SUCCEEDED, StepStatus.UNKNOWN):
+        if tried is not None and event.status in _MAY_HAVE_EFFECT:
             tried.is_unanswered = not _reaches_caller(event)
 
     def answered(self, attempt: str) -> None:
@@ -161,7 +162,7 @@ def _reaches_caller(outcome: StepEvent) -> bool:
     """Return whether the caller gets a result with this outcome. A 202 response is one."""
     if LATE in outcome.attributes:
         return False
-    if outcome.status is StepStatus.SUCCEEDED or outcome.error is None:
-        return outcome.status is StepStatus.SUCCEEDED
+    if outcome.status is SUCCEEDED or outcome.error is None:
+        return outcome.status is SUCCEEDED
     has_output = outcome.output_payload is not None or outcome.payload_digest is not None
     return outcome.error.type == _NOT_AWAITED or (outcome.error.type == ACCEPTED and has_output)

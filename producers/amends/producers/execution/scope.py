@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from amends.kafka.monitoring.tracing import Span
 from amends.producers.deduplication.call_log import CallLog
+from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
 from amends.producers.execution.condition import SharedCondition
@@ -83,7 +84,6 @@ from amends.schemas.facts import (
     UNDO_UNRESOLVED,
     Failure,
     StepEvent,
-    StepStatus,
     WorkflowEvent,
     WorkflowStatus,
 )
@@ -173,7 +173,7 @@ class Scope:
     def at_once(self, effect: Effect) -> Any:
         """Perform an effect that needs no waiting."""
         if type(effect) in (ReadClock, ReadStatus, Admit):
-            return _AT_ONCE[type(effect)](self, effect)
+            return AT_ONCE[type(effect)](self, effect)
         if isinstance(effect, QueueEvent):
             return self.queue(effect.fact)
         if isinstance(effect, Withdraw):
@@ -189,15 +189,16 @@ class Scope:
 
     def _admit(self, call: Admit) -> Admission:
         with self._lock:
-            admission = self._call_log.admit(call, self._process.next_name(self.opening.instance), clock.wall_ms())
-        if type(admission) is Admitted and (first := retried_step(admission.attempt)):
+            attempt = self._process.next_name(self.opening.instance)
+            admission = self._call_log.admit(call, attempt, clock.wall_ms())
+        if type(admission) is Admitted and admission.attempt != attempt:  # it names the step that it retries
             logger.warning(
                 "workflow %r: %s is called again although an equal call (step %s) may have taken effect. The two "
                 "cannot share an idempotency key, so the effect may happen twice, which opens an incident. Pass "
                 "repeatable=True if they are separate calls, or give them one call_id if they are not.",
                 self.terms.workflow_id,
                 call.contract.tool_name,
-                first,
+                retried_step(admission.attempt),
             )
         return admission if self._results is None else self._answered(admission)
 
@@ -248,7 +249,7 @@ class Scope:
 
     def at_once_or_later(self, effect: Effect) -> Any:
         """Perform `effect` if it needs no waiting, or else return LATER."""
-        return _AT_ONCE.get(type(effect), Scope.at_once)(self, effect)
+        return AT_ONCE.get(type(effect), Scope.at_once)(self, effect)
 
     def _later(self, effect: Effect) -> Any:
         return LATER
@@ -278,7 +279,7 @@ class Scope:
         """Perform `effect`, blocking this thread if necessary."""
         if type(effect) is WriteEvent:
             return self._written(effect.fact, self._ledger.write(self._track_outgoing(effect.fact)))
-        if (answer := _AT_ONCE.get(type(effect), Scope.at_once)(self, effect)) is not LATER:
+        if (answer := AT_ONCE.get(type(effect), Scope.at_once)(self, effect)) is not LATER:
             return answer
         if isinstance(effect, Follow):
             self._unfollow = self._ledger.follow(self.terms.workflow_id, self.observe_status)
@@ -422,27 +423,28 @@ class Scope:
         self._ledger.send(event, on_written)
 
     def _track_outgoing(self, event: OutboxEvent, *, is_awaited: bool = True) -> OutboxEvent:
-        now_ms = clock.elapsed_ms()
-        self._sent_at_ms = now_ms
-        if isinstance(event, StepEvent):
-            with self._lock:
-                if self._results is not None:
-                    self._results.note(event, here=True)
-                if event.status is StepStatus.STARTED:
-                    lease_ms = event.lease_ms or self.terms.lease_ms
-                    until_ms = self._calls_until_ms = now_ms + max(lease_ms, self.terms.call_max_ms)
-                    self._open[event.attempt] = OpenAttempt(event, lease_ms, now_ms, until_ms)
-                    if event.captured is not None:
-                        self._call_log.started(event)
-                    if lease_ms < self.terms.lease_ms:
-                        self._process.hurry(lease_ms)
-                else:
-                    self._open.pop(event.attempt, None)
-                    self._call_log.note(event, is_awaited=is_awaited)
-            if event.attributes and (why := event.attributes.get(UNDO_UNRESOLVED)) is not None:
-                logger.warning("%s in workflow %r cannot be undone: %s", event.tool_name, event.workflow_id, why)
-        elif event.status is WorkflowStatus.SAVEPOINT:
-            return replace(event, attributes={**event.attributes, BEHIND: str(self._acknowledged_to)})
+        now_ms = self._sent_at_ms = clock.elapsed_ms()
+        if not isinstance(event, StepEvent):
+            if event.status is WorkflowStatus.SAVEPOINT:
+                return replace(event, attributes={**event.attributes, BEHIND: str(self._acknowledged_to)})
+            return event
+        with self._lock:
+            if self._results is not None:
+                self._results.note(event, here=True)
+            if event.status is STARTED:
+                terms = self.terms
+                lease_ms = event.lease_ms or terms.lease_ms
+                until_ms = self._calls_until_ms = now_ms + max(lease_ms, terms.call_max_ms)
+                self._open[event.attempt] = OpenAttempt(event, lease_ms, now_ms, until_ms)
+                if event.captured is not None:
+                    self._call_log.started(event)
+                if lease_ms < terms.lease_ms:  # the heartbeats are already frequent enough for the workflow's lease
+                    self._process.hurry(lease_ms)
+            else:
+                self._open.pop(event.attempt, None)
+                self._call_log.note(event, is_awaited=is_awaited)
+        if event.attributes and (why := event.attributes.get(UNDO_UNRESOLVED)) is not None:
+            logger.warning("%s in workflow %r cannot be undone: %s", event.tool_name, event.workflow_id, why)
         return event
 
     def _written(self, event: OutboxEvent, write: Write) -> Write:
@@ -456,7 +458,7 @@ class Scope:
             self._announced = LedgerPosition(event.epoch, write.offset)
         if isinstance(event, StepEvent):
             with self._lock:
-                if event.status is not StepStatus.STARTED:
+                if event.status is not STARTED:
                     self._call_log.release(event)
                     return write
                 self._call_log.placed(event, write.offset)
@@ -694,7 +696,7 @@ async def _run_check_async(check: Callable[[], Any]) -> Result:
         return Raised(error)
 
 
-_AT_ONCE: dict[type[Effect], Callable[[Scope, Any], Any]] = {
+AT_ONCE: dict[type[Effect], Callable[[Scope, Any], Any]] = {
     # Effects that always need waiting.
     **dict.fromkeys(
         (WriteEvent, AwaitEnd, AwaitRollback, AwaitApproval, Follow, ReadHistory, AskPreflight), Scope._later
@@ -708,3 +710,4 @@ _AT_ONCE: dict[type[Effect], Callable[[Scope, Any], Any]] = {
     AwaitProcessed: Scope._processed_or_later,
     ReadOthers: Scope._no_others_or_later,
 }
+"""The method that performs an effect or returns LATER, by effect type. `Scope.at_once` performs all other effects."""

@@ -216,12 +216,13 @@ class Session:
         )
         if (joining := self.joining) is not None:
             opening = replace(opening, call_id_prefix=joining.call_id_prefix, skips_history=joining.skips_history)
-        self.live = _Live(Scope(opening, runtime), runtime, observe)
-        self.scope.span = self.span
+        scope = Scope(opening, runtime)
+        self.live = _Live(scope, runtime, observe)
+        scope.span = self.span
         if outer is not None:
-            outer.adopt(self.scope)
+            outer.adopt(scope)
         self._secrets_around = secrets_here()
-        self.scope.secrets.update(self._secrets_around)
+        scope.secrets.update(self._secrets_around)
         return open_flow(opening, None if observe else options.parent or parent)
 
     def _instance_around(self, runtime: Runtime) -> str:

@@ -13,9 +13,10 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 
 from amends.kafka.monitoring.tracing import Span
+from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.execution import clock
 from amends.producers.execution.drivers import LATER, drive, unwrap_result
-from amends.producers.execution.scope import Scope
+from amends.producers.execution.scope import AT_ONCE, Scope
 from amends.producers.flows.tool_call import call_flow, observed_flow
 from amends.producers.model import error_messages
 from amends.producers.model.effects import (
@@ -34,7 +35,7 @@ from amends.producers.model.outcome import Call, build_outcome
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import PYTHON
-from amends.schemas.facts import LATE, StepEvent, StepStatus
+from amends.schemas.facts import LATE, StepEvent
 from amends.schemas.rules.data_flow import call_digest, canonical_call
 from amends.tools.arguments.expressions import read_ahead
 from amends.tools.calling.call import RequestOptions
@@ -86,11 +87,12 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
 
     def flow(self, call: Call) -> CallFlow:
         """Return the flow of `call` in this scope."""
-        if self.scope.inherited():
-            raise error_messages.another_process(self.scope.terms.workflow_id)
-        if self.scope.is_left:
-            raise error_messages.left(self.scope.terms.workflow_id, self.scope.standing)
-        flow, gate = call_flow(call, self.scope.terms), self.scope.terms.gate
+        scope = self.scope
+        if scope.inherited():
+            raise error_messages.another_process(scope.terms.workflow_id)
+        if scope.is_left:
+            raise error_messages.left(scope.terms.workflow_id, scope.standing)
+        flow, gate = call_flow(call, scope.terms), scope.terms.gate
         return flow if gate is None or gate.is_open else gate.guard(call, flow)
 
 
@@ -233,14 +235,19 @@ class CallExecution:
                 effect = flow.send(answer) if error is None else flow.throw(error)
                 answer, error = None, None
                 try:
-                    if type(effect) in _FACTS:
+                    if type(effect) is WriteEvent:
                         self.mark(effect)
-                    if type(effect) is Invoke:
+                        answer = await scope.perform_async(effect)
+                    elif (at_once := AT_ONCE.get(type(effect))) is not None:
+                        if (answer := at_once(scope, effect)) is LATER:
+                            answer = await scope.perform_async(effect)
+                    elif type(effect) is Invoke:
                         answer = await self._invoke_async(effect, invoke)
                     elif type(effect) is ReadImage:
                         answer = await read_image(effect)
-                    elif type(effect) is WriteEvent or (answer := scope.at_once_or_later(effect)) is LATER:
-                        answer = await scope.perform_async(effect)
+                    else:
+                        self.mark(effect)
+                        answer = scope.at_once(effect)
                 except BaseException as raised:
                     error = raised
         except StopIteration as stop:
@@ -250,10 +257,8 @@ class CallExecution:
 
     def mark(self, effect: Effect) -> None:
         """Remember the STARTED event if `effect` writes one."""
-        if isinstance(effect, _FACTS) and isinstance(effect.fact, StepEvent):
-            event = effect.fact
-            if event.status is StepStatus.STARTED:
-                self.started = event
+        if isinstance(effect, _FACTS) and isinstance(event := effect.fact, StepEvent) and event.status is STARTED:
+            self.started = event
 
     def left(self) -> None:
         """Clean up after the flow has ended. An attempt that still has no outcome is recorded as UNKNOWN."""
@@ -285,8 +290,8 @@ class CallExecution:
             effect.attempt,
             effect.key,
             self.call.contract.tool_name,
-            workflow_offset=effect.workflow_offset,
-            started_offset=effect.started_offset,
+            effect.workflow_offset,
+            effect.started_offset,
         )
 
     def _invoke(self, effect: Invoke, invoke: Callable[[str], Any]) -> Result:

@@ -49,27 +49,34 @@ def is_strict(contract: Contract, *, approved: bool) -> bool:
     return contract.fence == STRICT or approved or contract.effect is EffectClass.IRREVERSIBLE
 
 
+def may_collide(asked: Admit) -> bool:
+    """Return whether it would do harm if another process made the same call. Often the service deduplicates the two."""
+    terms = asked.contract.call
+    if asked.repeatable:
+        return False
+    if asked.tool_call_id is not None or asked.contract.captures:  # our before-image may show the other's effect
+        return True
+    if terms.idempotency is Idempotency.KEY:
+        return terms.key_ttl_ms is not None  # the other process's key may have expired
+    return terms.idempotency is Idempotency.NEITHER
+
+
 def check_other_writers(
     started: StepEvent, asked: Admit, admitted: Admitted, offset: int, since: Instant, *, surely: bool = False
 ) -> Generator[Effect, Any, NotMade | None]:
     """Return what is known about the same call if another process started it first, or None if this one may proceed.
 
-    The ledger is not read if the service would deduplicate the two calls, or if no other process is known.
+    The ledger is not read if no other process is known.
 
     Args:
         offset: The offset of this call's STARTED.
         since: A time before that STARTED was written.
         surely: Read the ledger regardless, because the processor has reported another process.
     """
-    config = asked.contract.call
-    keyed = config.idempotency is not Idempotency.NEITHER
-    # the other process's key may have expired
-    ages = config.idempotency is Idempotency.KEY and config.key_ttl_ms is not None
-    reads = asked.contract.captures  # our before-image may show the other process's effect
-    if not surely and (asked.repeatable or (keyed and not ages and not reads and asked.tool_call_id is None)):
-        return None
     try:
         history = yield ReadOthers(offset, since.elapsed_ms, surely)
+        if not history:
+            return None
         found = yield from made_by_others(asked, admitted, offset, started.timestamp_ms, history)
     except LedgerUnavailable:
         yield QueueEvent(not_executed(started, UNREAD, started.timestamp_ms))

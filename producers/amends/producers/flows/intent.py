@@ -74,17 +74,17 @@ def build_admit(
     """Build the effect that assigns `call` to a step."""
     declared = call.contract.repeatable if call.repeatable is None else call.repeatable
     return Admit(
-        contract=call.contract,
-        canonical=canonical,
-        call_id=call.call_id,
-        repeatable=repeatable or declared,
-        standing=status,
-        after=call.after,
-        call_digest=call_digest(canonical),
-        tool_call_id=call.tool_call_id,
-        approval=approval,
-        unrecorded=call.unrecorded,
-        own_key=call.own_key,
+        call.contract,
+        canonical,
+        call.call_id,
+        repeatable or declared,
+        status,
+        call.after,
+        call_digest(canonical),
+        call.tool_call_id,
+        approval,
+        call.unrecorded,
+        call.own_key,
     )
 
 

@@ -28,7 +28,7 @@ from typing import Any
 from amends.producers.flows.approval import await_approval, check_accepted, is_taken
 from amends.producers.flows.call_identity import identify_call
 from amends.producers.flows.capture import before_image, with_after_image
-from amends.producers.flows.fencing import await_processor, check_other_writers, fenced
+from amends.producers.flows.fencing import await_processor, check_other_writers, fenced, may_collide
 from amends.producers.flows.intent import (
     ScopeConfig,
     build_admit,
@@ -91,7 +91,13 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
     subject = f"{call.contract.tool_name} in workflow {config.workflow_id!r}"
     payload = _recordable(call, config, subject)
     encrypted = encrypt_undo_secrets(call, config, subject) if call.to_encrypt else None
-    status = yield from _require_running(config)
+    status: StatusView | None = yield AwaitStatus()
+    if status is None:
+        raise error_messages.no_processor(config.workflow_id, config.standing_within_ms)
+    if status.phase in error_messages.TURNED_PHASES:
+        raise error_messages.workflow_rolled_back(config.workflow_id, status, "the tool was not called.")
+    if not status.known:
+        raise error_messages.epoch_ended(config.workflow_id, status, "the tool was not called.")
     if not (yield AwaitPendingWrites()):
         raise error_messages.writes_pending(config.workflow_id, config.owed_within_ms)
     asked: Instant = yield ReadClock()
@@ -196,17 +202,6 @@ def _require_approvable(call: Call, subject: str) -> None:
             raise error_messages.not_approvable(subject, formless.type)
 
 
-def _require_running(config: ScopeConfig) -> Generator[Effect, Any, StatusView]:
-    status: StatusView | None = yield AwaitStatus()
-    if status is None:
-        raise error_messages.no_processor(config.workflow_id, config.standing_within_ms)
-    if status.phase in error_messages.TURNED_PHASES:
-        raise error_messages.workflow_rolled_back(config.workflow_id, status, "the tool was not called.")
-    if not status.known:
-        raise error_messages.epoch_ended(config.workflow_id, status, "the tool was not called.")
-    return status
-
-
 def _result_without_call(
     admission: NotMade, call: Call, subject: str, config: ScopeConfig, status: StatusView
 ) -> Result:
@@ -248,7 +243,9 @@ def _write_intent(
         why, taken = "", False
         if FENCE in started.attributes:
             why, taken = yield from _await_strict_fence(started, asked, lease_ms, write.offset, subject)
-        known = yield from check_other_writers(started, admit, admission, write.offset, asked, surely=taken)
+        known = None
+        if taken or may_collide(admit):
+            known = yield from check_other_writers(started, admit, admission, write.offset, asked, surely=taken)
         if known is None and why:
             yield QueueEvent(not_executed(started, why, asked.wall_ms))
             raise error_messages.approval_not_accepted(subject, started.step_id, why)
@@ -294,9 +291,10 @@ def _write_outcome(
             outcome = yield from with_after_image(outcome, call, config.limits)
         write: Write = yield WriteEvent(outcome)
         for smaller in OUTCOME_REDUCERS:
-            if type(write) is Unwritten and write.too_large:
-                outcome = smaller(outcome)
-                write = yield WriteEvent(outcome)
+            if type(write) is not Unwritten or not write.too_large:
+                break
+            outcome = smaller(outcome)
+            write = yield WriteEvent(outcome)
     except GeneratorExit:
         raise
     except BaseException:

@@ -11,13 +11,14 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from amends.schemas._record import Record
 from amends.schemas.commands import EndedEpoch
 
 IN_FLIGHT = 2**62
 """A placeholder offset for an event that is not acknowledged yet. It sorts after every real offset."""
 
 
-class LedgerPosition(NamedTuple):
+class LedgerPosition(Record):
     """An event's epoch and ledger offset."""
 
     epoch: int

@@ -30,7 +30,11 @@ def for_handler(hint: Any, value: Any) -> Any:
 
 def for_comparison(hints: Mapping[str, Any], arguments: Mapping[str, Any]) -> dict[str, Any]:
     """Return a call's decoded arguments in a form in which `3` and `"3"` are equal if the annotation makes them so."""
-    return {name: _walk(hints.get(name, Any), value, _parsed) for name, value in arguments.items()}
+    compared = dict(arguments)
+    for name, value in arguments.items():
+        if type(value) is not (hint := hints.get(name, Any)):
+            compared[name] = _walk(hint, value, _parsed)
+    return compared
 
 
 def is_vague(hint: Any) -> bool:

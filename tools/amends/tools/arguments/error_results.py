@@ -11,7 +11,7 @@ from typing import Any, cast
 
 _FLAGS = ("is_error", "isError")
 _STATUS = "status"
-_FIELDS = (*_FLAGS, _STATUS)
+_FIELDS = frozenset({*_FLAGS, _STATUS})
 _ABSENT = object()
 _NO_ERROR = frozenset({str, int, float, bool, bytes, list, tuple, type(None)})
 
@@ -21,7 +21,7 @@ def reported_error(value: object) -> str | None:
 
     As with an undeclared exception, the outcome of such a call is UNKNOWN.
     """
-    if type(value) in _NO_ERROR or (type(value) is dict and value.keys().isdisjoint(_FIELDS)):
+    if type(value) in _NO_ERROR or (type(value) is dict and _FIELDS.isdisjoint(value)):
         return None
     if isinstance(value, BaseException):
         return f"it returned a {type(value).__name__}"

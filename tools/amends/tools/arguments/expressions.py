@@ -170,6 +170,11 @@ def needs_outcome_for(text: str) -> bool:
     return any(not path or path[0] in OUTCOME_ROOTS for path in paths_read(text))
 
 
+@lru_cache(maxsize=10_000)
+def _needs_input(text: str) -> bool:
+    return any(not path or path[0] == "input" for path in paths_read(text))
+
+
 def resolve(
     contract: Contract,
     *,
@@ -187,7 +192,7 @@ def resolve(
     if output is MISSING and needs_outcome(contract):
         return Unresolved("the outcome of the call is not known, and the undo needs its result")
     root = {
-        "input": searchable(input),
+        "input": searchable(input) if any(map(_needs_input, contract.undo.arguments.values())) else None,
         "output": None if output is MISSING else searchable(output),
         "captured": None if captured is None else decoded_form(captured),
         "external_resource_ids": dict(external_resource_ids) if external_resource_ids else {},

@@ -153,10 +153,9 @@ def find_owner(*, of_workflow: bool = False) -> AnyRunner | tuple[Block, ...] | 
         of_workflow: Look for the parent of a new workflow. A generator that is known to be suspended is never that.
     """
     runner, chain = active_runner.get(), _chain.get()
-    last = chain[-1] if chain else None
-    if _is_foreign(runner, chain):
+    if not _by_frame and not (chain and (chain[-1].exited or chain[-1].generator)):
         return runner
-    if not _by_frame and (last is None or not (last.exited or last.generator)):
+    if _is_foreign(runner, chain):
         return runner
     blocks = _candidates(_remaining(), of_workflow)
     if len(blocks) > 1:
@@ -218,7 +217,8 @@ def _is_foreign(runner: AnyRunner | None, chain: tuple[Block, ...]) -> bool:
 
 def _remaining() -> tuple[Block, ...]:
     """Return the context's blocks without those that it has left. A task that outlives a block stays in it."""
-    return tuple(block for block in _chain.get() if not (block.exited and block.entered_here()))
+    chain = _chain.get()
+    return chain and tuple(block for block in chain if not (block.exited and block.entered_here()))
 
 
 def _set_chain(chain: tuple[Block, ...]) -> None:

@@ -382,7 +382,7 @@ class Tool:
         defaults = self._defaults
         if defaults is None or len(arguments) > len(defaults):
             return None
-        given = dict(zip(defaults, arguments, strict=False))
+        given = dict(zip(defaults, arguments))  # noqa: B905 - the keyword would double the cost
         if not keywords and len(given) == len(defaults):
             return given
         if keywords:

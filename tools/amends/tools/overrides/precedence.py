@@ -130,6 +130,8 @@ class ContractSources:
 
     def effect_of(self, tool: NamedTool) -> Effect:
         """Return a tool's effect class after overrides. It determines whether calls are recorded."""
+        if not self._overlay:
+            return tool.effect
         self._note_call(tool.name)
         return self._effects.get(tool.name, tool.effect)
 
@@ -152,7 +154,7 @@ class ContractSources:
 
     def of_tool(self, tool: Tool) -> Encoded:
         """Return a declared tool's effective contract and its encoding. Raises ContractError."""
-        if tool.name not in self._overlay:
+        if not self._overlay or tool.name not in self._overlay:
             return tool.contract, tool.contract_bytes
         kept = self._of_tools.get(tool.name)
         if kept is None or kept[0] is not tool:
