@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Mapping
 
 from confluent_kafka.admin import AdminClient
@@ -15,6 +16,10 @@ from amends.kafka.errors import AccessRefused, KafkaFault
 from amends.kafka.settings import KafkaSettings
 
 logger = logging.getLogger(__name__)
+
+REQUEST_MS = 10_000
+CHECK_MS = 2_000  # a processor applies no events meanwhile
+ASK_AGAIN_S = 2.0  # so that a rebalance asks once, not once per partition
 
 
 def missing_status_topic(settings: KafkaSettings) -> str:
@@ -41,26 +46,44 @@ def usable_shards(
     return len(found[settings.topics.status].partitions)
 
 
-def writable_shards(settings: KafkaSettings) -> int:
-    """Return the number of shards that a processor may write. If it is 0, log why."""
-    if not settings.wanted_shards:
-        return 0
-    try:
-        connection = ConnectionCheck(settings)
-        return usable_shards(settings, connection.admin, connection.topics(), Operation.WRITE)
-    except KafkaFault as fault:
-        logger.warning(_explain(f"topic {settings.topics.status} could not be checked ({fault})", "check the brokers"))
-        return 0
+class WritableShards:
+    """Tells a processor how many shards it may write, at startup and whenever it takes over a partition.
+
+    While there are none, it asks the brokers again. The previous owner may have started after the topic was created,
+    and its agents rely on their shards.
+    """
+
+    def __init__(self, settings: KafkaSettings) -> None:
+        self._settings = settings
+        self._count = 0
+        self._asked_at: float | None = None
+
+    def __call__(self) -> int:
+        is_fresh = self._asked_at is not None and time.monotonic() < self._asked_at + ASK_AGAIN_S
+        if self._count or is_fresh or not self._settings.wanted_shards:
+            return self._count
+        try:
+            self._count, obstacle = _ask(self._settings, Operation.WRITE, CHECK_MS)
+        except KafkaFault as fault:
+            topic = self._settings.topics.status
+            obstacle = _explain(f"topic {topic} could not be checked ({fault})", "check the brokers")
+        if obstacle and self._asked_at is None:
+            logger.warning(obstacle)
+        self._asked_at = time.monotonic()
+        return self._count
 
 
 def readable_shards(settings: KafkaSettings) -> int:
     """Return the number of shards that this client may read, without logging. Raises KafkaFault."""
-    if not settings.wanted_shards:
-        return 0
+    return _ask(settings, Operation.READ, REQUEST_MS)[0] if settings.wanted_shards else 0
+
+
+def _ask(settings: KafkaSettings, operation: Operation, deadline_ms: int) -> tuple[int, str]:
+    """Return the number of shards on which this client may perform `operation`, and the reason if it is 0."""
     connection = ConnectionCheck(settings)
-    found = connection.topics()
-    obstacle = _obstacle(settings, connection.admin, found, Operation.READ)
-    return 0 if obstacle else len(found[settings.topics.status].partitions)
+    found = connection.topics(deadline_ms)
+    obstacle = _obstacle(settings, connection.admin, found, operation)
+    return 0 if obstacle else len(found[settings.topics.status].partitions), obstacle
 
 
 def _obstacle(

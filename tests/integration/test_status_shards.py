@@ -1,0 +1,186 @@
+"""Status shards on Apache Kafka, with real processors: routing, failover, and deployments without the topic."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tests.integration.processor_helpers import environment, read
+from tests.support.kafka_helpers import eventually, settings_of
+from tests.upgrades.history import release
+from tests.upgrades.previous import path_of
+
+from amends.kafka.admin.topics import create_topics, examine_topics
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.producers import ProducerSettings, Runtime, Succeeded, look_up, workflow
+from amends.producers.execution import status_reader
+from amends.producers.execution.kafka_ledger import KafkaLedger
+from amends.producers.model import followers
+from amends.schemas.commands import Phase
+from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
+from amends.tools.errors import AlreadyRunning, WorkflowTurned
+
+pytestmark = pytest.mark.kafka
+
+PATIENT = ProducerSettings(standing_within_ms=60_000, confirm_within_ms=60_000)
+PROCESSOR = "from amends.processors.command import app; app()"
+OLD_AGENT = """
+from amends.producers import workflow
+with workflow("w", on_existing="resume", confirm="raise", confirm_within="60s"):
+    pass
+"""
+
+
+@pytest.fixture
+def settings(kafka, topic_prefix):
+    return settings_of(kafka, topic_prefix, partitions=2)
+
+
+@pytest.fixture
+def stack():
+    with contextlib.ExitStack() as made:
+        yield made
+
+
+@pytest.fixture
+def processor(settings, stack, tmp_path):
+    def start(old: Path | None = None):
+        variables = environment(settings) | {"AMENDS_PROCESSOR__INSTANCE_ID": "only"}
+        flags = []
+        if old is not None:
+            variables["PYTHONPATH"], flags = path_of(old), ["-S"]
+        log = stack.enter_context((tmp_path / "processor").open("ab"))
+        process = subprocess.Popen([sys.executable, *flags, "-c", PROCESSOR], env=variables, stdout=log, stderr=log)
+        stack.callback(process.wait)
+        stack.callback(process.kill)
+        return process
+
+    return start
+
+
+@pytest.fixture
+def agent(settings, stack):
+    def start(shard, **changes):
+        made = Runtime(PATIENT, KafkaLedger(settings.model_copy(update=changes), status_shard=shard))
+        stack.callback(made.close)
+        return made
+
+    return start
+
+
+@pytest.fixture
+def only_shards(monkeypatch):
+    """No follower falls back, so whatever it hears came through its shard."""
+    monkeypatch.setattr(followers, "PATIENCE_S", 3_600.0)
+
+
+def succeed(workflow_id, runtime):
+    with workflow(workflow_id, runtime=runtime) as wf:
+        pass
+    assert wf.outcome == Succeeded()
+
+
+def request_rollback(runtime):
+    runtime.ledger.write(WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="carol"))
+
+
+def used_shards(settings):
+    with PartitionReader(settings) as reader:
+        ends = reader.ends(settings.topics.status, range(settings.wanted_shards))
+    return {place.partition for place, end in ends.items() if end}
+
+
+def phase_of(wf):
+    standing = wf._session.scope.standing
+    return standing and standing.phase
+
+
+@pytest.mark.usefixtures("only_shards")
+def test_agents_hear_through_their_own_shards_and_lookups_are_current(settings, processor, agent):
+    create_topics(settings)
+    processor()
+    first, second = agent(3), agent(6)
+    for number in range(3):
+        succeed(f"w{number}", first)
+        assert second.ledger.last_status(f"w{number}").phase is Phase.SUCCEEDED
+    assert used_shards(settings) == {3}
+    with pytest.raises(AlreadyRunning):
+        succeed("w0", second)
+    assert used_shards(settings) == {3, 6}
+    eventually(lambda: {s.workflow_id for s in read(settings, settings.topics.workflows)} == {"w0", "w1", "w2"})
+    assert look_up("unknown", runtime=second) is None
+
+
+@pytest.mark.usefixtures("only_shards")
+def test_both_agents_of_a_workflow_hear_of_a_rollback_after_a_failover(settings, processor, agent):
+    create_topics(settings)
+    owner = processor()
+    first, second = agent(3), agent(6)
+    with (
+        pytest.raises(WorkflowTurned),
+        workflow("w", runtime=first) as begun,
+        workflow("w", runtime=second, on_existing="resume", detached=True) as resumed,
+    ):
+        owner.terminate()
+        owner.wait()
+        processor()
+        request_rollback(first)
+        eventually(lambda: phase_of(begun) is phase_of(resumed) is Phase.COMPENSATED)
+
+
+def test_a_process_that_only_follows_hears_everything(settings, processor, agent):
+    create_topics(settings)
+    processor()
+    runner, heard = agent(3), []
+    succeed("warm-up", runner)
+    agent(6).ledger.follow("w", lambda status: heard.append(status.phase))
+    succeed("w", runner)
+    request_rollback(runner)
+    eventually(lambda: Phase.COMPENSATED in heard)
+
+
+def test_a_deployment_without_the_topic_works_and_is_told_what_to_do(settings, processor, agent, caplog, tmp_path):
+    create_topics(settings.model_copy(update={"status_shards": 0}))
+    report = examine_topics(settings)
+    assert report.problems == []
+    assert "amends topics create" in report.not_judged[0]
+    processor()
+    runtime = agent(3)
+    succeed("a", runtime)
+    succeed("b", runtime)
+    assert runtime.ledger.status_shard is None
+    assert look_up("b", runtime=runtime) is not None
+    assert caplog.text.count(f"topic {settings.topics.status} is missing") == 1
+    assert (tmp_path / "processor").read_text().count(f"topic {settings.topics.status} is missing") == 1
+    assert create_topics(settings) == [settings.topics.status]
+
+
+@pytest.mark.slow
+def test_agents_work_beside_a_processor_of_the_last_release(settings, processor, agent, caplog, tmp_path):
+    create_topics(settings)
+    processor(release("0.2.0", tmp_path))
+    prepared, unprepared = agent(3, records_of="0.2.0"), agent(6)
+    succeed("a", prepared)
+    assert prepared.ledger.status_shard is None
+    succeed("b", unprepared)
+    eventually(lambda: unprepared.ledger.status_shard is None)
+    succeed("c", unprepared)
+    warnings = [r for r in caplog.records if r.name == status_reader.__name__ and r.levelno == logging.WARNING]
+    assert len(warnings) == 1
+    assert used_shards(settings) == set()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("only_shards")
+def test_an_agent_of_the_last_release_finishes_a_routed_workflow(settings, processor, agent, tmp_path):
+    create_topics(settings)
+    processor()
+    variables = environment(settings) | {"PYTHONPATH": path_of(release("0.2.0", tmp_path))}
+    with workflow("w", runtime=agent(3)) as wf:
+        eventually(lambda: phase_of(wf))
+        subprocess.run([sys.executable, "-S", "-c", OLD_AGENT], env=variables, check=True, timeout=90)
+        eventually(lambda: phase_of(wf) is Phase.SUCCEEDED)
