@@ -12,6 +12,8 @@ python -m bench peers [--peers restate,dbos] [--jobs S,H] [--rounds 3]: ratios t
 python -m bench protect [--only overhead|tasks]: what `protect` costs and prevents (`bench/protect/`)
 python -m bench read-back [--lanes 10]: the ownership check, by tailing or by seeking (`bench/read_back.py`)
 python -m bench restore [--steps 1000000]: restoring a large state from the changelog (`bench/restore.py`)
+python -m bench scale [steps open split foreign traffic footprint]: how costs grow (`bench/scale/`)
+python -m bench sizing [--write]: the sizing guide's tables, from saved results (`bench/scale/sizing.py`)
 python -m bench takeover: processor failover time (`bench/takeover.py`)
 python -m bench compare BEFORE.json AFTER.json
 """
@@ -39,6 +41,8 @@ from bench.place import ENGINE
 from bench.processes import cpu_s, memory_mb
 from bench.protect import command as protect
 from bench.report import Figures, comparison, percentile, table
+from bench.scale import command as scale
+from bench.scale import sizing
 from bench.tools import LANE
 
 COMMANDS = {
@@ -48,6 +52,8 @@ COMMANDS = {
     "protect": protect.main,
     "read-back": read_back.main,
     "restore": restore.main,
+    "scale": scale.main,
+    "sizing": sizing.main,
     "takeover": takeover.main,
 }
 LOADS = "1,32,256,200/s,400/s"

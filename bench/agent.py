@@ -21,7 +21,7 @@ from amends.producers import workflow
 from amends.producers.execution.default_runtime import default_runtime
 from amends.schemas.commands import Phase, WorkflowEcho
 from bench.tools import StepRefusedError, step
-from bench.workload.jobs import Job, S
+from bench.workload.jobs import JOBS, Job, S
 
 CLOSED_WITHIN_S = 60
 SWITCH_INTERVAL_S = 0.0003
@@ -105,7 +105,7 @@ class Load:
 
 
 async def run(options: argparse.Namespace) -> None:
-    load = Load(options.name, S)
+    load = Load(options.name, JOBS[options.job])
     until = time.monotonic() + options.warm_s + options.seconds
 
     def measure() -> None:
@@ -136,6 +136,7 @@ async def bare_us() -> float:
 def main() -> int:
     parser = argparse.ArgumentParser()
     parser.add_argument("--name", required=True)
+    parser.add_argument("--job", choices=JOBS, default=S.name)
     parser.add_argument("--in-flight", type=int, default=1)
     parser.add_argument("--per-second", type=float, default=0.0)
     parser.add_argument("--seconds", type=float, default=5.0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from amends.local.supervision.components import ManagedProcess, ManagedProcesses
+from bench.workload.jobs import Job, S
 
 
 class Generator:
@@ -29,14 +30,16 @@ class Generator:
 
 
 class Agent(Generator):
-    """A generator of job S at a steady load (`bench/agent.py`)."""
+    """A generator of one job at a steady load (`bench/agent.py`)."""
 
-    def __init__(self, parts: ManagedProcesses, name: str, load: str, seconds: float, warm_s: float) -> None:
+    def __init__(
+        self, parts: ManagedProcesses, name: str, load: str, seconds: float, warm_s: float, job: Job = S
+    ) -> None:
         per_second, in_flight = (load.removesuffix("/s"), "1") if load.endswith("/s") else ("0", load)
         super().__init__(
             parts,
             name,
             "bench.agent",
             *("--name", name, "--in-flight", in_flight, "--per-second", per_second),
-            *("--seconds", str(seconds), "--warm-s", str(warm_s)),
+            *("--seconds", str(seconds), "--warm-s", str(warm_s), "--job", job.name),
         )

@@ -10,17 +10,19 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from amends.kafka.admin.topics import create_topics
 from amends.kafka.errors import KafkaFault
 from amends.kafka.settings import KafkaSettings
 from amends.local.servers.provision import Servers, servers
 from amends.local.supervision.child_process import make_folder, remove_folder
-from amends.local.supervision.components import ManagedProcesses, environment
+from amends.local.supervision.components import ManagedProcess, ManagedProcesses, environment
 from amends.schemas.topics import TRANSACTIONS
 from bench import recovery
 from bench.report import Figures
 from bench.tools import LANE
+from bench.workload.service import COUNTERS, create_counters
 
 CALM_WITHIN_S = 120
 ENGINE = "AMENDS_PROCESSOR__ENGINE"
@@ -34,10 +36,23 @@ class BenchEnvironment:
     parts: ManagedProcesses
     servers: Servers
 
+    @property
+    def counters(self) -> Path:
+        """The file in which the tools count their calls."""
+        return Path(self.parts.environment[COUNTERS])
+
+    @property
+    def kafka_port(self) -> int:
+        return int(self.settings.bootstrap_servers.rpartition(":")[2])
+
+    def compensator(self) -> ManagedProcess:
+        """Start a compensator for the jobs' tool."""
+        return self.parts.amends("compensator", "compensator", "bench.tools", "--lane", LANE)
+
 
 @contextlib.contextmanager
-def place(purpose: str, partitions: int, engine: str = TRANSACTIONS) -> Iterator[BenchEnvironment]:
-    """Provide an environment for processors of `engine`, and remove it afterwards.
+def place(purpose: str, partitions: int, engine: str = TRANSACTIONS, **kafka: Any) -> Iterator[BenchEnvironment]:
+    """Provide an environment for processors of `engine`, and remove it afterwards. `kafka` holds further settings.
 
     If the block raises SystemExit, the last output of every component is printed.
     """
@@ -49,11 +64,13 @@ def place(purpose: str, partitions: int, engine: str = TRANSACTIONS) -> Iterator
             lanes=(LANE,),
             partitions=partitions,
             replication_factor=1,
+            **kafka,
         )
         create_topics(settings, engine)
         await_calm(settings)
         folder = make_folder(purpose)
-        parts = ManagedProcesses({**environment(settings, found.redis.url), ENGINE: engine}, folder)
+        own = {ENGINE: engine, COUNTERS: str(create_counters(folder / "counters"))}
+        parts = ManagedProcesses({**environment(settings, found.redis.url), **own}, folder)
         try:
             yield BenchEnvironment(settings, parts, found)
         except SystemExit:

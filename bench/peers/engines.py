@@ -18,7 +18,6 @@ from unittest import mock
 from amends.local.supervision.child_process import Child, free_port, make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcesses
 from bench.place import place
-from bench.tools import LANE
 from bench.workload.service import COUNTERS, create_counters
 
 RAM = Path("/dev/shm")
@@ -50,10 +49,9 @@ def amends(partitions: int, processor_engine: str) -> Iterator[Engine]:
         parts, kafka = found.parts, found.servers.kafka
         if kafka.embedded:
             raise SystemExit("The comparison needs Apache Kafka, not the embedded broker. Install Java 17 and Maven.")
-        parts.environment[COUNTERS] = str(create_counters(parts.folder / "counters"))
         pids = {
             "processor": parts.amends("processor", "processor").pid,
-            "compensator": parts.amends("compensator", "compensator", "bench.tools", "--lane", LANE).pid,
+            "compensator": found.compensator().pid,
             "redis": found.servers.redis.pid,
             "broker": kafka.pid,
         }

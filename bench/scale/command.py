@@ -1,0 +1,53 @@
+"""Measure how costs grow. Each part takes at most about a minute, and replaces its own figures in the JSON file.
+
+steps: CPU per event with 10 and with 1,000 steps per workflow
+open: CPU per event with 10,000 and with 100,000 open workflows
+split: how two processors divide the work
+foreign: what an idle agent spends on the workflows of other processes, without status shards and with 32
+traffic: bytes per workflow in each topic, on the network and in Redis
+footprint: the processor's memory per workflow, and the console's cost
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+from collections.abc import Callable
+
+from bench.place import measure
+from bench.report import Figures
+from bench.scale import flatness, footprint, foreign, split, traffic
+
+PARTS: dict[str, tuple[Callable[[int], Figures], Callable[[Figures], list[str]]]] = {
+    "steps": (lambda _: flatness.by_steps(), flatness.describe_steps),
+    "open": (lambda _: flatness.by_open_workflows(), flatness.describe_open),
+    "footprint": (lambda _: footprint.run(), footprint.describe),
+    "split": (split.run, split.describe),
+    "foreign": (foreign.run, foreign.describe),
+    "traffic": (traffic.run, traffic.describe),
+}
+"""Each part's measurement, which takes the number of partitions, and its report. The parts that fork come first."""
+
+
+def run(options: argparse.Namespace) -> Figures:
+    figures: Figures = json.loads(options.json.read_text(encoding="utf-8")) if options.json.exists() else {}
+    for name, (take, describe) in PARTS.items():
+        if name in options.parts or not options.parts:
+            print(f"\n{name}", flush=True)
+            figures[name] = take(options.partitions)
+            print("\n".join(describe(figures[name])), flush=True)
+    return figures
+
+
+def _part(name: str) -> str:
+    if name not in PARTS:
+        raise argparse.ArgumentTypeError(f"{name!r} is not one of {', '.join(PARTS)}")
+    return name
+
+
+def main(arguments: list[str]) -> int:
+    formatter = argparse.RawDescriptionHelpFormatter
+    parser = argparse.ArgumentParser(prog="bench scale", description=__doc__, formatter_class=formatter)
+    parser.add_argument("parts", nargs="*", type=_part, help="the parts to run; all by default")
+    measure(parser, arguments, run)
+    return 0
