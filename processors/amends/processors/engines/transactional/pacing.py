@@ -8,8 +8,8 @@ DEFERRAL_MAX_MS = 5_000
 DEFERRED_EVENTS_MAX = 2_000
 """A checkpoint of this many events is not deferred. The next owner reapplies them in about a tenth of a second."""
 
-GATHER_FROM_WORKFLOWS = 3
-"""A batch with fewer workflows may hold all that are running, and each may be waiting for the processor."""
+GATHER_WORKFLOWS_PER_MS = 3
+"""A batch with fewer workflows causes no pause. They may be all that are running, each waiting for the processor."""
 GATHER_MAX_MS = 10
 
 
@@ -41,4 +41,4 @@ def gather_ms(workflows: int, *, is_backlog: bool) -> int:
 
     Larger batches cost less per event: the code stays in the CPU's caches, and their output shares produce requests.
     """
-    return 0 if is_backlog or workflows < GATHER_FROM_WORKFLOWS else min(workflows, GATHER_MAX_MS)
+    return 0 if is_backlog else min(workflows // GATHER_WORKFLOWS_PER_MS, GATHER_MAX_MS)
