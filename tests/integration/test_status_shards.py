@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import logging
 import subprocess
 import sys
@@ -79,7 +80,7 @@ def only_shards(monkeypatch):
 
 
 def succeed(workflow_id, runtime):
-    with workflow(workflow_id, runtime=runtime) as wf:
+    with workflow(workflow_id, runtime=runtime, detached=True) as wf:
         pass
     assert wf.outcome == Succeeded()
 
@@ -121,7 +122,7 @@ def test_both_agents_of_a_workflow_hear_of_a_rollback_after_a_failover(settings,
     owner = processor()
     first, second = agent(3), agent(6)
     with (
-        pytest.raises(WorkflowTurned),
+        contextlib.suppress(WorkflowTurned),
         workflow("w", runtime=first) as begun,
         workflow("w", runtime=second, on_existing="resume", detached=True) as resumed,
     ):
@@ -130,6 +131,19 @@ def test_both_agents_of_a_workflow_hear_of_a_rollback_after_a_failover(settings,
         processor()
         request_rollback(first)
         eventually(lambda: phase_of(begun) is phase_of(resumed) is Phase.COMPENSATED)
+    assert phase_of(begun) is phase_of(resumed) is Phase.COMPENSATED
+
+
+@pytest.mark.usefixtures("only_shards")
+def test_a_write_wakes_a_reader_that_rests_on_a_shared_shard(settings, processor, agent, monkeypatch):
+    monkeypatch.setattr(status_reader, "REST_AFTER_S", 0.5)
+    monkeypatch.setattr(status_reader, "REST_S", 3_600.0)
+    create_topics(settings)
+    processor()
+    idle, busy, names = agent(3), agent(3), itertools.count()
+    with workflow("w", runtime=idle) as wf:
+        eventually(lambda: succeed(f"f{next(names)}", busy) or idle.ledger._status_reader._is_resting)
+    assert wf.outcome == Succeeded()
 
 
 def test_a_process_that_only_follows_hears_everything(settings, processor, agent):

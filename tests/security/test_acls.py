@@ -7,7 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 from tests.security.acls import grant_all, restore, withdraw
@@ -22,13 +22,14 @@ from amends.console.notifier.service import serve
 from amends.console.notifier.settings import NotifierSettings
 from amends.console.notifier.sinks import Slack
 from amends.kafka.access.acls import Acl, AclRole, Operation, required_acls
+from amends.kafka.admin.status_shards import WritableShards, readable_shards
 from amends.kafka.admin.topics import create_topics
 from amends.kafka.client.auth_failures import auth_failure_tracker
 from amends.kafka.errors import AccessRefused, TopicsWrong
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.settings import KafkaSettings
 from amends.processors.runtime.interfaces import RightMissingError
-from amends.producers import workflow
+from amends.producers import ProducerSettings, look_up, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.serialization.codec import encode
 from amends.tools.errors import LedgerUnavailable
@@ -125,6 +126,25 @@ def test_an_agent_without_one_of_its_rights_calls_no_tool(
         pytest.fail("the block ran")
     runtime.close()
     assert time.monotonic() - began_at < WITHIN_S
+
+
+def test_the_acls_on_the_status_topic_are_optional(
+    granted: SecuredBroker, without: Callable[[AclRole, str, Operation], str], caplog: pytest.LogCaptureFixture
+) -> None:
+    agents, processors = settings(granted, AclRole.AGENTS), settings(granted, AclRole.PROCESSOR)
+    assert WritableShards(processors)() == readable_shards(agents) == agents.wanted_shards
+    named = without(AclRole.AGENTS, "P.status", Operation.READ)
+    without(AclRole.PROCESSOR, "P.status", Operation.WRITE)
+    eventually(lambda: WritableShards(processors)() == readable_shards(agents) == 0)
+    caplog.clear()
+    auth_failure_tracker.forget()
+    runtime = kafka_runtime(agents, ProducerSettings(standing_within_ms=60_000))
+    with processor(processors), closing(runtime):
+        with workflow(workflow_id := uuid.uuid4().hex, runtime=runtime, confirm="raise"):
+            pass
+        assert look_up(workflow_id, runtime=runtime) is not None
+    assert caplog.text.count(named) == 1
+    assert auth_failure_tracker.message() == ""
 
 
 def test_the_console_without_a_right_says_on_what(

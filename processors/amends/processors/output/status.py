@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate.status_shards import resuming_agents
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NOWHERE, UNDO_DEAD, Step
+from amends.processors.model.state import NOWHERE, Step
 from amends.processors.output import summaries
 from amends.processors.output.status_attributes import status_attributes
 from amends.processors.transitions import approvals, child_side
@@ -32,7 +32,7 @@ def status_signature(workflow: Workflow) -> StatusSignature:
     incidents_open = len(workflow.list_open_incidents()) if workflow.with_incidents or header.incidents else 0
     dead, unwinding = 0, False
     if header.rollbacks and (incidents_open or not is_rolled_back):
-        dead = len(dead_undos(workflow))
+        dead = len(workflow.abandoned)
         unwinding = _open_undos(workflow, dead) > 0
     return (
         header.phase,
@@ -50,17 +50,11 @@ def status_signature(workflow: Workflow) -> StatusSignature:
     )
 
 
-def dead_undos(workflow: Workflow) -> list[Step]:
-    """Return the steps marked for compensation that wait for an operator."""
-    outstanding = (workflow.steps[number] for number in sorted(workflow.outstanding))
-    return [step for step in outstanding if step.undo is not None and step.undo.state is UNDO_DEAD]
-
-
 def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
     """Build the workflow's current status record."""
     header = workflow.header
     goes_on = bool(header.rollbacks) and not workflow.is_rolled_back
-    dead = len(dead_undos(workflow)) if header.rollbacks else 0
+    dead = len(workflow.abandoned)
     open_undos = _open_undos(workflow, dead) if header.rollbacks else 0
     reported = summaries.reported_steps(workflow)
     return WorkflowEcho(

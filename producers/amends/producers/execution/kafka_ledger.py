@@ -83,6 +83,7 @@ class KafkaLedger:
 
     def write(self, event: StepEvent | WorkflowEvent) -> Write:
         key, partition = _key_and_partition(event.workflow_id, self._partitions)
+        self._status_reader.rouse()
         sent = self._naming_shard(event)
         try:
             ack = self._publisher.publish_sync(
@@ -94,6 +95,7 @@ class KafkaLedger:
 
     async def write_async(self, event: StepEvent | WorkflowEvent | Resolution | UndoEvent) -> Write:
         key, partition = _key_and_partition(event.workflow_id, self._partitions)
+        self._status_reader.rouse()
         sent = self._naming_shard(event)
         try:
             ack = await self._publisher.publish(

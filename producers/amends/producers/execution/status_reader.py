@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from functools import partial
 
 from amends.kafka.access.acls import AclRole, Operation, required_acls
-from amends.kafka.consume.base import GATHER_MS
+from amends.kafka.consume.base import BATCH_MAX, GATHER_MS
 from amends.kafka.consume.group_consumer import TAIL, PartitionConsumer
 from amends.kafka.errors import AccessRefused, KafkaFault, ReadTimedOut, RecordGone, TopicsWrong
 from amends.kafka.records import Record, TopicPartition
@@ -33,6 +33,8 @@ logger = logging.getLogger(__name__)
 
 POLL_MS = 20  # the longest that a newly needed partition waits for the current poll
 ROUTED_POLL_MS = 200  # the same while the shard is used, when a partition is rarely needed
+REST_AFTER_S = 1.0  # without writes and own records for this long, other processes' records are read in batches
+REST_S = 0.2
 QUIET_AFTER_S = 60.0  # how long to keep reading without followers, in case another workflow starts
 FALLBACK_QUIET_AFTER_S = 5.0  # the same for a partition of `amends.workflows` while the shard is used
 ENDS_EVERY_S = 10.0  # a follower that falls back rereads at most this much from before it began
@@ -67,7 +69,8 @@ class StatusReader:
         self._followers = Followers(settings.partitions)
         self._activation: Future[None] | None = None  # the pending request to start reading
         self._is_active = False
-        self._used_at = 0.0
+        self._used_at = self._busy_at = 0.0
+        self._is_resting = False
         self._ends: tuple[int, ...] = ()  # recent end offsets of `amends.workflows`
         self._ends_at = self._tidied_at = 0.0
         self._next: dict[TopicPartition, int] = {}  # for resuming with a new consumer
@@ -111,6 +114,12 @@ class StatusReader:
                 raise _unavailable(workflow_id, error) from error
         return self._listen(workflow_id, listener)
 
+    def rouse(self) -> None:
+        """Have waiting records delivered now. Call it before each write, so that a call's fence sees all of them."""
+        self._busy_at = time.monotonic()
+        if self._is_resting:
+            self._wake.set()
+
     def expect(self, key: bytes, offset: int, *, names_shard: bool) -> None:
         """Note that the event written at `offset` is answered with a status record."""
         with self._lock:
@@ -146,6 +155,7 @@ class StatusReader:
         with self._lock:
             self._used_at = now = time.monotonic()
             self._followers.add(follower, now)
+        self.rouse()
         if not self._next:
             self._wake.set()
         return partial(self._unfollow, follower)
@@ -203,6 +213,16 @@ class StatusReader:
             self._wake.clear()
         elif records := consumer.poll_batch(ROUTED_POLL_MS if self._followers.is_routed(now) else POLL_MS).records:
             self._dispatch(records)
+            if now >= self._busy_at + REST_AFTER_S and len(records) < BATCH_MAX and self._followers.all_are_subscribed:
+                self._rest()
+
+    def _rest(self) -> None:
+        """Let records accumulate in the client until the next write, because each wake-up costs more than a record."""
+        self._wake.clear()
+        self._is_resting = True
+        if time.monotonic() >= self._busy_at + REST_AFTER_S:  # again, because a write may have missed the flag
+            self._wake.wait(REST_S)
+        self._is_resting = False
 
     def _activate(self, consumer: PartitionConsumer, activation: Future[None]) -> None:
         """Find the offsets from which to read, before any STARTED is sent, so that no confirmation is missed."""
@@ -317,7 +337,8 @@ class StatusReader:
             self._next[TopicPartition(*place)] = offset + 1
 
     def _deliver(self, heard: list[tuple[Record, WorkflowEcho]]) -> None:
-        followers, now = self._followers, time.monotonic()
+        followers = self._followers
+        self._busy_at = now = time.monotonic()
         with self._lock:
             for record, status in heard:
                 key = record.key or b""

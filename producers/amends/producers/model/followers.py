@@ -65,6 +65,11 @@ class Followers:
         self._unrouted_until = float("-inf")
         self._suspect: tuple[bytes, float] | None = None  # a workflow whose answer has come only by the fallback
 
+    @property
+    def all_are_subscribed(self) -> bool:
+        """Whether every follower relies on the shard and has the answers that it expects."""
+        return not self._waiting and not self._fallen_back
+
     def is_routed(self, now: float) -> bool:
         """Return whether the process asks for status records on its shard."""
         return self.has_shard and now >= self._unrouted_until
