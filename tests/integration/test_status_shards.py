@@ -23,6 +23,7 @@ from amends.producers.execution.kafka_ledger import KafkaLedger
 from amends.producers.model import followers
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
+from amends.schemas.topics import FAUST, TRANSACTIONS
 from amends.tools.errors import AlreadyRunning, WorkflowTurned
 
 pytestmark = pytest.mark.kafka
@@ -49,8 +50,11 @@ def stack():
 
 @pytest.fixture
 def processor(settings, stack, tmp_path):
-    def start(old: Path | None = None):
-        variables = environment(settings) | {"AMENDS_PROCESSOR__INSTANCE_ID": "only"}
+    def start(old: Path | None = None, engine=TRANSACTIONS):
+        variables = environment(settings) | {
+            "AMENDS_PROCESSOR__INSTANCE_ID": "only",
+            "AMENDS_PROCESSOR__ENGINE": engine,
+        }
         flags = []
         if old is not None:
             variables["PYTHONPATH"], flags = path_of(old), ["-S"]
@@ -101,9 +105,12 @@ def phase_of(wf):
 
 
 @pytest.mark.usefixtures("only_shards")
-def test_agents_hear_through_their_own_shards_and_lookups_are_current(settings, processor, agent):
-    create_topics(settings)
-    processor()
+@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+def test_agents_hear_through_their_own_shards_and_lookups_are_current(settings, processor, agent, engine):
+    if engine == FAUST:
+        pytest.importorskip("faust")
+    create_topics(settings, engine)
+    processor(engine=engine)
     first, second = agent(3), agent(6)
     for number in range(3):
         succeed(f"w{number}", first)

@@ -61,8 +61,9 @@ class Ledger(Protocol):
     def follow(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
         """Subscribe `listener` to the workflow's status records, and return a function that unsubscribes it.
 
-        The listener receives every record written after this call, and possibly older ones. This may block for one
-        round trip.
+        The listener receives the records written after this call, and possibly older ones and duplicates. If this
+        process does not start or resume the workflow, they can be a second late, and one that a later record has
+        replaced can be missing. This may block for one round trip.
         """
         ...
 
