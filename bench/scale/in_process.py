@@ -106,7 +106,12 @@ class InProcessAgent:
         self._loop = asyncio.new_event_loop()
         self._open: list[asyncio.Task[None]] = []
         self._started = 0
-        set_default_runtime(Runtime(ProducerSettings(), self._ledger))
+        self._runtime = Runtime(ProducerSettings(), self._ledger)
+        set_default_runtime(self._runtime)
+
+    def close(self) -> None:
+        self._runtime.close()
+        self._loop.close()
 
     def run(self, job: Job, workflows: int) -> tuple[Records, float]:
         """Run workflows to their end, undos included."""
