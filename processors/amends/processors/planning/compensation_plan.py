@@ -182,13 +182,12 @@ def _plan_undos(
     made.children, made.is_held_up = found.children, not found.heads
     for step, contract in found.unsure:
         _plan_resend(workflow, step, contract, now_ms, made)
-    if len(workflow.outstanding) > COMMANDED_MAX and workflow.header.phase not in CLOSED_PHASES:
-        if found.heads and _are_commanded([step for step, _ in found.heads], fresh, now_ms, made):
-            return
+    is_long = len(workflow.outstanding) > COMMANDED_MAX and workflow.header.phase not in CLOSED_PHASES
+    if is_long and _are_commanded([step for step, _ in found.heads], fresh, now_ms, made):
+        return
     for step, contract in found.heads:
-        made.commands.append(
-            _run(workflow, build_batch(workflow, found.order, step, contract, now_ms), made.as_of, now_ms)
-        )
+        batch = build_batch(workflow, found.order, step, contract, now_ms)
+        made.commands.append(_run(workflow, batch, made.as_of, now_ms))
 
 
 def _plan_resend(workflow: Workflow, step: Step, contract: Contract, now_ms: int, made: Plan) -> None:

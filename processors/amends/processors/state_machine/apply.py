@@ -180,7 +180,7 @@ class EventApplier:
             concerns_lanes = event.writer is _COMPENSATOR
             if event.contract is not None:
                 contract = self.contracts.of(event.contract)
-        elif isinstance(event, (UndoEvent, Timeout)):
+        elif type(event) is UndoEvent or type(event) is Timeout:
             concerns_lanes, steps = True, _steps_with_affected_undos(workflow, event)
         else:
             if isinstance(event, WorkflowEvent) and event.status is _CHILD_STARTED:

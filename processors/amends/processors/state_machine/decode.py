@@ -10,8 +10,7 @@ from amends.schemas.keys import breaker_reset_key
 from amends.schemas.rules.incident_decisions import BREAKER_RESET_TOOL
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 
-_EVENT_TYPES = (StepEvent, WorkflowEvent, UndoEvent, Resolution, Timeout, Carry)
-_WITH_ARGUMENTS = (StepEvent, Resolution)
+_EVENT_TYPES = (StepEvent, UndoEvent, WorkflowEvent, Resolution, Timeout, Carry)
 ORIGINAL_OFFSET_HEADER = "amends-original-offset"
 ARGUMENTS_BYTES_MAX = 16_384
 KEY_BYTES_MAX = 4_096
@@ -39,11 +38,10 @@ def read_event(record: LedgerRecord) -> Fact:
         raise UnreadableRecord("the record's key differs from the event's workflow id")
     if record.value is not None and len(record.value) > NAME_CHARACTERS_MAX:
         _check_names(found)
-    if isinstance(found, Carry) and not has_valid_parts(found):
+    if type(found) is Carry and not has_valid_parts(found):
         raise UnreadableRecord("the snapshot's part numbers are not numbers")
-    arguments = found.undo_arguments if isinstance(found, _WITH_ARGUMENTS) else None
-    if arguments is not None:
-        _check_arguments(arguments)
+    if (type(found) is StepEvent or type(found) is Resolution) and found.undo_arguments is not None:
+        _check_arguments(found.undo_arguments)
     return found
 
 

@@ -15,7 +15,7 @@ Every event is handled in every state. There is no I/O, clock or randomness: `at
 from __future__ import annotations
 
 import dataclasses
-from typing import Final, assert_never
+from typing import Final
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
@@ -68,6 +68,7 @@ _HEARTBEAT: Final = StepStatus.HEARTBEAT
 _FAILED: Final = StepStatus.FAILED
 _SUCCEEDED: Final = Phase.SUCCEEDED
 _WORKFLOW_STARTED: Final = WorkflowStatus.STARTED
+_OF_AGENTS: Final = (StepEvent, WorkflowEvent)
 _CHILD_CLOSED: Final = WorkflowStatus.CHILD_CLOSED
 
 EFFECT_AFTER_SUCCESS = "effect_after_success"
@@ -117,22 +118,18 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
             return
     if not _belongs(workflow, event, offset, at_ms):
         return
-    match event:
-        case StepEvent():
-            _apply_step_event(workflow, event, contract, offset, at_ms)
-        case UndoEvent():
-            _apply_undo_event(workflow, event, offset, at_ms)
-        case WorkflowEvent():
-            apply_workflow_event(workflow, event, offset, at_ms)
-        case Resolution():
-            _apply_resolution(workflow, event, offset, at_ms)
-        case Timeout():
-            apply_timeout(workflow, event, offset, at_ms, silences)
-        case Carry():
-            if is_last_part(event):
-                workflow.put_header(replace(workflow.header, carried_at_ms=at_ms, carried_to=event.folded_to))
-        case _:
-            assert_never(event)
+    if isinstance(event, StepEvent):
+        _apply_step_event(workflow, event, contract, offset, at_ms)
+    elif isinstance(event, UndoEvent):
+        _apply_undo_event(workflow, event, offset, at_ms)
+    elif isinstance(event, WorkflowEvent):
+        apply_workflow_event(workflow, event, offset, at_ms)
+    elif isinstance(event, Resolution):
+        _apply_resolution(workflow, event, offset, at_ms)
+    elif isinstance(event, Timeout):
+        apply_timeout(workflow, event, offset, at_ms, silences)
+    elif is_last_part(event):
+        workflow.put_header(replace(workflow.header, carried_at_ms=at_ms, carried_to=event.folded_to))
     if workflow.header.phase is not RUNNING:
         completion.close(workflow, offset, at_ms)
     if workflow.asked:
@@ -200,7 +197,7 @@ def _renews(workflow: Workflow, event: Fact) -> bool:
     epoch yet. A STARTED that is rejected does not.
     """
     header = workflow.header
-    if header.phase is not RUNNING or not isinstance(event, (StepEvent, WorkflowEvent)):
+    if header.phase is not RUNNING or not isinstance(event, _OF_AGENTS):
         return False
     if event.writer is not AGENT or event.workflow_offset not in (UNKNOWN_OFFSET, header.started_offset):
         return False
@@ -224,32 +221,24 @@ def _close_silence_incident(workflow: Workflow, at_ms: int) -> None:
 
 
 def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offset: int, at_ms: int) -> None:
-    step = workflow.find(event.step_id)
+    step, status = workflow.find(event.step_id), event.status
     if step is None:
-        if event.status is _HEARTBEAT:
+        if status is _HEARTBEAT:
             return
-        step = Step(
-            number=len(workflow.steps),
-            step_id=event.step_id,
-            tool_name=truncate_text(event.tool_name),
-            epoch=event.epoch,
-            first_offset=offset,
-            first_at_ms=at_ms,
-            contract=contract,
-        )
+        tool_name = truncate_text(event.tool_name)
+        step = Step(len(workflow.steps), event.step_id, tool_name, event.epoch, offset, at_ms, contract=contract)
     elif contract and not step.contract:
         step = replace(step, contract=contract)
     after = call_attempts.apply_step_event(step, event, workflow.contract_of(step), offset, at_ms)
     if AMOUNT in event.attributes:
         after = with_amount(after, event.attributes, offset, at_ms)
-    started = event.status is _STARTED
     if workflow.header.phase is _SUCCEEDED and not workflow.is_marked_step(after):
         after = _after_success(step, after, offset, at_ms)
-    if event.status is not _HEARTBEAT:
+    if status is not _HEARTBEAT:
         after = approvals.after_step_event(workflow, after, event, offset, at_ms)
-    if started and FENCE in event.attributes:
+    if status is _STARTED and FENCE in event.attributes:
         workflow.put_header(replace(workflow.header, fenced_offset=offset))
-    failed = event.status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
+    failed = status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
     put(workflow, after, offset, at_ms)
     if failed:
         failure_policy.count_failed_call(workflow, after, event, offset, at_ms)
