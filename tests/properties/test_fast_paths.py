@@ -76,6 +76,18 @@ def test_the_next_timeout_is_the_soonest_of_all_that_are_armed(said: list[Said])
         assert soonest_ms(workflow, silences, now_ms, again) == proposed
 
 
+@given(st.one_of(stories(), returning_stories()))
+def test_skipping_quiet_workflows_changes_no_output(said: list[Said]) -> None:
+    skipping, examining = partition(), partition()
+    for record in ledger_of(said):
+        for fold in (skipping, examining):
+            fold.apply_record(record)
+        held(examining).is_quiet = False
+        now_ms = record.appended_at_ms
+        assert skipping.outputs(now_ms) == examining.outputs(now_ms)
+        assert skipping.next_due_ms() == examining.next_due_ms()
+
+
 def built_anew(workflow: Workflow) -> Workflow:
     made = Workflow(workflow.header, workflow.contracts)
     made.steps = list(workflow.steps)
