@@ -125,7 +125,7 @@ class LaneControl:
         lane, at_ms = lane_of(contract), record.appended_at_ms
         self.unserved.served(lane, record.offset, at_ms)
         self._unreadable.served(lane, event.workflow_id, at_ms)
-        if type(event) is Resolution or event.status not in _WITHOUT_HANDLER_CALL:
+        if isinstance(event, Resolution) or event.status not in _WITHOUT_HANDLER_CALL:
             has_handler = event.error is None or event.error.type != NO_HANDLER
             self.unserved.answered(lane, slot, step, at_ms, has_handler=has_handler)
 
