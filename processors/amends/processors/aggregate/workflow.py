@@ -144,7 +144,6 @@ class Workflow(Struct):
             return False
         return not (header.incidents or self.with_incidents or self.asked or self.reconciliations.known)
 
-
     @property
     def is_rolled_back(self) -> bool:
         """Whether the workflow was rolled back and cannot continue, as opposed to continuing from a savepoint."""
