@@ -249,7 +249,8 @@ class Scope:
 
     def at_once_or_later(self, effect: Effect) -> Any:
         """Perform `effect` if it needs no waiting, or else return LATER."""
-        return AT_ONCE.get(type(effect), Scope.at_once)(self, effect)
+        do = AT_ONCE.get(type(effect))
+        return self.at_once(effect) if do is None else do(self, effect)
 
     def _later(self, effect: Effect) -> Any:
         return LATER
@@ -279,7 +280,7 @@ class Scope:
         """Perform `effect`, blocking this thread if necessary."""
         if type(effect) is WriteEvent:
             return self._written(effect.fact, self._ledger.write(self._track_outgoing(effect.fact)))
-        if (answer := AT_ONCE.get(type(effect), Scope.at_once)(self, effect)) is not LATER:
+        if (answer := self.at_once_or_later(effect)) is not LATER:
             return answer
         if isinstance(effect, Follow):
             self._unfollow = self._ledger.follow(self.terms.workflow_id, self.observe_status)
