@@ -10,11 +10,14 @@ import sys
 from pathlib import Path
 
 import pytest
+from confluent_kafka.admin import NewPartitions
 from tests.integration.processor_helpers import environment, read
 from tests.support.kafka_helpers import eventually, settings_of
 from tests.upgrades.history import release
 from tests.upgrades.previous import path_of
 
+from amends.kafka.access.connection_check import ConnectionCheck
+from amends.kafka.admin import status_shards
 from amends.kafka.admin.topics import create_topics, examine_topics
 from amends.kafka.consume.partition_reader import PartitionReader
 from amends.producers import ProducerSettings, Runtime, Succeeded, look_up, workflow
@@ -180,6 +183,45 @@ def test_a_deployment_without_the_topic_works_and_is_told_what_to_do(settings, p
     assert create_topics(settings) == [settings.topics.status]
 
 
+def delete_status_topic(settings):
+    connection = ConnectionCheck(settings)
+    connection.admin.delete_topics([settings.topics.status])[settings.topics.status].result()
+    eventually(lambda: settings.topics.status not in connection.topics())
+
+
+def test_a_takeover_notices_an_enlarged_or_deleted_topic(settings, monkeypatch):
+    monkeypatch.setattr(status_shards, "ASK_AGAIN_S", 0.0)
+    create_topics(settings)
+    writable, admin = status_shards.WritableShards(settings), ConnectionCheck(settings).admin
+    assert writable() == 8
+    admin.create_partitions([NewPartitions(settings.topics.status, 12)])[settings.topics.status].result()
+    eventually(lambda: writable() == 12)
+    delete_status_topic(settings)
+    assert writable() == 0
+
+
+def test_a_lookup_works_after_the_topic_is_deleted(settings, agent):
+    create_topics(settings)
+    ledger = agent(3).ledger
+    assert ledger.last_status("w") is None
+    delete_status_topic(settings)
+    assert ledger.last_status("w") is None
+
+
+@pytest.mark.parametrize("is_idle", [True, False])
+def test_an_agent_works_after_the_topic_is_deleted(settings, processor, agent, monkeypatch, is_idle):
+    create_topics(settings)
+    runtime = agent(3)
+    runtime.ledger.follow("w", lambda status: None)()
+    if is_idle:
+        with monkeypatch.context() as patch:
+            patch.setattr(status_reader, "QUIET_AFTER_S", 0.0)
+            eventually(lambda: not runtime.ledger._status_reader._next)
+    delete_status_topic(settings)
+    processor()
+    succeed("w", runtime)
+
+
 @pytest.mark.slow
 def test_agents_work_beside_a_processor_of_the_last_release(settings, processor, agent, caplog, tmp_path):
     create_topics(settings)
@@ -205,3 +247,16 @@ def test_an_agent_of_the_last_release_finishes_a_routed_workflow(settings, proce
         eventually(lambda: phase_of(wf))
         subprocess.run([sys.executable, "-S", "-c", OLD_AGENT], env=variables, check=True, timeout=90)
         eventually(lambda: phase_of(wf) is Phase.SUCCEEDED)
+
+
+@pytest.mark.slow
+def test_an_open_workflow_hears_of_a_rollback_after_the_topic_is_deleted(settings, processor, agent):
+    create_topics(settings)
+    processor()
+    runtime = agent(3)
+    with contextlib.suppress(WorkflowTurned), workflow("w", runtime=runtime) as wf:
+        eventually(lambda: phase_of(wf))
+        delete_status_topic(settings)
+        request_rollback(agent(6))
+        eventually(lambda: phase_of(wf) is Phase.COMPENSATED)
+    succeed("next", runtime)

@@ -12,7 +12,7 @@ from confluent_kafka.admin._metadata import TopicMetadata
 from amends.kafka.access.acl_check import require_acls
 from amends.kafka.access.acls import Acl, Operation, Resource
 from amends.kafka.access.connection_check import ConnectionCheck
-from amends.kafka.errors import AccessRefused, KafkaFault
+from amends.kafka.errors import AccessRefused, KafkaFault, ReadTimedOut
 from amends.kafka.settings import KafkaSettings
 
 logger = logging.getLogger(__name__)
@@ -49,28 +49,34 @@ def usable_shards(
 class WritableShards:
     """Tells a processor how many shards it may write, at startup and whenever it takes over a partition.
 
-    While there are none, it asks the brokers again. The previous owner may have started after the topic was created,
-    and its agents rely on their shards.
+    It asks the brokers each time, because the topic may have been created, enlarged or deleted, and the previous
+    owner's agents rely on their shards.
     """
 
     def __init__(self, settings: KafkaSettings) -> None:
         self._settings = settings
-        self._count = 0
-        self._asked_at: float | None = None
+        self._count: int | None = None if settings.wanted_shards else 0
+        self._asked_at = float("-inf")
 
     def __call__(self) -> int:
-        is_fresh = self._asked_at is not None and time.monotonic() < self._asked_at + ASK_AGAIN_S
-        if self._count or is_fresh or not self._settings.wanted_shards:
-            return self._count
+        """Return the number of shards, or the last known number if the brokers do not answer.
+
+        Raises:
+            KafkaFault: The brokers have never answered. Assuming 0 would cut agents off from their status records.
+        """
+        known = self._count
+        if known is not None and (not self._settings.wanted_shards or time.monotonic() < self._asked_at + ASK_AGAIN_S):
+            return known
         try:
-            self._count, obstacle = _ask(self._settings, Operation.WRITE, CHECK_MS)
-        except KafkaFault as fault:
-            topic = self._settings.topics.status
-            obstacle = _explain(f"topic {topic} could not be checked ({fault})", "check the brokers")
-        if obstacle and self._asked_at is None:
+            count, obstacle = _ask(self._settings, Operation.WRITE, REQUEST_MS if known is None else CHECK_MS)
+        except KafkaFault:
+            if known is None:
+                raise
+            count, obstacle = known, ""
+        if obstacle and known != 0:
             logger.warning(obstacle)
-        self._asked_at = time.monotonic()
-        return self._count
+        self._count, self._asked_at = count, time.monotonic()
+        return count
 
 
 def readable_shards(settings: KafkaSettings) -> int:
@@ -82,6 +88,8 @@ def _ask(settings: KafkaSettings, operation: Operation, deadline_ms: int) -> tup
     """Return the number of shards on which this client may perform `operation`, and the reason if it is 0."""
     connection = ConnectionCheck(settings)
     found = connection.topics(deadline_ms)
+    if settings.topics.workflows not in found:  # a broker that has just started may not list any topic
+        raise ReadTimedOut(f"the broker does not list topic {settings.topics.workflows}")
     obstacle = _obstacle(settings, connection.admin, found, operation)
     return 0 if obstacle else len(found[settings.topics.status].partitions), obstacle
 

@@ -14,12 +14,13 @@ from amends.kafka.records import Record, TopicPartition
 class RecentReader(PartitionReader):
     """A `PartitionReader` that can also read the ends of all partitions of a topic at once."""
 
-    def read_since(self, topic: str, partitions: int, at_ms: int, records_max: int) -> Iterator[list[Record]]:
+    def read_since(self, topic: str, at_ms: int, records_max: int) -> Iterator[list[Record]]:
         """Yield batches of the records since `at_ms`, but only the last `records_max` of each partition.
 
-        Raises ReadTimedOut.
+        Raises TopicsWrong, AccessRefused or ReadTimedOut.
         """
-        consumer, asked = self._owned_consumer(), [ClientPartition(topic, p, at_ms) for p in range(partitions)]
+        consumer = self._owned_consumer()
+        asked = [ClientPartition(topic, p, at_ms) for p in range(self.partitions_of(topic))]
         found = request_with_retries(
             lambda left_s: consumer.offsets_for_times(asked, timeout=left_s), topic, REQUEST_MS
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import signal
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from amends.kafka.access.default_broker import load_kafka_settings
 from amends.kafka.admin.status_shards import WritableShards
-from amends.kafka.errors import SettingsWrong
+from amends.kafka.errors import KafkaFault, SettingsWrong
 from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
 from amends.kafka.monitoring.logs import faust_log_options
 from amends.kafka.settings import KafkaSettings, load_settings
@@ -139,7 +140,8 @@ def _check(
     check_start(
         kafka, refold=refold, accept_loss=accept_loss, engine=settings.engine, application_id=settings.application_id
     )
-    shards()  # asks the brokers now, so that the engine's loop does not have to
+    with contextlib.suppress(KafkaFault):  # a takeover asks again
+        shards()  # warns now if the status topic cannot be used
 
 
 def state_machine_factory(

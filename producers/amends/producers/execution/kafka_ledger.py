@@ -10,7 +10,7 @@ from functools import lru_cache
 
 from amends.kafka.consume.group_consumer import HEAD, PartitionReader
 from amends.kafka.consume.recent_reader import RecentReader
-from amends.kafka.errors import KafkaFault, NotWritten, RecordGone, WriteError
+from amends.kafka.errors import AccessRefused, KafkaFault, NotWritten, RecordGone, TopicsWrong, WriteError
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Ack, Record, TopicPartition
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
@@ -65,7 +65,7 @@ class KafkaLedger:
         self._partitions = settings.partitions
         self._publisher = Publisher(settings, deadline_ms=write_within_ms)
         self._status_reader = StatusReader(settings, within_ms=write_within_ms, shard=status_shard)
-        self._readable_shards: int | None = None
+        self._reads_shards: bool | None = None
         self._source = f"/amends/producers/{os.getpid()}"
         # Containers often share a pid, so event ids start with a random value.
         self._event_prefix = secrets.token_hex(8)
@@ -163,17 +163,22 @@ class KafkaLedger:
         self._publisher.close(CLOSE_WITHIN_MS)
 
     def _status_batches(self, reader: RecentReader, key: bytes) -> Iterator[list[Record]]:
-        """Yield the key's partition of `amends.workflows`, then the end of each shard, which can be ahead of it."""
+        """Yield the end of each shard, then the key's partition of `amends.workflows`.
+
+        In this order, a record that is no longer near the end of its shard has had time to reach that partition.
+        """
         topics = self._settings.topics
         place = TopicPartition(topics.workflows, partition_for(key, reader.partitions_of(topics.workflows)))
-        yield from reader.read({place: HEAD}, reader.ends(place.topic, [place.partition]), idle_max_ms=10_000)
-        if self._readable_shards is None:
+        if self._reads_shards is None:
             from amends.kafka.admin.status_shards import readable_shards  # the admin client is slow to import
 
-            self._readable_shards = readable_shards(self._settings)
-        if self._readable_shards:
-            since_ms = clock.wall_ms() - SHARD_LEAD_MS
-            yield from reader.read_since(topics.status, self._readable_shards, since_ms, SHARD_LEAD_RECORDS)
+            self._reads_shards = readable_shards(self._settings) > 0
+        if self._reads_shards:
+            try:
+                yield from reader.read_since(topics.status, clock.wall_ms() - SHARD_LEAD_MS, SHARD_LEAD_RECORDS)
+            except (TopicsWrong, AccessRefused):  # the optional topic or its ACL has been removed
+                self._reads_shards = None
+        yield from reader.read({place: HEAD}, reader.ends(place.topic, [place.partition]), idle_max_ms=10_000)
 
     def _naming_shard(self, event: Fact) -> Fact:
         """Add this process's shard to a workflow's STARTED or a status query."""

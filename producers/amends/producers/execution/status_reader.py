@@ -191,9 +191,8 @@ class StatusReader:
             for place, at in self._next.items():
                 first, end = consumer.watermarks(place)
                 self._next[place] = at if first <= at <= end else first
-        elif isinstance(fault, TopicsWrong | AccessRefused) and self._shard is not None:
-            self._next.pop(self._shard, None)
-            self._shard, self._followers.has_shard = None, False
+        elif isinstance(fault, TopicsWrong | AccessRefused):
+            self._drop_shard()
         if fault is not None:
             with self._lock:
                 self._followers.distrust_shard(time.monotonic())
@@ -230,8 +229,7 @@ class StatusReader:
             if not self._is_active:
                 self._check(consumer)
                 self._observe_ends(consumer, REQUEST_MS)
-                if self._shard is not None:
-                    self._next.update(consumer.add({self._shard: TAIL}, REQUEST_MS))
+                self._open_shard(consumer)
         except KafkaFault as error:
             self._activation = None
             activation.set_exception(error)
@@ -241,6 +239,21 @@ class StatusReader:
         with self._lock:
             self._activation, self._is_active, self._used_at = None, True, time.monotonic()
         activation.set_result(None)
+
+    def _open_shard(self, consumer: PartitionConsumer) -> None:
+        if self._shard is None:
+            return
+        try:
+            self._next.update(consumer.add({self._shard: TAIL}, REQUEST_MS))
+        except KafkaFault as fault:
+            logger.warning("cannot read the status shard, so this process reads %s: %s", self._topic, fault)
+            self._drop_shard()
+
+    def _drop_shard(self) -> None:
+        """Do without the shard until the next activation, which looks for the topic again."""
+        if self._shard is not None:
+            self._next.pop(self._shard, None)
+            self._shard, self._followers.has_shard, self._checked = None, False, False
 
     def _check(self, consumer: PartitionConsumer) -> None:
         """Check access and partition counts once. With the wrong count, events would go to the wrong partition."""
@@ -326,9 +339,11 @@ class StatusReader:
         self._has_warned = True
 
     def _dispatch(self, records: list[Record]) -> None:
-        followed, heard = self._followers.by_key, []
+        followed, suspect, heard = self._followers.by_key, self._followers.suspect_key, []
         for record in records:
-            if record.key in followed and (status := _readable(record)) is not None:
+            if (record.key in followed or (suspect and record.key == suspect)) and (
+                status := _readable(record)
+            ) is not None:
                 heard.append((record, status))
         if heard:
             self._deliver(heard)

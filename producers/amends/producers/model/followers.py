@@ -70,6 +70,11 @@ class Followers:
         """Whether every follower relies on the shard and has the answers that it expects."""
         return not self._waiting and not self._fallen_back
 
+    @property
+    def suspect_key(self) -> bytes | None:
+        """The workflow whose answer has come only by the fallback. Its shard record counts even without followers."""
+        return None if self._suspect is None else self._suspect[0]
+
     def is_routed(self, now: float) -> bool:
         """Return whether the process asks for status records on its shard."""
         return self.has_shard and now >= self._unrouted_until
@@ -107,7 +112,7 @@ class Followers:
                 self._schedule(follower, now)
 
     def heard_on_shard(self, key: bytes, folded_to: int, now: float, *, is_guest: bool) -> None:
-        if self._suspect is not None and self._suspect[0] == key:
+        if key == self.suspect_key:
             self._suspect = None
         for follower in self.by_key.get(key, ()):
             if folded_to < follower.routed_to:
