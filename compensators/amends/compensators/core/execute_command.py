@@ -14,9 +14,9 @@ acknowledged, and record it in the registry. The process may crash between any t
 - An owned attempt always gets an outcome: UNDONE, NOTHING_TO_UNDO, FAILED, UNKNOWN, RELEASED (unused) or DEFERRED.
 
 A batch continues as long as each undo closes. With `at_once`, all its undos are started together and share one
-ownership check, and those that are owned but not reached are RELEASED. In such a batch, an undo that is safe to repeat
-does not make the next one wait for the acknowledgement of its outcome. All outcomes are acknowledged before the command
-finishes.
+ownership check, and those that are owned but not reached are RELEASED. In such a batch, the first attempt of an undo
+that is safe to repeat does not make the next undo wait for the acknowledgement of its outcome. All outcomes are
+acknowledged before the command finishes.
 """
 
 from __future__ import annotations
@@ -148,7 +148,8 @@ def _start_and_run(command: UndoCommand, members: list[ClaimedAttempt], ends: li
                 going = outcome.status in CLOSING
                 sent.append((member, outcome))
                 yield Send((outcome,))
-                if not is_safe_to_repeat(member.entry):
+                # If the next handler always hangs or ends the process, it must not cost this undo all its attempts.
+                if member.entry.attempt > 0 or not is_safe_to_repeat(member.entry):
                     yield from _record_outcomes(sent, ends)
             case Owned():
                 unreached.append((member, "an earlier undo in the batch did not close"))

@@ -48,7 +48,7 @@ from amends.schemas.serialization.codec import encode_value
 from amends.schemas.serialization.headers import headers_of
 
 HOLD_MS = 10
-"""The longest time that an outcome waits for later outcomes of its batch."""
+"""The longest time that an outcome waits for later outcomes of its batch, unless a handler blocks the event loop."""
 
 _EVENTS = f"{uuid.uuid4().hex[:16]}-"
 _numbers = count()

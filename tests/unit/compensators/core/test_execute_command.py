@@ -299,6 +299,7 @@ def test_a_command_of_a_ledger_that_was_longer_calls_nothing(command: Any) -> No
 # --- runs -----------------------------------------------------------------------------------------------------------
 
 RUN = (entry("s1"), entry("s2"), entry("s3"))
+FIRST_ATTEMPTS = tuple(replace(each, attempt=0) for each in RUN)
 
 
 @pytest.mark.parametrize("at_once", [False, True])
@@ -321,22 +322,22 @@ def _waits_between_handlers(run: UndoCommand) -> list[int]:
 
 
 def test_a_run_started_at_once_waits_for_its_outcomes_once() -> None:
-    assert _waits_between_handlers(run_of(*RUN, at_once=True)) == [3]
-    assert _waits_between_handlers(run_of(*RUN)) == [1, 2, 3]
+    assert _waits_between_handlers(run_of(*FIRST_ATTEMPTS, at_once=True)) == [3]
+    assert _waits_between_handlers(run_of(*FIRST_ATTEMPTS)) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("looks", [{"verify": "v"}, {"compares": True}], ids=["verifies", "compares"])
 def test_no_undo_begins_before_the_outcome_stands_of_one_that_would_look_at_the_world_again(
     looks: dict[str, Any],
 ) -> None:
-    first, second, third = RUN
+    first, second, third = FIRST_ATTEMPTS
     run = run_of(first, replace(second, **looks), third, at_once=True)
     assert _waits_between_handlers(run) == [2, 3]
 
 
 def test_of_outcomes_sent_together_those_that_are_not_acknowledged_are_written_again() -> None:
     harness = CompensatorHarness(unwritten={5: Unwritten(False), 7: Unwritten(True)})
-    harness.play(decide(run_of(*RUN, at_once=True), "me", "c1"))
+    harness.play(decide(run_of(*FIRST_ATTEMPTS, at_once=True), "me", "c1"))
     assert harness.called() == ["s1", "s2", "s3"]
     assert harness.undo_facts()[3:] == ["s1 UNDONE", "s3 UNDONE", "s2 UNDONE"]
     assert sum(isinstance(effect, Settle) for effect in harness.effects) == 3

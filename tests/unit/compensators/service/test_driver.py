@@ -18,11 +18,11 @@ from amends.kafka.records import Ack, Record
 from amends.schemas.facts import UndoEvent, UndoStatus
 from amends.schemas.serialization.codec import decode, encode
 
-BATCH = (entry("s1"), entry("s2"), entry("s3"))
+BATCH = tuple(entry(step, attempt=0) for step in ("s1", "s2", "s3"))
 
 
 def rival(step):
-    return encode(UndoEvent("w", step, 0, 1, UndoStatus.STARTED, "other"))
+    return encode(UndoEvent("w", step, 0, 0, UndoStatus.STARTED, "other"))
 
 
 class Partition:
@@ -140,6 +140,18 @@ async def test_a_slow_undo_does_not_hold_back_an_earlier_outcome(monkeypatch):
             return await super().call_undo(effect, source)
 
     await asyncio.wait_for(Slow().execute(run_of(*BATCH, at_once=True)), 30)
+
+
+async def test_the_outcome_of_a_retry_is_written_before_the_next_handler_can_block_the_loop():
+    written_before = {}
+
+    class Watched(Partition):
+        async def call_undo(self, effect, source):
+            written_before[effect.entry.step_id] = self.requests[1:]
+            return await super().call_undo(effect, source)
+
+    await Watched().execute(run_of(entry("s1", attempt=1), entry("s2", attempt=1), at_once=True))
+    assert written_before == {"s1": [], "s2": [["s1 UNDONE"]]}
 
 
 async def test_a_cancelled_command_still_writes_the_outcomes_that_it_has():
