@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import json
+import zlib
 
 import pytest
 from tests.support.partition_ledger import LEASE_MS, Ledger, contract_of
@@ -11,6 +13,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.state import Header, Step
 from amends.processors.state_machine.partition import Partition
+from amends.processors.store.snapshots import SnapshotAssembler
 from amends.schemas.facts import Carry, Party, StepStatus, Timeout, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import decode
 
@@ -118,6 +121,16 @@ def test_a_carry_whose_own_moment_is_gone_is_not_taken() -> None:
     ledger.ledger_start = carry.folded_to + 2
     anew = rebuilt(ledger)
     assert anew.incidents() == {"start_gone": "OPEN"}
+
+
+def test_a_snapshot_whose_rows_are_not_json_is_ignored():
+    packed = zlib.compress(json.dumps({"silences": "[0,[]]", "header": '["w",', "steps": [], "contracts": []}).encode())
+    ledger = Ledger(TERMS)
+    start = ledger.start()
+    ledger.append(Carry("w", start, start, packed))
+    assembler = SnapshotAssembler(b"w", start)
+    assembler.take(ledger.entries[-1])
+    assert assembler.newest(0) is None
 
 
 def test_a_long_workflow_is_carried_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
