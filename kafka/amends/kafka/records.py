@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -149,7 +150,8 @@ class Batch(_record.Record):
     ends: dict[TopicPartition, int]
 
 
-class EndObserved(_record.Record):
+@dataclass(frozen=True, slots=True)
+class EndObserved:
     """A partition's end offset and the time at which it was requested.
 
     `offset` was the partition's next offset at some moment at or after `observed_at_ms`, which is read from this

@@ -3,6 +3,9 @@
 A `Struct` is constructed, compared and copied in C, which matters because one tool call creates about two dozen
 records. Users treat the exported records as dataclasses, so `dataclasses.replace`, `fields`, `asdict` and
 `is_dataclass` work on them too. On a hot path, use this module's `replace`, which is about 40 times faster.
+
+A record cannot be extended with `@dataclass`, an `__init__` or an abstract base class. Public classes are therefore
+plain dataclasses, except for the few that are created or copied for every event.
 """
 
 from __future__ import annotations
@@ -64,6 +67,10 @@ else:
 
         __dataclass_fields__ = _FromDataclass()
         __dataclass_params__ = _FromDataclass()
+
+        def __init_subclass__(cls) -> None:
+            # orjson and ormsgpack recognise a dataclass by the class's own namespace, not by what it inherits.
+            cls.__dataclass_fields__ = vars(Record)["__dataclass_fields__"]
 
         # msgspec's own `frozen=True` raises a plain AttributeError.
         def __setattr__(self, name: str, value: object) -> NoReturn:

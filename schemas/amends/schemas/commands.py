@@ -7,6 +7,7 @@ ledger offset applied when it was computed. A stale copy therefore fails the own
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import StrEnum
 
 from amends.schemas._record import Record, field
@@ -134,7 +135,8 @@ class EndedEpoch(Record):
     offset: int  # Steps STARTED after this offset are marked. -1 means the whole workflow.
 
 
-class ToldStep(Record):
+@dataclass(frozen=True, slots=True)
+class ToldStep:
     """What happened to one step in a rollback, as published to the agent."""
 
     step_id: str

@@ -8,9 +8,8 @@ holds only names, never classes, so a record cannot make its reader import anyth
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from enum import StrEnum
-
-from amends.schemas._record import Record, field
 
 PYTHON, HTTP, MCP = "python", "http", "mcp"
 """The kinds of handler: Python code, or an HTTP or MCP request declared as data."""
@@ -72,7 +71,8 @@ def _reusable_ms(key_ttl_ms: int | None, lease_ms: int) -> int | None:
     return None if key_ttl_ms is None else min(max(0, key_ttl_ms - lease_ms), ENDLESS_MS)
 
 
-class CallTerms(Record):
+@dataclass(frozen=True, slots=True)
+class CallTerms:
     """The options of the tool call itself."""
 
     idempotency: Idempotency = Idempotency.NEITHER
@@ -88,7 +88,8 @@ class CallTerms(Record):
         return _reusable_ms(self.key_ttl_ms, self.lease_ms)
 
 
-class UndoTerms(Record):
+@dataclass(frozen=True, slots=True)
+class UndoTerms:
     """The options of an undo: its handler, arguments, retries and limits."""
 
     handler: str  # The name that a compensator looks up. For a Python handler, the tool's name.
@@ -123,7 +124,8 @@ class UndoTerms(Record):
         return _reusable_ms(self.key_ttl_ms, self.lease_ms)
 
 
-class ProbeTerms(Record):
+@dataclass(frozen=True, slots=True)
+class ProbeTerms:
     """The options of a probe, which asks whether the call took effect."""
 
     handler: str
@@ -135,7 +137,8 @@ class ProbeTerms(Record):
     specification: bytes | None = None
 
 
-class VerifyTerms(Record):
+@dataclass(frozen=True, slots=True)
+class VerifyTerms:
     """The options of a verify handler, which asks whether the undo took effect."""
 
     handler: str
@@ -143,13 +146,14 @@ class VerifyTerms(Record):
     specification: bytes | None = None
 
 
-class Contract(Record):
+@dataclass(frozen=True, slots=True)
+class Contract:
     """A tool's declaration as data. Durations are in milliseconds."""
 
     tool_name: str
     effect: Effect
     tool_version: str = ""
-    call: CallTerms = field(default_factory=CallTerms)
+    call: CallTerms = CallTerms()
     undo: UndoTerms | None = None
     probe: ProbeTerms | None = None
     verify: VerifyTerms | None = None

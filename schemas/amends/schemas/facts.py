@@ -9,6 +9,7 @@ from the broker's append timestamps.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import StrEnum
 
 from amends.schemas._record import Record, field
@@ -95,7 +96,8 @@ class TimeoutKind(StrEnum):
     WINDOW = "window"  # A step's undo window is about to close, or has closed.
 
 
-class Failure(Record):
+@dataclass(frozen=True, slots=True)
+class Failure:
     """A recorded error: the qualified name of its type, and its message with secrets removed."""
 
     type: str

@@ -11,7 +11,7 @@ from pydantic import TypeAdapter
 from tests.support.record_samples import full
 
 from amends.schemas._record import Record, field, replace
-from amends.schemas.facts import Failure, StepEvent
+from amends.schemas.facts import Failure, ShownUndo, StepEvent
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -74,10 +74,10 @@ def test_it_is_frozen():
 
 def test_equal_records_are_one_key_and_other_classes_differ():
     class Other(Record):
-        type: str
-        message: str
+        step_id: str
+        version: int
 
-    assert len({Failure("a", "b"), Failure("a", "b"), Failure("a", "c"), Other("a", "b")}) == 3
+    assert len({ShownUndo("a", 1), ShownUndo("a", 1), ShownUndo("a", 2), Other("a", 1)}) == 3
 
 
 def test_it_matches_by_position():
@@ -91,6 +91,13 @@ def test_it_matches_by_position():
 def test_the_pickle_of_a_dataclass_loads():
     written_by_0_2_0 = b"\x80\x02camends.schemas.facts\nFailure\n)\x81](X\x01\x00\x00\x00aX\x01\x00\x00\x00beb."
     assert pickle.loads(written_by_0_2_0) == Failure("a", "b")
+    of_a_record = written_by_0_2_0.replace(b"Failure", b"ShownUndo").replace(b"X\x01\x00\x00\x00b", b"K\x02")
+    assert pickle.loads(of_a_record) == ShownUndo("a", 2)
+
+
+def test_a_serializer_that_knows_dataclasses_writes_it():
+    ormsgpack = pytest.importorskip("ormsgpack")
+    assert ormsgpack.packb([Compact("a")]) == ormsgpack.packb([Plain("a")])
 
 
 def test_pydantic_dumps_and_validates_it():

@@ -8,9 +8,9 @@ compensators use `running` to make the step available to user code through `curr
 from __future__ import annotations
 
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
 
-from amends.schemas._record import field
 from amends.schemas.facts import UNKNOWN_OFFSET
 from amends.tools.calling.call import NO_OPTIONS, NOTHING_UNRECORDED, CallOptions, Unrecorded
 from amends.tools.calling.dispatch import (
@@ -23,7 +23,6 @@ from amends.tools.calling.dispatch import (
     set_outside_runner,
     set_testing,
 )
-from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition.tool import BoundCall
 from amends.tools.errors import ContractError, OutsideWorkflow
 from amends.tools.signing import callback_tokens
@@ -64,7 +63,8 @@ class Runner(Protocol):
         ...
 
 
-class RunningStep(SelectiveRecord):
+@dataclass(frozen=True, slots=True)
+class RunningStep:
     """The step that is currently running, as `current_step` returns it inside a tool or handler."""
 
     workflow_id: str
@@ -76,9 +76,7 @@ class RunningStep(SelectiveRecord):
     started_offset: int = UNKNOWN_OFFSET  # The ledger offset of the step's STARTED.
     generation: int | None = None  # The version of the undo's idempotency key. None inside the call.
     owner: str = ""  # The owner id of the undo attempt.
-    _said: list[str] = field(default_factory=list)
-
-    _NOT_SHOWN = _NOT_COMPARED = ("_said",)
+    _said: list[str] = field(default_factory=list, repr=False, compare=False)
 
     def accepted(self, evidence: str = "") -> None:
         """Report that the service accepted the request and will process it later (HTTP 202).

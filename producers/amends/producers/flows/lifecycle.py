@@ -14,6 +14,7 @@ leave    WriteEvent(HEARTBEAT) with the lease for which the workflow stays open.
 from __future__ import annotations
 
 from collections.abc import Collection, Generator
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
@@ -66,11 +67,13 @@ class OnExisting(StrEnum):
     RESUME = "resume"
 
 
-class Succeeded(Record):
+@dataclass(frozen=True, slots=True)
+class Succeeded:
     """The processor confirmed that the workflow succeeded."""
 
 
-class Failed(Record):
+@dataclass(frozen=True, slots=True)
+class Failed:
     """The `with` block raised an exception.
 
     The workflow is being rolled back, unless its policy says otherwise. If it had already succeeded, an incident is
@@ -83,7 +86,8 @@ class Failed(Record):
     error: str
 
 
-class Turned(Record):
+@dataclass(frozen=True, slots=True)
+class Turned:
     """The workflow is being rolled back, or has been.
 
     Attributes:
@@ -93,7 +97,8 @@ class Turned(Record):
     standing: StatusView
 
 
-class Unconfirmed(Record):
+@dataclass(frozen=True, slots=True)
+class Unconfirmed:
     """The processor has not confirmed the outcome yet. The events in the ledger will decide it.
 
     Attributes:
@@ -103,7 +108,8 @@ class Unconfirmed(Record):
     reason: str
 
 
-class LeftOpen(Record):
+@dataclass(frozen=True, slots=True)
+class LeftOpen:
     """Neither success nor failure was reported, so the workflow stays open until its lease expires.
 
     Attributes:

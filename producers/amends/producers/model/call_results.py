@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 
 from amends.producers.model.effects import StatusView
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
-from amends.schemas._record import Record
 from amends.schemas.contract import Effect
 from amends.schemas.facts import (
     ACCEPTED,
@@ -31,7 +30,8 @@ _WITHOUT_EFFECT = (StepStatus.FAILED, StepStatus.NOT_EXECUTED)
 _UNSURE = (StepStatus.STARTED, StepStatus.UNKNOWN)
 
 
-class CallResult(Record):
+@dataclass(frozen=True, slots=True)
+class CallResult:
     """What is known about one call of a workflow. Retries that share an idempotency key are one call.
 
     Attributes:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from amends.producers.model.effects import StatusView
 from amends.producers.model.error_messages import TURNED_PHASES
-from amends.schemas._record import Record
 from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.facts import PAUSED
 
 
-class Story(Record):
+@dataclass(frozen=True, slots=True)
+class Story:
     """A report of what a rollback did to a workflow's calls. `str(story)` is suitable for a prompt.
 
     Attributes:
@@ -38,7 +40,8 @@ class Story(Record):
         return tuple(step for step in self.steps if step.is_open)
 
 
-class WorkflowReport(Record):
+@dataclass(frozen=True, slots=True)
+class WorkflowReport:
     """The state of a workflow, as `look_up` found it.
 
     Attributes:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from amends.schemas._record import Record
 
-
-class CallOptions(Record):
+@dataclass(frozen=True, slots=True)
+class CallOptions:
     """The options of a single call, as set with `options`."""
 
     timeout_ms: int | None = None  # The time limit for the call.
@@ -18,6 +17,7 @@ class CallOptions(Record):
     approval_within_ms: int | None = None  # How long to wait for approval. None uses the settings.
 
 
+@dataclass(frozen=True, slots=True)
 class RequestOptions(CallOptions):
     """The options of an intercepted request."""
 
