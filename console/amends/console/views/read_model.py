@@ -78,7 +78,7 @@ class LatestByKey(Generic[Row]):
             by_partition = self._incidents.setdefault(key, {})
             known = by_partition.setdefault(said.partition, said)
             by_partition[said.partition] = newer_incident_record(said, known) or known
-            self._rows[key] = combine_partition_records(by_partition.values())  # pyright: ignore[reportArgumentType] - Row is Incident
+            self._rows[key] = combine_partition_records(by_partition.values())  # type: ignore[assignment]  # Row is Incident
         elif (before := self._rows.get(key)) is None or said.folded_to >= before.folded_to:
             self._rows[key] = said
 

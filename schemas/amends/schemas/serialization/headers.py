@@ -48,7 +48,7 @@ def headers_of(record: Record, *, source: str, event_id: str, time_ms: int | Non
         event_id: An id that is unique within the source.
         time_ms: The writer's clock. With None, `ce_time` is omitted.
     """
-    kind = type(record)
+    kind: type = type(record)
     headers: Headers = [*_constant(kind, source, schema_named(kind)), ("ce_id", event_id.encode())]
     if time_ms is not None:
         headers.append(("ce_time", _time(time_ms)))
