@@ -24,8 +24,6 @@ from bench.tools import StepRefusedError, step
 from bench.workload.jobs import JOBS, Job, S
 
 CLOSED_WITHIN_S = 60
-SWITCH_INTERVAL_S = 0.0003
-"""Lets the Kafka clients' threads take the GIL sooner than after Python's default of 5 ms."""
 _CLOSED = (Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS)
 
 
@@ -142,7 +140,6 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--warm-s", type=float, default=2.0)
     parser.add_argument("--seed", type=int, default=1)
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:  # the loop that uvicorn gives to agents
         runner.run(run(parser.parse_args()))
     return 0

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import sys
 from collections.abc import AsyncIterator
 
-from bench.agent import SWITCH_INTERVAL_S, run_workflow
+from bench.agent import run_workflow
 from bench.peers.window import RunWorkflow
 
 SAMPLED = slice(1, None)
@@ -15,5 +14,4 @@ SAMPLED = slice(1, None)
 
 @contextlib.asynccontextmanager
 async def client(address: str, in_flight: int) -> AsyncIterator[RunWorkflow]:
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
     yield run_workflow
