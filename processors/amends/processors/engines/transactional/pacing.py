@@ -8,7 +8,7 @@ DEFERRAL_MAX_MS = 5_000
 DEFERRED_EVENTS_MAX = 2_000
 """A checkpoint of this many events is not deferred. The next owner reapplies them in about a tenth of a second."""
 
-GATHER_WORKFLOWS_PER_MS = 3
+GATHER_WORKFLOWS_PER_MS = 5
 """A batch with fewer workflows causes no pause. They may be all that are running, each waiting for the processor."""
 GATHER_MAX_MS = 10
 

@@ -48,4 +48,4 @@ def test_a_backlog_is_read_without_pauses():
 
 
 def test_the_pause_grows_with_the_number_of_workflows_up_to_a_limit():
-    assert 0 < gather_ms(4, is_backlog=False) < gather_ms(400, is_backlog=False) == GATHER_MAX_MS
+    assert 0 < gather_ms(8, is_backlog=False) < gather_ms(400, is_backlog=False) == GATHER_MAX_MS
