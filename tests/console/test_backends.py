@@ -136,6 +136,8 @@ def test_a_retry_through_the_api_refunds_once_and_is_audited(deployment):
 def test_contain_through_the_api_undoes_only_that_agents_workflows(deployment):
     deployment.shop.recover()
     orders, other = [deployment.order(agent="rogue") for _ in range(2)], deployment.order(agent="honest")
+    listing = ("workflows", "list", "--agent", "rogue", "--phase", "succeeded", "--json")
+    eventually(lambda: len(json.loads(deployment.cli(*listing, api=True)[1])) == 2)
     code, out, _ = deployment.cli("contain", "--agent", "rogue", "--reason", "bad prompt", "--yes", "--json", api=True)
     assert (code, len(json.loads(out)["written"])) == (0, 2)
     for order in orders:

@@ -7,7 +7,7 @@ from amends.processors.aggregate.status_shards import SUBSCRIBED_MAX
 from amends.processors.engines.in_memory.engine import MemoryBroker, MemoryEngine
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import OutputRecord
-from amends.processors.output.held_records import HOLD_MS, HeldRecords
+from amends.processors.output.held_records import HOLD_MS, QUIET_RECORDS_MAX, HeldRecords
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import FENCE, Party, WorkflowEvent, WorkflowStatus
@@ -140,11 +140,25 @@ def test_a_replayed_workflow_keeps_its_shard():
     assert 5 in routes(ledger)
 
 
-def test_held_records_are_coalesced_and_never_overtaken():
-    def record(key, value, may_wait=True):
-        return OutputRecord("t", key, value, 0, may_wait=may_wait)
+def record(key, value, may_wait=True):
+    return OutputRecord("t", key, value, 0, may_wait=may_wait)
 
+
+QUIET = [record(b"%d" % number, b"") for number in range(QUIET_RECORDS_MAX)]
+
+
+def test_records_are_held_only_while_many_are_written():
     held = HeldRecords()
+    for period in range(3):
+        assert held.sift(QUIET, period * HOLD_MS) == QUIET
+    assert held.sift([record(b"a", b"1")], 2 * HOLD_MS) == []
+    assert held.sift([record(b"a", b"2")], 3 * HOLD_MS) == []
+    assert held.sift([record(b"a", b"3")], 4 * HOLD_MS) == [record(b"a", b"2"), record(b"a", b"3")]
+
+
+def test_held_records_are_coalesced_and_never_overtaken():
+    held = HeldRecords()
+    held.sift(QUIET, 1_000)
     assert held.sift([record(b"a", b"1"), record(b"b", b"1"), record(b"a", b"2")], 1_000) == []
     tombstone = record(b"b", None, may_wait=False)
     assert held.sift([tombstone], 1_100) == [record(b"b", b"1"), tombstone]
@@ -164,7 +178,7 @@ class Cluster:
         return engine
 
     def apply(self, engine, event):
-        self.broker.append(TOPICS.ledger, key=b"w", value=encode(event), partition=0)
+        self.broker.append(TOPICS.ledger, key=event.workflow_id.encode(), value=encode(event), partition=0)
         engine.fold_next(0)
         self.send(engine)
 
@@ -173,12 +187,26 @@ class Cluster:
             pass
 
     def phases(self, topic, partition=0):
-        return [decode(record.value).phase for record in self.broker.read(topic, partition)]
+        return [decode(each.value).phase for each in self.broker.read(topic, partition) if each.key == b"w"]
+
+    def busy_owner(self):
+        engine = self.owner()
+        for number in range(QUIET_RECORDS_MAX):
+            self.apply(engine, started(1, workflow_id=f"other-{number}"))
+        return engine
 
 
-def test_only_the_latest_status_of_a_short_workflow_is_stored():
+def test_a_quiet_partition_stores_every_status_at_once():
     cluster = Cluster()
     engine = cluster.owner()
+    cluster.apply(engine, started(5))
+    cluster.apply(engine, WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED))
+    assert cluster.phases(TOPICS.workflows) == [Phase.RUNNING, Phase.SUCCEEDED]
+
+
+def test_a_busy_partition_stores_only_the_latest_status_of_a_short_workflow():
+    cluster = Cluster()
+    engine = cluster.busy_owner()
     cluster.apply(engine, started(5))
     cluster.apply(engine, WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED))
     assert cluster.phases(TOPICS.status, 5) == [Phase.RUNNING, Phase.SUCCEEDED]
@@ -190,7 +218,7 @@ def test_only_the_latest_status_of_a_short_workflow_is_stored():
 
 def test_no_checkpoint_covers_an_event_whose_status_is_still_held():
     cluster = Cluster()
-    engine = cluster.owner()
+    engine = cluster.busy_owner()
     cluster.apply(engine, started(5))
     assert not engine.checkpoint(0)
     engine.crash()
