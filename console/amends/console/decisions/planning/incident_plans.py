@@ -128,7 +128,7 @@ def require_undecided(incident: Incident, seen_version: int | None, history: Run
     is_closed = incident.state is IncidentState.CLOSED
     if version != incident.version or is_closed:
         is_about = _is_about(incident, version)
-        rival = find_rival(reversed(history.decisions), is_about, now_ms)
+        rival = find_rival(history.decisions, is_about, now_ms)  # later decisions on that version lost to it
         if rival is not None and not is_closed:
             raise lost_to(rival)
         if not is_closed:
