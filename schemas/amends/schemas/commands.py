@@ -40,6 +40,9 @@ class UndoEntry(Record):
     unsettled: bool = False  # The call's write may not be visible yet, so reading the before-image proves nothing.
     overwritten: bool = False
     """A later call to the same resource awaits an operator and may have written the before-image."""
+    guarded: bool = False  # Call `verify` before the undo, because it can answer that others use the effect.
+    forced: bool = False  # An operator wants the undo to run although others have changed or used its target.
+    overwrites: str = ""  # With `forced`: the digest of the value that the operator saw. No other is overwritten.
 
 
 class UndoCommand(Record):

@@ -117,6 +117,7 @@ class UndoTerms:
     """Consecutive workflows with a failed undo that open the circuit breaker. 0: never."""
     retry_within_ms: int | None = None  # How long after the first counted attempt retries may start. None: no limit.
     answers_later: bool = False  # The service is declared to answer 202, so a lost response may have been one.
+    deletes_data: bool = False  # It deletes or overwrites data that the call stored, which may be the last copy.
 
     @property
     def key_reusable_ms(self) -> int | None:
@@ -144,6 +145,7 @@ class VerifyTerms:
     handler: str
     kind: str = PYTHON
     specification: bytes | None = None
+    guards: bool = False  # It also runs before the first attempt, and can answer that others use the effect.
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +174,8 @@ class Contract:
     around_waiting: Around | None = None  # Applies while this tool's undo waits for an operator. None: the policy's.
     pivot: bool | None = None  # Whether the call is a point of no return. None: only if it is irreversible.
     second_person: tuple[str, ...] = ()  # Decisions on its calls that need two operators, besides the policy's.
+    destroys_data: str = ""  # JMESPath over `input` and `captured`: the call removes data. "": not declared.
+    existed_when: str = ""  # JMESPath over `input`, `captured` and `output`: the call found its effect already there.
 
 
 def does_calls_later(contract: Contract) -> bool:

@@ -75,6 +75,14 @@ class Decision(StrEnum):
     REPLAY_PLAN = "replay_plan"
 
 
+class Origin(StrEnum):
+    """Which call made the effect that a successful attempt reports."""
+
+    OWN = "own"  # This step made it.
+    EXISTED = "existed"  # The attempt found it already there, and made nothing.
+    UNCLEAR = "unclear"  # A lost request of this step may have made it, and so may another caller.
+
+
 class Party(StrEnum):
     """The party that wrote an event, or on whose behalf it was written. `PERSON` is an operator."""
 
@@ -182,13 +190,16 @@ class StepEvent(Record):
     timestamp_ms: int = 0
     traceparent: str | None = None
     attributes: Mapping[str, str] = field(default_factory=dict)
-    written: bytes | None = None  # SUCCEEDED: the after-image.
+    written: bytes | None = None  # SUCCEEDED: the after-image. STARTED: its prediction.
     call_digest: str = ""  # STARTED: the digest of the tool's name and canonical arguments. Equal for equal calls.
     data_flow: int = 0  # The `data_flow.RULES` version of `uses`, `touches` and `makes`. 0: not computed.
     uses: tuple[str, ...] = ()  # STARTED: digests of the possible ids in the input.
     touches: tuple[str, ...] = ()  # STARTED: digests of the keys that the contract's `resources` select.
     makes: tuple[str, ...] = ()  # SUCCEEDED: digests of the declared ids and the possible ids in the output.
     approval: ApprovalTerms | None = None  # Set on REQUESTED, and on the STARTED of an approved call.
+    origin: Origin = Origin.OWN  # SUCCEEDED: which call made the effect.
+    destroys: bool | None = None  # STARTED: the value of the contract's `destroys_data`. None: not declared.
+    generated_id: bool = False  # SUCCEEDED: `undo_arguments` hold an id that the service generated.
 
 
 class WorkflowEvent(Record):
@@ -217,6 +228,7 @@ class WorkflowEvent(Record):
     traceparent: str | None = None
     attributes: Mapping[str, str] = field(default_factory=dict)
     policy: bytes | None = None  # STARTED: the encoded `Policy`, or None for the default.
+    destroyed_by: str = ""  # In a parent's request: a call outside the child that destroyed data and is not undone.
 
 
 class UndoEvent(Record):
@@ -240,6 +252,9 @@ class UndoEvent(Record):
     timestamp_ms: int = 0
     traceparent: str | None = None
     attributes: Mapping[str, str] = field(default_factory=dict)
+    current: bytes | None = None  # A failed comparison: the value that was read, truncated if it is large.
+    expected: bytes | None = None  # A failed comparison: the after-image, likewise. None if it is not known.
+    current_digest: str = ""  # A failed comparison: the digest of the whole value that was read.
 
 
 class ShownUndo(Record):
@@ -278,6 +293,10 @@ class Resolution(Record):
     argument_digest: str = ""  # approve, reject: the digest of the request's arguments.
     expires_at_ms: int | None = None  # approve: the call must start before this, by the broker's clock.
     shown: tuple[ShownUndo, ...] = ()  # replay_plan: exactly the undos to retry.
+    written: bytes | None = None  # present: the after-image, if the probe knows it.
+    origin: Origin = Origin.OWN  # present: which call made the effect.
+    generated_id: bool = False  # present: `undo_arguments` hold an id that the service generated.
+    forced: bool = False  # retry: run the undo although amends withheld it, or found that others changed its target.
 
 
 class Timeout(Record):

@@ -27,6 +27,9 @@ UNREADABLE_COMMAND = "unreadable_command"
 UNVERIFIED_DECISION = "unverified_decision"
 """The kind of the incident for a partition's ignored decisions, which lacked a valid signature."""
 
+UNDO_WITHHELD = "undo_withheld"
+"""The kind of the incident for an undo that was not run because it could do harm. Only a forced `retry` runs it."""
+
 SHARED_KINDS = frozenset({BREAKER_OPEN, PAUSED_KIND, LANE_UNSERVED, UNREADABLE_COMMAND})
 """The kinds that every partition reports under one incident id. Such an incident is open while any report is."""
 
@@ -34,6 +37,7 @@ DECISIONS: Mapping[str, tuple[Decision, ...]] = MappingProxyType(
     {
         "undo_failed": (Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         "changed_since": (Decision.RETRY, *_BY_HAND),
+        UNDO_WITHHELD: (Decision.RETRY, *_BY_HAND),
         "unknown": (Decision.PRESENT, Decision.MARK_ABSENT, *_BY_HAND),
         "irreversible": _BY_HAND,
         "unclassified": _BY_HAND,

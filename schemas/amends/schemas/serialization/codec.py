@@ -51,19 +51,19 @@ ON_TOPICS: tuple[type[Record], ...] = tuple(record for record in RECORDS if reco
 """The records that are topic values. A contract is only a field of other records and never has registry framing."""
 
 FINGERPRINTS: Mapping[type[Record], str] = {
-    StepEvent: "d496253921ae6d44",
-    WorkflowEvent: "eec981cd7ddc4f04",
-    UndoEvent: "977ffa3f79b78b6b",
-    Resolution: "b8d90b05fe890a82",
+    StepEvent: "65d7ba6d3174e664",
+    WorkflowEvent: "7e3723cdd28d4bd7",
+    UndoEvent: "e684203d11d1e87b",
+    Resolution: "c473bcc4714e7cd4",
     Timeout: "805b4a93e5c364e2",
     Carry: "66b9f7f83b50eaf4",
-    UndoCommand: "2ea661181c2dd5d4",
+    UndoCommand: "2b41ad4ce657a85a",
     ProbeCommand: "15064c99b20f38da",
     ResendCommand: "b2dad88865c35dd3",
     WorkflowEcho: "b5f4f3cfca63075a",
     Incident: "4a1fe017cb5d8666",
     DeadLetter: "8797431fa218c131",
-    Contract: "36034b372152ed23",
+    Contract: "6e9b1ad1d9609f53",
 }
 """The fingerprints of the current schemas, which a test checks. With them, current records need no fastavro."""
 

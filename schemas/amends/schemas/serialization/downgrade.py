@@ -58,7 +58,7 @@ ASKED_FOR = frozenset({
     ("StepEvent", "approval"),
     ("WorkflowEvent", "policy"),
     ("Resolution", "step_epoch"), ("Resolution", "argument_digest"), ("Resolution", "expires_at_ms"),
-    ("Resolution", "shown"),
+    ("Resolution", "shown"), ("Resolution", "forced"),
 })  # fmt: skip
 """The (record, field) pairs that must not be dropped. A test requires each new field to be here or in LEFT_OUT."""
 
@@ -74,8 +74,16 @@ LEFT_OUT = frozenset({
     ("WorkflowEcho", "spared"), ("WorkflowEcho", "vacant_since_ms"), ("WorkflowEcho", "owner"),
     ("WorkflowEcho", "parent_workflow_id"), ("WorkflowEcho", "parent_workflow_offset"),
     ("WorkflowEcho", "resumptions"),
+    ("StepEvent", "origin"), ("StepEvent", "destroys"), ("StepEvent", "generated_id"),
+    ("WorkflowEvent", "destroyed_by"),
+    ("UndoEvent", "current"), ("UndoEvent", "expected"), ("UndoEvent", "current_digest"),
+    ("Resolution", "written"), ("Resolution", "origin"), ("Resolution", "generated_id"),
+    ("UndoEntry", "guarded"), ("UndoEntry", "forced"), ("UndoEntry", "overwrites"),
 })  # fmt: skip
 """The (record, field) pairs that the older release works without."""
+
+SAFEGUARDS = frozenset({("Contract", "destroys_data"), ("Contract", "existed_when"), ("UndoTerms", "deletes_data")})
+"""The declared fields that are dropped all the same. Ready-made contracts set them, and must work during an upgrade."""
 
 NEW_WORDS: Mapping[str, frozenset[Enum]] = {"0.1.0": frozenset({TimeoutKind.WINDOW})}
 """For each release, the enum values that were added after it."""
@@ -190,6 +198,8 @@ class _Translation:
                 if (name, field.name) in _RECORDS_IN and value is not None:
                     value = self(value)
                 yield field.name, self._convert(value, f"{at}.{field.name}")
+            elif (name, field.name) in SAFEGUARDS:
+                continue
             elif (name in DECLARED or (name, field.name) in ASKED_FOR) and value != _default(field):
                 raise self._newer(f"{at}.{field.name}")
 
