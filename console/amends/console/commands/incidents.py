@@ -130,7 +130,7 @@ def show_incident(
     if row.state is IncidentState.OPEN:
         section = runbook_section(row.kind)
         show_title(f"Runbook: {section.title}")
-        show_text("\n".join(f"{label}: {text}" for label, text in section.parts))
+        show_text("\n".join(f"{label}: {text}" for label, text in section.parts if text not in row.detail))
         show_text(runbook_url(row.kind, backend.console_url))
     if row.workflow_id:
         show_text(f"\nFull timeline: {follow_up('workflows show', row.workflow_id, kafka)}")

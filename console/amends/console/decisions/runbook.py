@@ -1,7 +1,4 @@
-"""The runbook's section for each kind of incident. The console, the CLI and the manual all show this text.
-
-After a change, run `python -m tests.docs.runbook` to update docs/operations/runbook.md.
-"""
+"""Presents the table of incident kinds as the runbook, which the console, the CLI and the manual all show."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from amends.console.decisions.runbook_text import OTHER, SECTIONS
+from amends.schemas.rules.incident_kinds import INCIDENT_KINDS, find_kind
 
 MANUAL_PAGE = "docs/operations/runbook.md"
 
@@ -36,14 +33,13 @@ class RunbookSection:
         )
 
 
-RUNBOOK: Mapping[str, RunbookSection] = MappingProxyType(
-    {kind: RunbookSection(kind, *texts) for kind, texts in SECTIONS.items()}
-)
-
-
 def runbook_section(kind: str) -> RunbookSection:
     """Return the section for a kind of incident, or general advice for a kind from a newer release."""
-    return RUNBOOK.get(kind) or RunbookSection(kind, *OTHER)
+    row = find_kind(kind)
+    return RunbookSection(kind, row.title, row.happened, row.at_stake, row.check, row.press)
+
+
+RUNBOOK: Mapping[str, RunbookSection] = MappingProxyType({kind: runbook_section(kind) for kind in INCIDENT_KINDS})
 
 
 def runbook_url(kind: str, console_url: str | None = "") -> str:

@@ -20,46 +20,11 @@ from amends.schemas.commands import Phase
 from amends.schemas.facts import Decision
 from amends.schemas.keys import undo_key
 from amends.schemas.rules.incident_decisions import command_for, decisions_for
+from amends.schemas.rules.incident_kinds import find_kind
 from amends.schemas.text import escape_line
 
 LINES_MAX = 40
 
-_TODO: dict[str, str] = {
-    "undo_failed": "look up the undo's key at the service; then retry (which resets the retry limits), mark undone "
-    "with evidence, or accept the loss",
-    "changed_since": "check the current value and who wrote it. To keep it, accept the loss. To get the old value "
-    "back, restore it by hand and mark it undone, or retry once the value is again what the call wrote",
-    "unknown": "check at the service whether the call took effect; then mark it present or absent, or accept the loss",
-    "irreversible": "correct the effect by hand and mark it undone, or accept the loss",
-    "unclassified": "declare the tool's effect class and undo; undo this call by hand and mark it undone, or accept "
-    "the loss",
-    "no_undo": "declare an undo for the tool; undo this call by hand and mark it undone, or accept the loss",
-    "window_closed": "undo it by hand and mark it undone, or accept the loss; retry if the service still allows it",
-    "window_closing": "find out what its undo is waiting for, or undo it by hand in time and mark it undone",
-    "arguments_missing": "find the output at the service, undo the call by hand and mark it undone, or accept the loss",
-    "contradiction": "check the service: one call or undo has two conflicting outcomes, and amends treats it as done",
-    "abandoned_call": "check the call's effect at the service; then undo it by hand and mark it undone, or accept the "
-    "loss to keep it",
-    "duplicate_effect": "undo one of the two calls by hand and mark it undone, or accept the loss to keep both",
-    "effect_after_success": "find out whether the call took effect, and decide whether to keep it: it started after "
-    "success was confirmed",
-    "failed_after_success": "request a rollback if it should be undone: it had succeeded, so nothing was undone",
-    "approval": "review the agent's request; then approve it for a limited time, or reject it",
-    "not_approved": "review the call, which had no valid approval; then correct its effect by hand or keep it",
-    "unreadable": "upgrade the processors and write the record to the ledger again, or discard it with mark-absent",
-    "start_gone": "check the external systems for its effects: it ran for longer than the ledger's retention",
-    "policy_unreadable": "upgrade the processors to the agents' version; until then the default policy applies",
-    "agent_failed": "review the agent's error; then have an agent resume the workflow, or request a rollback",
-    "agent_silent": "check the agent's process; then have an agent resume the workflow, or request a rollback",
-    "deadline_passed": "let it keep running, or request a rollback",
-    "unfinished": "have an agent resume it again, finish the remaining steps by hand, or request a rollback",
-    "savepoint_unknown": "request the rollback again, to an existing savepoint or for the whole workflow",
-    "child_waits": "resolve the child workflow's incidents, which also closes this one; or accept the loss here",
-    "child_gone": "find out what the child workflow did and correct it by hand: the ledger's retention was too short",
-    "stray": "find out who wrote it: it belongs to no known workflow",
-    "poisoned": "report this as a bug in amends; the record is in the dead-letter topic",
-    "lane_missing": "create the topics of this lane and start a compensator for it, or correct the tool's lane",
-}
 _RETRY_CHANGES_KEY = "No attempt took effect, so a retry takes a new key."
 _RETRY_KEEPS_KEY = (
     "An attempt may have taken effect, so a retry keeps this key. If the service shows that none did or still can, "
@@ -84,9 +49,9 @@ _OF_UNDO = {
 
 def what_to_do(kind: str, incident_id: str = "") -> str:
     """Return advice for an incident of `kind` and, given an `incident_id`, the command that resolves it."""
-    text = _TODO.get(kind, "look at the workflow and decide")
+    advice = find_kind(kind)
     command = command_for(incident_id, kind) if incident_id else ""
-    return f"{text}.\n{command}" if command else f"{text}."
+    return f"{advice.check} {advice.press}\n{command}".rstrip()
 
 
 def workflow_report(workflow: Workflow, reported: list[Step] | None = None) -> str:

@@ -1,7 +1,7 @@
 """The rules for operator decisions on incidents, shared by the console and the processor.
 
-They define which decisions each kind of incident accepts, how a second operator confirms a decision, and which
-replacement arguments `edit_args` may give to an undo.
+They define how a second operator confirms a decision, and which replacement arguments `edit_args` may give to an undo.
+`incident_kinds` says which decisions each kind of incident accepts.
 """
 
 from __future__ import annotations
@@ -12,9 +12,8 @@ from types import MappingProxyType
 
 from amends.schemas.facts import Decision, Resolution
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
+from amends.schemas.rules.incident_kinds import INCIDENT_KINDS, find_kind
 from amends.schemas.rules.retries import NO_EFFECT
-
-_BY_HAND = (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS)
 
 BREAKER_OPEN = "breaker_open"
 """The kind of the incident for a tool whose circuit breaker is open in any partition."""
@@ -34,53 +33,14 @@ SHARED_KINDS = frozenset({BREAKER_OPEN, PAUSED_KIND, LANE_UNSERVED, UNREADABLE_C
 """The kinds that every partition reports under one incident id. Such an incident is open while any report is."""
 
 DECISIONS: Mapping[str, tuple[Decision, ...]] = MappingProxyType(
-    {
-        "undo_failed": (Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
-        "changed_since": (Decision.RETRY, *_BY_HAND),
-        UNDO_WITHHELD: (Decision.RETRY, *_BY_HAND),
-        "unknown": (Decision.PRESENT, Decision.MARK_ABSENT, *_BY_HAND),
-        "irreversible": _BY_HAND,
-        "unclassified": _BY_HAND,
-        "no_undo": _BY_HAND,
-        "arguments_missing": (Decision.EDIT_ARGS, *_BY_HAND),
-        "window_closed": (Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
-        "window_closing": _BY_HAND,
-        "child_waits": (Decision.RETRY, *_BY_HAND),
-        "unreadable": (Decision.MARK_ABSENT,),
-        BREAKER_OPEN: (Decision.RETRY,),
-    }
+    {name: kind.decisions for name, kind in INCIDENT_KINDS.items() if kind.decisions and not kind.is_notice}
 )
 """The decisions that act on an undo, a call or a record, by kind of incident."""
 
-ACKNOWLEDGED = frozenset(
-    {
-        "abandoned_call",
-        "contradiction",
-        "duplicate_effect",
-        "effect_after_success",
-        "failed_after_success",
-        "stray",
-        "poisoned",
-        "savepoint_unknown",
-        "policy_unreadable",
-        "agent_failed",
-        "child_gone",
-        "not_approved",
-    }
-)
-"""The kinds of incident that block nothing and only need acknowledgement.
+ACKNOWLEDGED = frozenset(name for name, kind in INCIDENT_KINDS.items() if kind.is_notice)
+"""The kinds of incident that block nothing: the operator has fixed the problem (`mark_undone`) or accepts it."""
 
-The operator either has fixed the problem (`mark_undone`) or accepts it (`accept_loss`). Kinds that are in neither this
-set nor `DECISIONS` close without one of these decisions.
-"""
-
-SELF_CLOSING = frozenset(
-    {"approval", "agent_silent", "deadline_passed", "unfinished", "lane_missing", "start_gone"}
-    | {PAUSED_KIND, LANE_UNSERVED, UNREADABLE_COMMAND, UNVERIFIED_DECISION}
-)
-"""The kinds of incident that close when the workflow moves on or the cause is removed."""
-
-KINDS = frozenset({*DECISIONS, *ACKNOWLEDGED, *SELF_CLOSING})
+KINDS = frozenset(INCIDENT_KINDS)
 
 KIND = "incident_kind"
 """Attribute of an acknowledging `Resolution`: the kind of the incident. The event names its workflow and step."""
@@ -140,7 +100,7 @@ def confirming(event: Resolution, attributes: Mapping[str, str]) -> Resolution |
 
 def decisions_for(kind: str) -> tuple[Decision, ...]:
     """Return the decisions that this kind of incident accepts, if any."""
-    return _BY_HAND if kind in ACKNOWLEDGED else DECISIONS.get(kind, ())
+    return find_kind(kind).decisions
 
 
 def decision_cli_name(decision: Decision) -> str:

@@ -215,7 +215,7 @@ def test_a_world_changed_since_is_an_incident_of_its_own_with_a_dead_letter_and_
     (letter,) = ledger.of(DeadLetter)
     assert "somebody else changed it since" in letter.reason
     (incident,) = ledger.of(Incident)
-    assert "To keep it, accept the loss" in incident.detail
+    assert "`accept-loss` to keep the current value" in incident.detail
     ledger.wait(100_000)
     assert len(ledger.commanded()) == 1
     ledger.resolve("move", Decision.ACCEPT_LOSS, writer=Party.PERSON, version=1)

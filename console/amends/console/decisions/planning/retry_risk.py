@@ -9,16 +9,12 @@ from amends.schemas.commands import Incident
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import UndoEvent, UndoStatus
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN
+from amends.schemas.rules.incident_kinds import find_kind
 
 KEY_MARGIN_MS = 60_000
 """How long a key must still be remembered. A retry that reaches the ledger after the key expires is sent anyway."""
 
 _TWICE = "so a retry could undo the call twice. Check the service first."
-_NOT_IN_BULK = {
-    "changed_since": "The data changed after the call. Check who changed it, and decide this incident on its own.",
-    "window_closed": "The time allowed for the undo has ended. Check the service, and decide this incident on its own.",
-    "child_waits": "It waits for a child workflow, and closes with the child's incidents.",
-}
 
 
 def find_retry_risk(incident: Incident, history: RunHistory, now_ms: int) -> str:
@@ -42,7 +38,7 @@ def find_retry_risk(incident: Incident, history: RunHistory, now_ms: int) -> str
 
 def why_not_retried_in_bulk(incident: Incident, history: RunHistory, now_ms: int) -> str:
     """Return why a bulk retry skips an incident, or "" if it does not."""
-    return _NOT_IN_BULK.get(incident.kind) or find_retry_risk(incident, history, now_ms)
+    return find_kind(incident.kind).not_retried_in_bulk or find_retry_risk(incident, history, now_ms)
 
 
 def _is_held_back(undo: Undo, reason: str) -> bool:

@@ -1,0 +1,372 @@
+"""The kinds of incident: what each one means, which decisions it accepts, and what an operator should do.
+
+This table is the only source of that advice. The processor puts it into an incident's `To do` line, and the console,
+the CLI and the manual show it as the runbook. After a change, run `python -m tests.docs.runbook`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from types import MappingProxyType
+
+from amends.schemas.facts import Decision
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IncidentKind:
+    """One kind of incident. Its texts are plain, with `code` spans."""
+
+    title: str
+    happened: str
+    at_stake: str
+    check: str
+    press: str
+    decisions: tuple[Decision, ...] = ()
+    """The decisions that the processor accepts. Without any, the incident closes when its cause is removed."""
+    is_notice: bool = False
+    """The incident blocks nothing, and a decision only closes it."""
+    not_retried_in_bulk: str = ""
+    """Why a bulk retry lists such an incident as skipped, if it does."""
+
+
+_BY_HAND = (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS)
+_REVERT = "Revert the effect yourself and press `mark-undone`, or press `accept-loss` to leave it in place."
+_NOTED = "Press `mark-undone` if you have repaired it, or `accept-loss` to leave it. Both only close the incident."
+_IN_EFFECT = "The call is still in effect, and the workflow cannot close."
+
+UNKNOWN_KIND = IncidentKind(
+    title="An incident from a newer release",
+    happened="This release of amends does not know this kind of incident.",
+    at_stake="The incident's own text says what is affected.",
+    check="Read the line of the incident that begins with `To do`.",
+    press="Upgrade the console and the CLI to the processors' version.",
+)
+
+_KINDS = {
+    "undo_failed": IncidentKind(
+        title="An undo was abandoned",
+        happened="An undo, such as a refund, used up its retries, was rejected permanently, or cannot safely run "
+        "without a check. Many at once usually mean that a service was down.",
+        at_stake="The call is still in effect, unless an attempt that got no answer went through.",
+        check="Read the last error, and check that the service works again. If the incident says that an attempt may "
+        "have taken effect, look for that attempt at the service.",
+        press="Once the service works, press `retry`. A bulk retry is safe: it skips and lists every undo that could "
+        "happen twice. Press `mark-undone` if the service shows that the undo went through, or `edit-args` if its "
+        "arguments are wrong.",
+        decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
+    ),
+    "breaker_open": IncidentKind(
+        title="A tool's undos keep failing",
+        happened="Undos of one tool failed in several workflows in a row, so its circuit breaker is holding back the "
+        "rest.",
+        at_stake="Nothing is lost yet, and waiting undos use up no attempts. Their undo windows keep running.",
+        check="Read the last error, and check the service behind the tool.",
+        press="Fix the service. amends then resumes by itself after its next trial undo; `retry` starts that trial "
+        "now.",
+        decisions=(Decision.RETRY,),
+    ),
+    "lane_missing": IncidentKind(
+        title="Undos wait for a lane that does not exist",
+        happened="A tool names a lane that the processors do not know.",
+        at_stake="No undo of that lane runs. None is lost.",
+        check="Compare the tool's lane with `AMENDS_KAFKA__LANES` on the processors.",
+        press="Add the lane, run `amends topics create`, restart the processors and start a compensator for it, or "
+        "correct the tool's lane. The incident then closes by itself.",
+    ),
+    "lane_unserved": IncidentKind(
+        title="No compensator is running a lane's undos",
+        happened="For a minute, no compensator has picked up the lane's commands, or its compensators lack a tool's "
+        "handler.",
+        at_stake="The calls stay in effect, and their undo windows keep running. No undo is lost.",
+        check="Check that a compensator runs for this lane, with the tools' modules and connections, and read its log.",
+        press="Start or fix the compensator, and the incident closes by itself. Then `retry` any undos that were "
+        "abandoned in the meantime.",
+    ),
+    "unreadable_command": IncidentKind(
+        title="A compensator cannot read a command",
+        happened="A compensator moved a record that it could not read to the dead letters, and ran nothing.",
+        at_stake="If the record was an undo, that undo is delayed. It is not lost.",
+        check="Check whether the compensator is older than the processors, or something else writes to the lane.",
+        press="Upgrade the compensator or stop the other writer. Then press `redrive`, which sends fresh commands.",
+    ),
+    "paused": IncidentKind(
+        title="An operator has paused undos",
+        happened="An operator paused a tool or a lane, so none of its undos start.",
+        at_stake="The calls stay in effect. Undo windows, retry deadlines and idempotency keys keep expiring.",
+        check="Read who paused it and why.",
+        press="Press `resume` once the reason is gone.",
+    ),
+    "unverified_decision": IncidentKind(
+        title="A decision had no valid signature",
+        happened="A decision in the ledger was unsigned, forged or a copy. It was ignored and had no effect.",
+        at_stake="Either a process with access to Kafka is posing as an operator, or a real decision did not count.",
+        check="Ask the operator who is named. `amends keys show` checks the keys, and `amends ledger dump` shows the "
+        "record.",
+        press="Repeat a real decision through the console. Otherwise revoke the writer's Kafka credentials. Then "
+        "press `acknowledge`, which closes the incident.",
+    ),
+    "unknown": IncidentKind(
+        title="It is unknown whether a call took effect",
+        happened="A call timed out or its agent crashed, and amends has no way left to ask the service.",
+        at_stake="If the call took effect, it has not been undone.",
+        check="Look the call up at the service, by its arguments and time.",
+        press="Press `present` if it took effect; a rollback then undoes it. Press `mark-absent` if it did not. If "
+        "you have already reverted it, press `mark-undone`.",
+        decisions=(Decision.PRESENT, Decision.MARK_ABSENT, *_BY_HAND),
+    ),
+    "changed_since": IncidentKind(
+        title="The data changed after the call",
+        happened="The undo would restore an old value or remove an object, but something else has changed or used it "
+        "since the call, so amends left it alone.",
+        at_stake="Running the undo could destroy that newer work.",
+        check="Look at the current value, and find out who wrote it.",
+        press="Press `accept-loss` to keep the current value, or restore the old one yourself and press "
+        "`mark-undone`. `retry` works only once the value is again what the call wrote.",
+        decisions=(Decision.RETRY, *_BY_HAND),
+        not_retried_in_bulk="The data changed after the call. Check who changed it, and decide this incident on its "
+        "own.",
+    ),
+    "undo_withheld": IncidentKind(
+        title="An undo was withheld because it could do harm",
+        happened="amends did not run an undo. Either it could delete the last copy of data, because another call "
+        "destroyed the original, or amends cannot tell whether the call made the effect or found it already there.",
+        at_stake="The call is still in effect. Its undo could destroy data, or revert what another caller did.",
+        check="Read why the undo was withheld. Then find out at the service whether the data has another copy, or who "
+        "made the effect.",
+        press="Press `accept-loss` to leave the effect in place, or revert it yourself and press `mark-undone`. An "
+        "undo that was withheld for a later step runs by itself once that step is undone.",
+        decisions=(Decision.RETRY, *_BY_HAND),
+        not_retried_in_bulk="amends withheld this undo because it could do harm. Decide this incident on its own.",
+    ),
+    "irreversible": IncidentKind(
+        title="A call cannot be undone",
+        happened="The rollback includes a call that is declared irreversible, such as a sent email.",
+        at_stake=_IN_EFFECT,
+        check="Read the call's arguments to see who is affected.",
+        press="Make up for the effect yourself and press `mark-undone`, or press `accept-loss`.",
+        decisions=_BY_HAND,
+    ),
+    "unclassified": IncidentKind(
+        title="A tool does not say how to undo it",
+        happened="The rollback includes a call of a tool that has no declared effect class, or lacks the undo for its "
+        "class.",
+        at_stake="Whatever the call changed is still in effect.",
+        check="Find out whether the tool changes anything, and ask its owner to declare it.",
+        press=_REVERT,
+        decisions=_BY_HAND,
+    ),
+    "no_undo": IncidentKind(
+        title="A tool has no undo",
+        happened="The rollback includes a call of a tool that has side effects but no undo.",
+        at_stake=_IN_EFFECT,
+        check="Read the call's arguments and result, and ask the tool's owner to declare an undo.",
+        press=_REVERT,
+        decisions=_BY_HAND,
+    ),
+    "arguments_missing": IncidentKind(
+        title="An undo lacks its arguments",
+        happened="The undo needs a value from the call's result, such as a charge id, and that value was not recorded.",
+        at_stake=_IN_EFFECT,
+        check="Look the missing value up at the service.",
+        press="Press `edit-args` and supply the arguments. amends then runs the undo. Otherwise revert the call "
+        "yourself and press `mark-undone`, or press `accept-loss`.",
+        decisions=(Decision.EDIT_ARGS, *_BY_HAND),
+    ),
+    "window_closing": IncidentKind(
+        title="The time for an undo is running out",
+        happened="The service allows this undo only for a limited time, and the undo is still waiting.",
+        at_stake="After the deadline, the call may be impossible to undo.",
+        check="Open the workflow to see what the undo waits for: a backoff, a pause, a compensator or another "
+        "incident.",
+        press="Remove that obstacle, for example with `retry-now` or `resume`. Otherwise revert the call yourself in "
+        "time and press `mark-undone`.",
+        decisions=_BY_HAND,
+    ),
+    "window_closed": IncidentKind(
+        title="The time for an undo has ended",
+        happened="The undo did not run within the time that its tool allows.",
+        at_stake="The call is still in effect. The service may reject a late undo, or charge for it.",
+        check="Find out whether the service still accepts the undo, and that no earlier attempt went through.",
+        press="If it does, press `retry`. Otherwise revert the call yourself and press `mark-undone`, or "
+        "`accept-loss`.",
+        decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
+        not_retried_in_bulk="The time allowed for the undo has ended. Check the service, and decide this incident on "
+        "its own.",
+    ),
+    "child_waits": IncidentKind(
+        title="A child workflow needs a decision",
+        happened="This workflow is being rolled back, and one of its child workflows has open incidents.",
+        at_stake="The parent cannot close until the child does.",
+        check="Open the child workflow and read its incidents.",
+        press="Decide the child's incidents, also if you have reverted its calls yourself. This one closes with them.",
+        decisions=(Decision.RETRY, *_BY_HAND),
+        not_retried_in_bulk="It waits for a child workflow, and closes with the child's incidents.",
+    ),
+    "approval": IncidentKind(
+        title="A call is waiting for approval",
+        happened="An agent wants to call a tool that needs a person's approval.",
+        at_stake="The call has not been made. The agent waits until the request expires.",
+        check="Read the arguments and who asked for the call (`amends approvals show`).",
+        press="Press `approve` to allow exactly this call once, or `reject`. You cannot approve your own request.",
+    ),
+    "unreadable": IncidentKind(
+        title="A ledger record cannot be read",
+        happened="The processor could not decode a record, often because a newer release wrote it.",
+        at_stake="The record may describe a call that would never be undone, so its workflow cannot close.",
+        check="Find the record among the dead letters of `ledger`, and find out what wrote it.",
+        press="Upgrade the processors and write the record back. `mark-absent` discards it instead. If the record "
+        "names no workflow, it blocks nothing, and `acknowledge` closes the incident.",
+        decisions=(Decision.MARK_ABSENT,),
+    ),
+    "poisoned": IncidentKind(
+        title="The processor failed on a record",
+        happened="A bug in amends raised an exception, and the record was moved to the dead letters.",
+        at_stake="The workflow also has an `unreadable` incident, and cannot close until that is decided.",
+        check="Report the bug, with the incident's text.",
+        press=_NOTED,
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "contradiction": IncidentKind(
+        title="Two reports contradict each other",
+        happened="A call or an undo was reported both as done and as not done. amends counts it as done.",
+        at_stake="If that is wrong, an effect remains. A refund that bounced is an example.",
+        check="Look at the service to see what really happened.",
+        press=_NOTED,
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "abandoned_call": IncidentKind(
+        title="A workflow succeeded without a call's result",
+        happened="The agent got no result from a call and went on. The call has no undo, or a later call depends on "
+        "it.",
+        at_stake="The call took effect or may have, and the agent does not know.",
+        check="Look the call up at the service.",
+        press="Revert the effect yourself and press `mark-undone`, or press `accept-loss` to leave it in place. "
+        "Rolling the workflow back also closes the incident.",
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "duplicate_effect": IncidentKind(
+        title="A call took effect twice",
+        happened="A call was repeated after an unknown outcome, without a shared idempotency key, and both went "
+        "through.",
+        at_stake="Something was done twice, such as a charge.",
+        check="Find both effects at the service.",
+        press="Revert one yourself and press `mark-undone`, or keep both with `accept-loss`. Rolling the workflow "
+        "back undoes both, so do not do that after you have reverted one.",
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "effect_after_success": IncidentKind(
+        title="A call started after its workflow succeeded",
+        happened="The agent made a call after the workflow's success was confirmed.",
+        at_stake="amends does not follow up on that call.",
+        check="Find out whether it took effect and should stay.",
+        press=_NOTED,
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "failed_after_success": IncidentKind(
+        title="An agent failed after it succeeded",
+        happened="The agent reported a failure after the workflow's success was confirmed.",
+        at_stake="Nothing was undone.",
+        check="Read the agent's error, and decide whether the work should stay.",
+        press="To take the work back, press `undo` on the workflow. Press `accept-loss` to close the incident.",
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "agent_failed": IncidentKind(
+        title="An agent failed, and nothing was undone",
+        happened="The agent failed, but the workflow's policy does not roll back for that.",
+        at_stake="The calls made so far stay in effect.",
+        check="Read the agent's error.",
+        press="Have an agent resume the workflow, or press `undo` on the workflow.",
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "agent_silent": IncidentKind(
+        title="An agent stopped responding",
+        happened="The agent missed its heartbeats, but the workflow's policy does not roll back for that.",
+        at_stake="The work is half done, and the calls made so far stay in effect.",
+        check="Check whether the agent's process is alive. Under a durable engine such as Temporal, check that a "
+        "watcher runs and can reach the engine: its next heartbeat closes the incident.",
+        press="If the agent returns, the incident closes by itself. Otherwise have an agent resume the workflow, or "
+        "press `undo` on the workflow.",
+    ),
+    "deadline_passed": IncidentKind(
+        title="A workflow is past its deadline",
+        happened="The workflow has run for longer than allowed, but its policy does not roll back for that.",
+        at_stake="The agent may still be making calls.",
+        check="Look at the timeline to see whether it is making progress.",
+        press="Let it continue, or press `undo` on the workflow to stop it and roll it back.",
+    ),
+    "unfinished": IncidentKind(
+        title="A workflow is stuck past its point of no return",
+        happened="The workflow failed after its pivot, and no agent finished it within the policy's limits.",
+        at_stake="The work is half done, and part of it cannot be undone.",
+        check="Look at the timeline to see which steps are missing.",
+        press="Have an agent resume it, finish it yourself, or press `undo` on the workflow.",
+    ),
+    "not_approved": IncidentKind(
+        title="A call ran without approval",
+        happened="A tool that needs approval was called without a valid one.",
+        at_stake="The call may have taken effect, and no approver has reviewed it.",
+        check="Review the call, and find out why the agent skipped the approval.",
+        press=_NOTED,
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "savepoint_unknown": IncidentKind(
+        title="A rollback named an unknown savepoint",
+        happened="A rollback was requested to a savepoint that the workflow does not have.",
+        at_stake="Nothing was undone.",
+        check="Find the savepoints' names in the timeline.",
+        press="Press `undo` on the workflow again, with a valid name or none. Press `accept-loss` to close the "
+        "incident.",
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "policy_unreadable": IncidentKind(
+        title="A workflow's policy cannot be read",
+        happened="The agent runs a newer release than the processor, which uses the default policy instead.",
+        at_stake="A failure may be handled differently from what the agent's author intended.",
+        check="Compare the versions, and upgrade the processors.",
+        press=_NOTED,
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "child_gone": IncidentKind(
+        title="A child workflow has expired",
+        happened="A child workflow must be undone, but its events are no longer in the ledger.",
+        at_stake="Its calls are still in effect, and amends cannot list them.",
+        check="Find its effects in the external systems, and increase the ledger's retention.",
+        press=_REVERT,
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+    "start_gone": IncidentKind(
+        title="A workflow's start has expired",
+        happened="The workflow ran for longer than the ledger's retention, and no snapshot of it was found.",
+        at_stake="amends ignores its events and cannot undo its calls.",
+        check="Find its effects in the external systems, and increase the ledger's retention.",
+        press="No decision applies. The incident closes only if a snapshot is found.",
+    ),
+    "stray": IncidentKind(
+        title="An event belongs to no workflow",
+        happened="The ledger holds an event for a workflow run or step that the processor does not know.",
+        at_stake="If the event describes a call, amends will not undo it.",
+        check="Find the producer that wrote it.",
+        press=_NOTED,
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
+}
+
+INCIDENT_KINDS: Mapping[str, IncidentKind] = MappingProxyType(_KINDS)
+
+
+def find_kind(name: str) -> IncidentKind:
+    """Return a kind of incident, or general advice for a kind from a newer release."""
+    return _KINDS.get(name, UNKNOWN_KIND)
