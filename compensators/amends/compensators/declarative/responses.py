@@ -17,18 +17,17 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any, cast
+from typing import Any
 
 from amends.compensators.declarative.conditions import holds
 from amends.compensators.declarative.templating import evaluate_or_none
 from amends.tools.answers import Absent, Accepted, AlreadyUndone, NotUndone, Present, StillThere, Undone, Unknown
-from amends.tools.arguments.error_results import reported_error
+from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.definition.handlers import Role
 from amends.tools.overrides.request_spec import BODY, CALLER_REJECTED, OK, RequestSpec, ResponseCase
 
 _SUCCESSES = (200, 201, 204, OK)
-_NOT_DONE = ("failed", "failure", "fail", "pending", "queued", "processing", "requires_action")
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,38 +122,7 @@ def _interpret(role: Role, request: RequestSpec, exchange: Exchange, root: Mappi
 
 
 def _is_plain_success(reply: Reply) -> bool:
-    return reply.status in _SUCCESSES and not reply.is_unread and not _casts_doubt(reply.body)
-
-
-def _casts_doubt(body: object) -> bool:
-    """Return whether the body of a successful response looks like an error report.
-
-    Many services answer 200 whatever happened, and there is no user code here to raise an exception, so the common
-    forms are recognised. A false positive only makes the outcome unknown, and `undone_when` overrides this check.
-    """
-    if isinstance(body, str):  # an MCP server wraps a tool's text result, which is often JSON itself
-        return _casts_doubt(_json_in(body))
-    if isinstance(body, list):
-        return any(_casts_doubt(part) for part in cast("list[object]", body) if isinstance(part, dict))
-    if not isinstance(body, dict):
-        return body is False
-    fields = {name.lower(): value for name, value in cast("dict[str, object]", body).items()}
-    return (
-        reported_error(cast("object", body)) is not None
-        or any(fields.get(name) for name in ("error", "errors"))
-        or any(fields.get(name) is False for name in ("ok", "success"))
-        or str(fields.get("status")).lower() in _NOT_DONE
-        or _casts_doubt(fields.get("result"))  # JSON-RPC and MCP servers wrap the return value
-    )
-
-
-def _json_in(text: str) -> object:
-    try:
-        return json.loads(text)
-    except ValueError:
-        return None
-    except RecursionError:
-        return False  # too deeply nested to inspect, so treat it as a possible error
+    return reply.status in _SUCCESSES and not reply.is_unread and not reported_error(reply.body, Source.UNDO_RESPONSE)
 
 
 def _holds(case: ResponseCase, reply: Reply, root: Mapping[str, Any]) -> bool:

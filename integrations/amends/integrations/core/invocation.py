@@ -23,7 +23,7 @@ from amends.producers.model.outcome import Call
 from amends.schemas.contract import RESULT, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.data_flow import call_digest
-from amends.tools.arguments.error_results import reported_error
+from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.errors import (
     AlreadyDone,
     AlreadyRunning,
@@ -85,7 +85,9 @@ class Invocation:
         if self.verdict is not Verdict.OK:
             return
         is_recorded = self.running or self.records
-        if reported_error(result) is not None or (is_recorded and _says_error(self.adapter.output(result))):
+        if reported_error(result) is not None or (
+            is_recorded and reported_error(self.adapter.output(result), Source.AGENT_RESULT)
+        ):
             self.verdict = Verdict.ERROR
 
     def raised(self, error: Exception) -> None:
@@ -164,15 +166,6 @@ class Invocation:
         self.records.append(self.journal.add(record))
 
 
-def _says_error(value: object) -> bool:
-    """Return whether a tool's value has one of the forms in which tools usually tell a model that they failed."""
-    if not isinstance(value, Mapping) or value.get("success") is True or value.get("ok") is True:
-        return False
-    error = value.get("error")
-    has_error = error is True or (isinstance(error, str | Mapping) and bool(error))
-    return has_error or value.get("success") is False or value.get("ok") is False
-
-
 def _digest_of(call: Call, scope: Scope) -> str:
     return call_digest(drive(identify_call(call, scope.terms), scope.at_once))
 
@@ -246,7 +239,7 @@ class _Execution(CallExecution):
 
     def _check_value(self, value: Any) -> Any:
         """Record a value that reports an error like an exception. The caller still gets the value."""
-        if _says_error(value):
+        if isinstance(value, Mapping) and reported_error(value, Source.AGENT_RESULT):
             self._reported = value
             raise ToolError(value)
         return value

@@ -26,7 +26,7 @@ from amends.integrations.gate.plan import GatedTool, PlannedCall
 from amends.kafka.config.loader import load_settings
 from amends.producers.settings import ProducerSettings
 from amends.schemas.contract import HTTP, Contract
-from amends.tools.arguments.error_results import reported_error
+from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.arguments.expressions import paths_read
 from amends.tools.calling.caller import Caller
 from amends.tools.errors import ContractError, NoHandler
@@ -193,14 +193,9 @@ def _run(
     if PASSES_WHEN in spec.options:
         if not holds(spec.options[PASSES_WHEN], {BODY: reply.body, "input": dict(arguments)}):
             return f"the response to {asked} does not satisfy {spec.options[PASSES_WHEN]}"
-    elif name != REACHABLE and _reports_error(reply.body):
-        return f"the response to {asked} reports an error"
+    elif name != REACHABLE and (error := reported_error(reply.body, Source.READ_RESPONSE)):
+        return f"the response to {asked} reports an error ({error})"
     return why_over_quota(spec.options, reply.body, calls) if name == QUOTA else None
-
-
-def _reports_error(body: object) -> bool:
-    is_refusal = isinstance(body, dict) and (body.get("ok") is False or body.get("success") is False)
-    return is_refusal or reported_error(body) is not None
 
 
 def _send(connection: Connection, message: HttpMessage, within_ms: int) -> tuple[Reply, str]:

@@ -21,6 +21,7 @@ from typing import Any
 
 from amends.compensators.declarative.conditions import holds
 from amends.schemas.payload.codec import Cut, SecretDigest
+from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.overrides.request_spec import BODY, ResponseCase
 
 RESPONSE = "_response"
@@ -91,7 +92,7 @@ def classify(
         return Verdict.REFUSED, seen
     if status // 100 != 2:
         return Verdict.UNKNOWN, seen
-    if response.is_page or _reports_error(body):
+    if response.is_page or reported_error(body, Source.WRITE_RESPONSE):
         return Verdict.UNKNOWN, f"{seen}, with a body that may report an error"
     if status == 202:
         return Verdict.ACCEPTED, seen
@@ -106,18 +107,6 @@ def _applies(case: ResponseCase, response: Response) -> bool:
 
 def _all_refuse(cases: list[tuple[Verdict, ResponseCase]]) -> bool:
     return all(verdict is Verdict.REFUSED for verdict, _ in cases)
-
-
-def _reports_error(body: object) -> bool:
-    """Return whether a body looks like an error report. A new resource whose status is "pending" does exist."""
-    if not isinstance(body, dict):
-        return body is False
-    fields = {name.lower(): value for name, value in body.items()}
-    return (
-        any(fields.get(name) for name in ("error", "errors"))
-        or any(fields.get(name) is False for name in ("ok", "success"))
-        or str(fields.get("status")).lower() in ("error", "fail", "failed", "failure")
-    )
 
 
 def was_turned_into_read(method: str, path: str, response: Response) -> bool:

@@ -1,26 +1,67 @@
-"""Detect errors that a tool returns instead of raising.
+"""The one rule that decides whether a returned value or the body of a successful response reports an error.
 
-A result counts as an error if it is an exception, has `is_error` or `isError` set (MCP), or has `status="error"`
-(LangChain). Free text is never interpreted, so a string containing "failover" or "0 errors" is an ordinary result.
+Each `Source` counts the signs of those above it, and adds its own:
+
+    Source          Further signs
+    RETURN_VALUE    an exception; `is_error` or `isError` is true (MCP); `status` is "error" (LangChain)
+    AGENT_RESULT    `ok` or `success` is false; `error` is true, a text or an object, unless `ok` or `success` is true
+    READ_RESPONSE   any `error` or `errors`; `status` is "failed"; the body is `false`; names in any case; and the
+                    same signs, except `status`, in a list's items, in `result` and in JSON inside a string
+    WRITE_RESPONSE  `status` in those nested values too
+    UNDO_RESPONSE   `status` says that the work is not finished, such as "pending"
+
+Free text is never interpreted, so a string containing "failover" or "0 errors" is an ordinary result.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
+from enum import IntEnum
 from typing import Any, cast
 
 _FLAGS = ("is_error", "isError")
 _STATUS = "status"
 _FIELDS = frozenset({*_FLAGS, _STATUS})
+_SUCCESS_FLAGS = ("ok", "success")
+_FAILED = ("error", "fail", "failed", "failure")
+_UNFINISHED = ("pending", "queued", "processing", "requires_action")
 _ABSENT = object()
 _NO_ERROR = frozenset({str, int, float, bool, bytes, list, tuple, type(None)})
 
 
-def reported_error(value: object) -> str | None:
-    """Return a description of the error that `value` reports, or None. Nested values are not inspected.
+class Source(IntEnum):
+    """Where a value comes from, which decides how readily it counts as an error."""
 
-    As with an undeclared exception, the outcome of such a call is UNKNOWN.
+    RETURN_VALUE = 1
+    """A declared tool or a handler. Its code can raise an exception, so only explicit error results count."""
+    AGENT_RESULT = 2
+    """A tool that answers a model. A false alarm rolls the run back, so a list of partial `errors` does not count."""
+    READ_RESPONSE = 3
+    """A service that may answer 200 whatever happened. The `status` of the objects that it lists is only data."""
+    WRITE_RESPONSE = 4
+    """The same for a write. A new object whose status is "pending" does exist."""
+    UNDO_RESPONSE = 5
+    """The same for an undo, which must not count as done while it is pending."""
+
+
+def reported_error(value: object, source: Source = Source.RETURN_VALUE) -> str | None:
+    """Return a description of the error that `value` reports, or None. It quotes no free text of the value.
+
+    As with an undeclared exception, the outcome of such a call is UNKNOWN. A contract overrides this rule for a
+    response with `succeeded_when`, `undone_when` or `passes_when`.
     """
+    if source is Source.RETURN_VALUE:
+        return _explicit_error(value)
+    if source is Source.AGENT_RESULT:
+        return _explicit_error(value) or _error_for_model(value)
+    try:
+        return _error_in_body(value, source, is_nested=False)
+    except RecursionError:
+        return "it is nested too deeply to inspect"
+
+
+def _explicit_error(value: object) -> str | None:
     if type(value) in _NO_ERROR or (type(value) is dict and _FIELDS.isdisjoint(value)):
         return None
     if isinstance(value, BaseException):
@@ -32,6 +73,46 @@ def reported_error(value: object) -> str | None:
     if isinstance(status, str) and str.__str__(status).lower() == "error":
         return 'it returned status = "error"'
     return None
+
+
+def _error_for_model(value: object) -> str | None:
+    if not isinstance(value, Mapping) or any(_field(value, flag) is True for flag in _SUCCESS_FLAGS):
+        return None
+    error = _field(value, "error")
+    if error is True or (isinstance(error, str | Mapping) and error):  # a number may be a measurement
+        return "it returned an error field"
+    return _denied_success(value)
+
+
+def _error_in_body(body: object, source: Source, *, is_nested: bool) -> str | None:
+    if isinstance(body, str):  # an MCP server wraps a tool's text result, which is often JSON itself
+        return _error_in_body(_json_in(body), source, is_nested=is_nested)
+    if isinstance(body, list):
+        items = (item for item in cast("list[object]", body) if isinstance(item, dict))
+        return next(filter(None, (_error_in_body(item, source, is_nested=True) for item in items)), None)
+    if not isinstance(body, dict):
+        return "it returned false" if body is False else None
+    fields = {str(name).lower(): each for name, each in cast("dict[object, object]", body).items()}
+    if fields.get("error") or fields.get("errors") or any(fields.get(flag.lower()) is True for flag in _FLAGS):
+        return "it returned an error field"
+    status = fields.get(_STATUS)
+    if isinstance(status, str) and not (is_nested and source is Source.READ_RESPONSE):
+        status = status.lower()
+        if status in _FAILED or (source is Source.UNDO_RESPONSE and status in _UNFINISHED):
+            return f'it returned status = "{status}"'
+    # JSON-RPC and MCP servers wrap the return value in `result`.
+    return _denied_success(fields) or _error_in_body(fields.get("result"), source, is_nested=True)
+
+
+def _denied_success(value: object) -> str | None:
+    return next((f"it returned {flag} = false" for flag in _SUCCESS_FLAGS if _field(value, flag) is False), None)
+
+
+def _json_in(text: str) -> object:
+    try:
+        return json.loads(text)
+    except ValueError:
+        return None
 
 
 def _field(value: object, name: str) -> Any:
