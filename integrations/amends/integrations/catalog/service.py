@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from amends.integrations.outgoing.redaction import redact
 from amends.tools.step import Step
 
 Json = dict[str, Any]
@@ -127,7 +128,5 @@ def recorded_output(step: Step) -> Json:
 
 
 def without_secrets(value: Any) -> Any:
-    """Return an object that a probe found, without the fields that must not be recorded, such as `client_secret`."""
-    if isinstance(value, dict):
-        return {name: without_secrets(part) for name, part in value.items() if not name.endswith(("secret", "token"))}
-    return [without_secrets(part) for part in value] if isinstance(value, list) else value
+    """Return an object that a probe found, redacted exactly as the call's own response would have been."""
+    return redact(value)
