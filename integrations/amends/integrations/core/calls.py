@@ -10,6 +10,7 @@ from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.core.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.core.ending import CallRecord
 from amends.integrations.core.invocation import NO_RESULT, Invocation
@@ -24,7 +25,7 @@ from amends.integrations.core.recovery import (
     find_failures,
     recovery_flow,
 )
-from amends.integrations.core.toolbox import KnownTool, Route, Toolbox
+from amends.integrations.core.toolbox import UNCLASSIFIED_ROUTES, KnownTool, Route, Toolbox
 from amends.producers import RecordedStep, recorder, workflow
 from amends.producers.execution.drivers import drive, drive_async
 from amends.producers.execution.tool_runner import ScopeRunner
@@ -229,7 +230,9 @@ class Calls:
         except AmendsError as error:
             self.stop(error)
             raise
-        route = Route.BY_NAME if tool.route is Route.BLOCKED and not self.is_enforced else tool.route
+        route = tool.route
+        if route is Route.BLOCKED:
+            route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
         return tool, route, Invocation(call, adapter, self.journal, self.stop)
 
     def _gate_before(self, tool: KnownTool) -> Generator[ProducerEffect, Any, None] | None:
@@ -250,7 +253,7 @@ class Calls:
         if passing.verdict is not Verdict.OK or passing.records or self.stopped is not None:
             return None
         call, is_silent = passing.call, tool.route is Route.DELEGATING and not passing.has_delegated
-        if is_silent and self._settings.unclassified != "allow":
+        if is_silent and self._settings.unclassified is not Unclassified.ALLOW:
             effect, arguments = Effect.UNCLASSIFIED, {} if any(t.shape.secrets for t in tool.tools) else call.arguments
         elif tool.is_required and passing.refusal is None:
             effect, arguments = Effect.NONE, {}

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.core.ending import Ending
 from amends.producers import Runtime, gating, workflow
 from amends.producers.flows.preflight import Preflight
@@ -88,7 +89,7 @@ _OF_WORKFLOW = (
 class Settings:
     """Validated options, with their defaults."""
 
-    unclassified: str
+    unclassified: Unclassified
     requires: tuple[str, ...]
     optional: tuple[str, ...]
     succeeded: Callable[[Ending], bool] | None
@@ -129,7 +130,7 @@ def read_options(options: Options) -> Settings:
     for name in of_workflow.keys() & {"lease", "deadline", "confirm_within"}:
         _duration(given, name, "")
     return Settings(
-        unclassified=_choice(given, "unclassified", "record", "block", "allow"),
+        unclassified=Unclassified.parse(given.get("unclassified", "record")),
         requires=_names("requires", given.get("requires", ())),
         optional=_names("optional", given.get("optional", ())),
         succeeded=given.get("succeeded"),

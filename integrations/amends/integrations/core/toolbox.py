@@ -10,6 +10,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.core.adapter import ToolCall
 from amends.integrations.core.delegation import find_delegates
 from amends.integrations.core.ending import INSTEAD
@@ -42,6 +43,13 @@ class Route(Enum):
     BY_NAME = auto()  # The core records it.
     UNRECORDED = auto()
     BLOCKED = auto()
+
+
+UNCLASSIFIED_ROUTES = {
+    Unclassified.RECORD: Route.BY_NAME,
+    Unclassified.BLOCK: Route.BLOCKED,
+    Unclassified.ALLOW: Route.UNRECORDED,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +120,7 @@ class Toolbox:
         elif delegates := find_delegates(function, self._agent_type):
             route, tools = Route.DELEGATING, tuple(each for each in delegates if isinstance(each, Tool))
         else:
-            route = {"record": Route.BY_NAME, "block": Route.BLOCKED}.get(self._settings.unclassified, Route.UNRECORDED)
+            route = UNCLASSIFIED_ROUTES[self._settings.unclassified]
         is_required = not {name, entry.tool.name}.isdisjoint(self._settings.requires)
         return KnownTool(entry, route, function, tools, is_required)
 

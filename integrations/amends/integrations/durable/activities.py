@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.core.delegation import find_delegates
 from amends.integrations.core.protection import Protection
 from amends.integrations.durable.attempt import Attempt
@@ -22,7 +23,7 @@ from amends.schemas.contract import Effect
 from amends.tools import KEY
 from amends.tools.calling.blocks import Binding
 from amends.tools.contracts.catalog import Catalog, ToolEntry
-from amends.tools.errors import AlreadyRunning, AmendsError, NotApproved, OutsideWorkflow, Rejected
+from amends.tools.errors import AlreadyRunning, AmendsError, NotApproved, OutsideWorkflow
 from amends.tools.runner import NO_OPTIONS, BoundCall, Runner
 
 logger = logging.getLogger(__name__)
@@ -167,9 +168,7 @@ class Activities:
             if entry.has_contract and self.is_enforced:
                 raise OutsideWorkflow(f"{activity.name} was started outside a workflow, so it was not run.")
             return entry, None
-        if is_unclassified and self._unclassified == "block" and self.is_enforced:
-            raise Rejected(f"{activity.name} has no contract and is blocked.", which="unclassified")
-        is_undeclared = is_unclassified and self._unclassified == "record"
+        is_undeclared = is_unclassified and self._unclassified.admit(activity.name, is_enforced=self.is_enforced)
         return entry, Attempt(activity, entry, runtime, self._of_workflow, is_undeclared=is_undeclared)
 
     @contextmanager
@@ -183,7 +182,7 @@ class Activities:
                 else:
                     yield
         finally:
-            if not entry.has_contract and self._unclassified != "allow":
+            if not entry.has_contract and self._unclassified is not Unclassified.ALLOW:
                 attempt.record_unclassified()
 
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Literal, TypedDict, cast
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.core import options as core
 from amends.producers import Runtime
 from amends.producers.flows.preflight import Preflight
@@ -37,7 +38,7 @@ class Options(TypedDict, total=False):
     runtime: Runtime
 
 
-def read_options(options: Options) -> tuple[str, Mapping[str, Any]]:
+def read_options(options: Options) -> tuple[Unclassified, Mapping[str, Any]]:
     """Return the `unclassified` option and the arguments for `workflow`. Raises `TypeError` or `ValueError`."""
     for name in sorted(options.keys() - Options.__annotations__.keys()):
         alike = difflib.get_close_matches(name, Options.__annotations__, 1)

@@ -11,6 +11,7 @@ from typing import Annotated, NoReturn
 
 import typer
 
+from amends.integrations._unclassified import Unclassified
 from amends.kafka.errors import SettingsWrong
 from amends.schemas.inputs.durations import parse_duration
 from amends.schemas.text import escape_lines
@@ -27,12 +28,6 @@ app = typer.Typer(add_completion=False)
 class OnDisconnect(StrEnum):
     KEEP = "keep"
     UNDO = "undo"
-
-
-class Unclassified(StrEnum):
-    RECORD = "record"
-    BLOCK = "block"
-    ALLOW = "allow"
 
 
 @app.command()

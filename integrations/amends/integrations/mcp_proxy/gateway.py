@@ -12,6 +12,7 @@ from typing import Any, Literal, Protocol
 
 from amends.compensators.declarative.responses import Exchange, NotSent, Reply, image_of, interpret_exchange
 from amends.compensators.declarative.templating import Unfit, evaluate_or_none, fill_template, resolve_placeholders
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.mcp_proxy import messages
 from amends.integrations.mcp_proxy.messages import Message, as_object, meta_of, params_of
 from amends.integrations.mcp_proxy.tool_contracts import Listing, ToolContracts
@@ -61,7 +62,7 @@ class Gateway:
     ) -> None:
         self.workflows = Workflows(runtime, contracts.connection, undo_on_disconnect=undo_on_disconnect)
         self.own_id_prefix = f"amends-{secrets.token_hex(4)}-"
-        self._runtime, self._contracts, self._unclassified = runtime, contracts, unclassified
+        self._runtime, self._contracts, self._unclassified = runtime, contracts, Unclassified.parse(unclassified)
         self._ids = itertools.count(1)
         self._listing: Listing = {}
         self._is_stale = True
@@ -107,9 +108,10 @@ class Gateway:
         contract = self._contracts.resolve(tool, self._listing, arguments)
         if self._runtime.sources.speak_of(contract.tool_name):
             contract = self._runtime.sources.of_step(contract.tool_name, contract)[0]
-        if contract.effect is Effect.UNCLASSIFIED and self._unclassified == "block":
-            raise Rejected(f"{tool} has no contract, and the proxy blocks such tools.")
-        if contract.effect is Effect.NONE or (contract.effect is Effect.UNCLASSIFIED and self._unclassified == "allow"):
+        is_enforced = self._runtime.settings.mode == "enforce"
+        if contract.effect is Effect.NONE or (
+            contract.effect is Effect.UNCLASSIFIED and not self._unclassified.admit(tool, is_enforced=is_enforced)
+        ):
             return
         async with (
             self.workflows.calling(client, meta.get(messages.WORKFLOW, ""), meta.get(messages.PARENT, "")) as scope,

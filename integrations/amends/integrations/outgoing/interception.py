@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal, Self
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.registry import Propagator, Rules, set_active
 from amends.integrations.outgoing.routing import Router
 from amends.tools.contracts.catalog import Catalog
@@ -19,7 +20,6 @@ from amends.tools.errors import ContractError
 
 logger = logging.getLogger(__name__)
 
-_POLICIES = ("record", "block", "allow")
 _INSTALLERS = {  # by library: the module whose `install` patches it, and its arguments
     "httpx": ("clients.httpx_client", "httpx"),
     "httpx2": ("clients.httpx_client", "httpx2"),
@@ -91,8 +91,7 @@ def intercept(
         ContractError: A contract or host is invalid, two URL patterns are ambiguous, or there is nothing to intercept.
         ValueError: `unclassified` has another value.
     """
-    if unclassified not in _POLICIES:
-        raise ValueError(f"unclassified must be one of {', '.join(_POLICIES)}, not {unclassified!r}")
+    policy = Unclassified.parse(unclassified)
     catalog = Catalog(contracts)
     services = [propagate_to] if isinstance(propagate_to, str) else list(propagate_to)
     router = Router(catalog.routes, hosts or {})
@@ -101,7 +100,7 @@ def intercept(
             "intercept() has nothing to intercept: no contract has a `request` option or describes an AWS operation, "
             'and `propagate_to` is empty. Name a ready-made set, as in contracts=["stripe"], or add `request`.'
         )
-    rules = Rules(catalog, router, unclassified, _build_propagator(services, secrets))
+    rules = Rules(catalog, router, policy, _build_propagator(services, secrets))
     arguments = catalog.sources, dict(hosts or {}), unclassified, services, secrets
     with _lock:
         found = next((each for each in _interceptions if each._arguments == arguments), None)

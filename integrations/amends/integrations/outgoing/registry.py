@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.routing import Router
 from amends.tools.contracts.catalog import Catalog
 
@@ -45,7 +46,7 @@ class Rules:
 
     catalog: Catalog
     router: Router
-    unclassified: str
+    unclassified: Unclassified
     propagator: Propagator | None
 
 

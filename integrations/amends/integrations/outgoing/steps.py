@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.responses import Verdict as Verdict
 from amends.integrations.outgoing.step_support import (
     await_probe,
@@ -35,7 +36,7 @@ from amends.tools.contracts.catalog import ToolEntry
 from amends.tools.contracts.declaration import ToolContract
 from amends.tools.contracts.request_contract import KEY_ARGUMENT
 from amends.tools.definition.tool import BoundCall, Tool
-from amends.tools.errors import OutcomeUnknown, OutsideWorkflow, Rejected
+from amends.tools.errors import OutcomeUnknown, OutsideWorkflow
 from amends.tools.runner import RunningStep, current_step, mode
 
 # A UUID, a long random word or a timestamp. Such a key differs when the program runs again.
@@ -112,19 +113,17 @@ def find_step() -> RunningStep | None:
         return None
 
 
-def unclassified_tool(name: str, policy: str, *, has_key: bool = False) -> Tool | None:
+def unclassified_tool(name: str, policy: Unclassified, *, has_key: bool = False) -> Tool | None:
     """Return the tool that records a write without a contract, or None if the policy lets it pass.
 
     Raises:
         Rejected: The policy is "block", and the mode is `enforce`.
         OutsideWorkflow: The policy is "block", and there is no workflow.
     """
-    if policy == "allow":
-        return None
     tool = _build_unclassified(name, has_key)
-    if policy == "block" and (runner := runner_for(tool)) is not None and not isinstance(runner, ObservingRunner):
-        raise Rejected(f"{name} was not sent, because it has no contract and is blocked.", which="unclassified")
-    return tool
+    runner = runner_for(tool) if policy is Unclassified.BLOCK else None
+    is_enforced = runner is not None and not isinstance(runner, ObservingRunner)
+    return tool if policy.admit(name, is_enforced=is_enforced) else None
 
 
 @lru_cache(maxsize=1_024)
