@@ -27,7 +27,10 @@ class Request:
 
 
 class Front:
-    """Serves `answer(request) -> (status, value)`. Set `lose` to "request" or "answer" to affect the next write."""
+    """Serves `answer(request) -> (status, value)`, or `(status, value, headers)`.
+
+    Set `lose` to "request" or "answer" to affect the next write.
+    """
 
     def __init__(self, answer):
         self.answer, self.lose, self.requests = answer, None, []
@@ -43,13 +46,15 @@ class Front:
                     lost, front.lose = front.lose, None
                 if lost == "request":
                     return
-                status, value = front.answer(request)
+                status, value, *more = front.answer(request)
                 if lost == "answer":
                     return
                 body = b"" if value is None else json.dumps(value).encode()
                 self.send_response(status)
                 self.send_header("content-type", "application/json")
                 self.send_header("content-length", str(len(body)))
+                for name, text in more[0].items() if more else ():
+                    self.send_header(name, text)
                 self.end_headers()
                 self.wfile.write(body)
 
