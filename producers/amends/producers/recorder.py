@@ -23,6 +23,7 @@ from amends.producers.model.outcome import Call, NotDone, Reported
 from amends.schemas._record import replace
 from amends.schemas.contract import Contract
 from amends.schemas.contract import Effect as EffectClass
+from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import encode_payload
 from amends.schemas.payload.encrypted import encrypted_parameters
 from amends.schemas.serialization.codec import encode
@@ -65,6 +66,7 @@ class RecordedStep:
         *,
         external_resource_ids: Mapping[str, str] | None = None,
         written: Any = MISSING,
+        existed: bool = False,
     ) -> None:
         """Report that the call took effect and returned `output`.
 
@@ -74,8 +76,10 @@ class RecordedStep:
             output: The call's result.
             external_resource_ids: The ids of the resources that the call created or changed, by name.
             written: The value that replaced `captured` (the after-image), for a compare-and-restore undo.
+            existed: The call found its effect already there, so there is nothing to undo.
         """
-        self._result = Returned(Reported(output, dict(external_resource_ids or {}), written))
+        origin = Origin.EXISTED if existed else Origin.OWN
+        self._result = Returned(Reported(output, dict(external_resource_ids or {}), written, origin))
 
     def refuse(self, reason: str) -> None:
         """Report that the service definitely rejected the call, so that it had no effect.

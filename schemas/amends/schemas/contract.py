@@ -118,6 +118,7 @@ class UndoTerms:
     retry_within_ms: int | None = None  # How long after the first counted attempt retries may start. None: no limit.
     answers_later: bool = False  # The service is declared to answer 202, so a lost response may have been one.
     deletes_data: bool = False  # It deletes or overwrites data that the call stored, which may be the last copy.
+    function: str = ""  # The import path of a Python undo, if it has one. It shows that two tools share an undo.
 
     @property
     def key_reusable_ms(self) -> int | None:

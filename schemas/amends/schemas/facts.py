@@ -197,9 +197,9 @@ class StepEvent(Record):
     touches: tuple[str, ...] = ()  # STARTED: digests of the keys that the contract's `resources` select.
     makes: tuple[str, ...] = ()  # SUCCEEDED: digests of the declared ids and the possible ids in the output.
     approval: ApprovalTerms | None = None  # Set on REQUESTED, and on the STARTED of an approved call.
-    origin: Origin = Origin.OWN  # SUCCEEDED: which call made the effect.
+    origin: Origin = Origin.OWN  # SUCCEEDED: which call made the effect. STARTED: the before-image shows it.
     destroys: bool | None = None  # STARTED: the value of the contract's `destroys_data`. None: not declared.
-    generated_id: bool = False  # SUCCEEDED: `undo_arguments` hold an id that the service generated.
+    generated_id: str = ""  # SUCCEEDED: a digest of the undo's target, if that is an id that the service generated.
 
 
 class WorkflowEvent(Record):
@@ -295,7 +295,7 @@ class Resolution(Record):
     shown: tuple[ShownUndo, ...] = ()  # replay_plan: exactly the undos to retry.
     written: bytes | None = None  # present: the after-image, if the probe knows it.
     origin: Origin = Origin.OWN  # present: which call made the effect.
-    generated_id: bool = False  # present: `undo_arguments` hold an id that the service generated.
+    generated_id: str = ""  # present: a digest of the undo's target, if that is an id that the service generated.
     forced: bool = False  # retry: run the undo although amends withheld it, or found that others changed its target.
 
 

@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, cast
+from typing import Any, Literal, cast
 
+from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import encode_result
 from amends.tools.arguments.expressions import MISSING
 
@@ -28,14 +29,26 @@ class Present:
 
     `output` is what the call returned or would have returned. The undo's arguments are resolved from it. If you give
     neither an output nor ids, the result stays unknown, so use `Present(None)` for a call that returns nothing.
+
+    Attributes:
+        written: The value that the call wrote, in the form that the capture returns. It lets amends restore an
+            overwrite that was interrupted. Give it only if the service shows that this call wrote that value, as a
+            journal or a last-writer stamp does. The current value alone may be another writer's.
+        origin: "own" if this call made the effect, and "existed" if the call found it already there. "unclear" is for
+            an effect that this call or another caller may have made: it counts as a success, but an operator decides
+            whether to undo it.
     """
 
     output: Any = MISSING
     external_resource_ids: Mapping[str, str] = field(default_factory=dict)
     evidence: str = ""
+    written: Any = field(default=MISSING, kw_only=True)
+    origin: Literal["own", "existed", "unclear"] = field(default="own", kw_only=True)
 
     def __post_init__(self) -> None:
-        """Drop ids that are None, which would otherwise reach the undo as the string "None"."""
+        """Check `origin`, and drop ids that are None, which would otherwise reach the undo as the string "None"."""
+        if self.origin not in tuple(Origin):
+            raise ValueError(f'origin={self.origin!r} must be "own", "existed" or "unclear".')
         given = cast("Mapping[str, str | None]", self.external_resource_ids or {})
         object.__setattr__(self, "external_resource_ids", {name: id for name, id in given.items() if id is not None})
         if self.output is MISSING and self.external_resource_ids:
@@ -133,6 +146,17 @@ class NotUndone:
     retry_after: RetryAfter = field(default=None, kw_only=True)
 
 
+@dataclass(frozen=True, slots=True)
+class InUse:
+    """An undo's answer that it did nothing, because others have changed the effect or built on it.
+
+    A `changed_since` incident opens. If the operator decides to undo the effect anyway, the undo runs again with
+    `current_step().forced` set, and should then skip its check.
+    """
+
+    evidence: str = ""
+
+
 ProbeAnswer = Present | Absent | Unknown
-VerifyAnswer = Undone | AlreadyUndone | NothingToUndo | StillThere | Unknown
-UndoAnswer = Undone | AlreadyUndone | NothingToUndo | StillThere | Unknown | Accepted | NotUndone
+VerifyAnswer = Undone | AlreadyUndone | NothingToUndo | StillThere | InUse | Unknown
+UndoAnswer = Undone | AlreadyUndone | NothingToUndo | StillThere | Unknown | Accepted | NotUndone | InUse

@@ -6,6 +6,7 @@ minus the idempotency key parameter. Agent frameworks, pickle and `inspect` ther
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Sequence
@@ -263,7 +264,11 @@ def _restore(tool: Tool, function: AnyCallable | None = None, /, **options: Unpa
 def _capture(tool: Tool, function: AnyCallable | None = None, /, **options: Unpack[CaptureOptions]) -> Any:
     def declare(function: F) -> F:
         handler = _handler(tool, Role.CAPTURE, function)
-        tool.add_capture(handler, parse_writes(tool.name, handler.shape, options))
+        writes = parse_writes(tool.name, handler.shape, options)
+        if isinstance(writes, str):
+            tool.add_capture(handler, writes)
+        else:
+            tool.add_capture(dataclasses.replace(handler, predicts=_handler(tool, Role.CAPTURE, writes)), "")
         return function
 
     return declare if function is None else declare(function)

@@ -77,6 +77,8 @@ class RunningStep:
     generation: int | None = None  # The version of the undo's idempotency key. None inside the call.
     owner: str = ""  # The owner id of the undo attempt.
     _said: list[str] = field(default_factory=list, repr=False, compare=False)
+    forced: bool = field(default=False, kw_only=True)
+    """In an undo: an operator wants it to run although others have changed the effect or built on it."""
 
     def accepted(self, evidence: str = "") -> None:
         """Report that the service accepted the request and will process it later (HTTP 202).

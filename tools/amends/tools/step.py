@@ -25,7 +25,7 @@ class Step:
         output: What the call returned, or what a probe found. None if the result is unknown.
         output_known: Distinguishes a call that returned None from one whose result is unknown.
         captured: The before-image.
-        written: The after-image: the captured value as it was after the call.
+        written: The after-image: the captured value as it was after the call, or as `writes` predicted it.
         written_known: Whether an after-image was recorded.
     """
 
@@ -57,7 +57,7 @@ def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, 
     """
     recorded = decode_payload(started.input_payload) if started.input_payload is not None else {}
     output = outcome.output_payload if outcome is not None else None
-    written = outcome.written if isinstance(outcome, StepEvent) else None
+    written = started.written if outcome is None or outcome.written is None else outcome.written
     return Step(
         workflow_id=started.workflow_id,
         step_id=started.step_id,

@@ -1,9 +1,9 @@
 """Compare a resource's current value with the before-image and after-image of a call. No I/O.
 
 The undo restores the before-image only if the resource still holds what the call wrote, so that a newer value is never
-lost. The after-image comes from the call's SUCCEEDED event or from the tool's `writes` expression. If the call was
-interrupted and neither is available, a changed value could have come from the call or from another writer, so an
-operator decides.
+lost. The after-image comes from the call's SUCCEEDED event, a probe, or the tool's `writes` function or expression. If
+the call was interrupted and none is available, a changed value could have come from the call or from another writer, so
+an operator decides.
 """
 
 from __future__ import annotations
@@ -17,10 +17,14 @@ from amends.compensators.core.effects import (
 )
 from amends.schemas.contract import Contract
 from amends.schemas.facts import CHANGED_SINCE, Failure
-from amends.schemas.payload.codec import canonical, contains_not_kept, decoded_form
+from amends.schemas.keys import digest
+from amends.schemas.payload.codec import canonical, contains_not_kept, decoded_form, encode_bounded
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.arguments.expressions import MISSING, Missing, written_by_call
 from amends.tools.step import Step
+
+SHOWN_BYTES_MAX = 64 * 1024
+"""The limit on each value that a failed comparison records for operators."""
 
 _CHANGED = (
     "the resource has changed since the call: it holds neither the value that the call wrote nor the previous value. "
@@ -42,9 +46,15 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
     if now == _as_stored(step.captured):
         return MatchesBeforeImage("the resource holds the value it had before the call")
     written = _written(step, contract)
-    if isinstance(written, Missing) or contains_not_kept(written):
-        return MatchesNeitherImage(Failure(CHANGED_SINCE, _AFTER_IMAGE_UNKNOWN))
-    return MatchesAfterImage() if now == _as_stored(written) else MatchesNeitherImage(Failure(CHANGED_SINCE, _CHANGED))
+    is_known = not isinstance(written, Missing) and not contains_not_kept(written)
+    if is_known and now == _as_stored(written):
+        return MatchesAfterImage()
+    return MatchesNeitherImage(
+        Failure(CHANGED_SINCE, _CHANGED if is_known else _AFTER_IMAGE_UNKNOWN),
+        current=encode_bounded(seen, SHOWN_BYTES_MAX).data,
+        expected=encode_bounded(written, SHOWN_BYTES_MAX).data if is_known else None,
+        current_digest=digest(now),
+    )
 
 
 def _as_stored(value: object) -> bytes:

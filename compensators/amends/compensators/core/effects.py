@@ -14,7 +14,7 @@ from msgspec import Struct, field
 
 from amends.compensators.core.idempotency_registry import ClaimRequest, Closing, State
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand, UndoEntry
-from amends.schemas.facts import Decision, Fact, Failure, StepEvent, StepStatus, UndoEvent, UndoStatus
+from amends.schemas.facts import Decision, Fact, Failure, Origin, StepEvent, StepStatus, UndoEvent, UndoStatus
 from amends.schemas.rules.truncation import without_output
 
 # --- answers --------------------------------------------------------------------------------------------------------
@@ -57,6 +57,8 @@ class Succeeded(Struct, frozen=True):
     output_payload: bytes | None = None
     undo_arguments: bytes | None = None  # set for a re-sent call
     external_resource_ids: Mapping[str, str] = field(default_factory=dict)
+    origin: Origin = Origin.OWN
+    generated_id: str = ""
 
 
 class Refused(Struct, frozen=True):
@@ -105,6 +107,7 @@ class IsUndone(Struct, frozen=True):
 class IsStillThere(Struct, frozen=True):
     evidence: str = ""
     retry_after_ms: int = 0
+    in_use: bool = False  # others have changed the effect or built on it
 
 
 class Inconclusive(Struct, frozen=True):
@@ -132,6 +135,9 @@ class MatchesNeitherImage(Struct, frozen=True):
     """The resource holds a value that may come from another writer, which a restore would overwrite."""
 
     error: Failure
+    current: bytes | None = None  # this and `expected` are for operators, and may be truncated
+    expected: bytes | None = None
+    current_digest: str = ""
 
 
 Comparison = MatchesAfterImage | MatchesBeforeImage | MatchesNeitherImage | Inconclusive
@@ -147,6 +153,9 @@ class ProbeAnswer(Struct, frozen=True):
     external_resource_ids: Mapping[str, str] = field(default_factory=dict)
     error: Failure | None = None
     retry_after_ms: int = 0
+    written: bytes | None = None
+    origin: Origin = Origin.OWN
+    generated_id: str = ""
 
 
 # --- effects --------------------------------------------------------------------------------------------------------

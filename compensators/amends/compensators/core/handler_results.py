@@ -24,13 +24,14 @@ from amends.compensators.core.effects import (
     Uncertain,
     VerifyAnswer,
 )
-from amends.schemas.facts import ACCEPTED, NOT_UNDONE, Decision, Failure
-from amends.schemas.payload.codec import encode_bounded, encode_result
+from amends.schemas.facts import ACCEPTED, CHANGED_SINCE, NOT_UNDONE, Decision, Failure, Origin
+from amends.schemas.payload.codec import RESULT_BYTES_MAX, encode_bounded, encode_payload, encode_result
 from amends.schemas.rules.truncation import whole_ids
 from amends.tools.answers import (
     Absent,
     Accepted,
     AlreadyUndone,
+    InUse,
     NothingToUndo,
     NotUndone,
     Present,
@@ -39,6 +40,7 @@ from amends.tools.answers import (
     Unknown,
 )
 from amends.tools.arguments.error_results import reported_error
+from amends.tools.arguments.expressions import MISSING
 from amends.tools.definition.handlers import Handler, is_one_of, qualified_name
 from amends.tools.definition.retry_after import delay_ms
 from amends.tools.errors import ArgumentsDoNotFit, CannotResend, NoHandler
@@ -117,6 +119,8 @@ def undo_answer(value: object) -> CallAnswer:
         case NotUndone():
             error = Failure(NOT_UNDONE, to_bounded_text(value.reason, MESSAGE_CHARACTERS_MAX))
             return Refused(error, bool(value.retryable), bool(value.key_refused), _delay_ms(value))
+        case InUse(evidence=evidence):
+            return Refused(in_use_failure(evidence))
         case Accepted(evidence=evidence):
             return Uncertain(accepted_failure(evidence), retry_after_ms=_delay_ms(value))
         case StillThere(evidence=evidence) | Unknown(evidence=evidence):
@@ -127,6 +131,12 @@ def undo_answer(value: object) -> CallAnswer:
             return Uncertain(Failure("amends.OddEnd", f"it answered {type(value).__name__}, which is a probe's answer"))
         case _:
             return Succeeded(output_payload=encode_bounded(value, OUTPUT_BYTES_MAX).data)
+
+
+def in_use_failure(evidence: str) -> Failure:
+    """Return the failure record for an undo that did not run because others have changed or built on the effect."""
+    said = evidence or "others have changed the effect or built on it, so it was not undone"
+    return Failure(CHANGED_SINCE, to_bounded_text(said, MESSAGE_CHARACTERS_MAX))
 
 
 def accepted_failure(evidence: str) -> Failure:
@@ -168,6 +178,8 @@ def verify_answer(value: object) -> VerifyAnswer:
             return IsUndone(_evidence(evidence))
         case StillThere(evidence=evidence):
             return IsStillThere(_evidence(evidence), _delay_ms(value))
+        case InUse(evidence=evidence):
+            return IsStillThere(_evidence(evidence), in_use=True)
         case Unknown(evidence=evidence):
             return Inconclusive(evidence=_evidence(evidence), retry_after_ms=_delay_ms(value))
         case _:
@@ -189,7 +201,17 @@ def probe_answer(value: object) -> ProbeAnswer:
         case Present():
             ids = whole_ids(value.external_resource_ids, MESSAGE_CHARACTERS_MAX, to_bounded_text)
             output = value.recorded_output(ids)
-            return ProbeAnswer(Decision.PRESENT, _evidence(value.evidence), output, external_resource_ids=ids)
+            written = None if value.written is MISSING else encode_payload(value.written)
+            if written is not None and len(written) + len(output or b"") > RESULT_BYTES_MAX:
+                written = None  # the undo then compares without it
+            return ProbeAnswer(
+                Decision.PRESENT,
+                _evidence(value.evidence),
+                output,
+                external_resource_ids=ids,
+                written=written,
+                origin=Origin(value.origin),
+            )
         case Absent(evidence=evidence):
             return ProbeAnswer(Decision.ABSENT, _evidence(evidence))
         case Unknown(evidence=evidence):

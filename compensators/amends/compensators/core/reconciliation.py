@@ -62,6 +62,9 @@ def decide_probe(command: ProbeCommand, by: str) -> Steps[Report]:
         attributes=delay_attributes(answer.retry_after_ms),
         data_flow=RULES if answer.output_payload is not None else 0,
         makes=_made(answer),
+        written=answer.written,
+        origin=answer.origin,
+        generated_id=answer.generated_id,
     )
     yield from write_until_acked((resolution,))
     return Report(((command.tool_name, f"probe {answer.decision.value}"),))
@@ -130,6 +133,8 @@ def _as_event(started: StepEvent, answer: CallAnswer) -> StepEvent:
                 external_resource_ids=answer.external_resource_ids,
                 data_flow=RULES if answer.output_payload is not None else 0,
                 makes=_made(answer),
+                origin=answer.origin,
+                generated_id=answer.generated_id,
             )
         case Refused():
             return replace(started, status=StepStatus.FAILED, error=answer.error)

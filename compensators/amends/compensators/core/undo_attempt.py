@@ -4,6 +4,9 @@ If an earlier attempt had an unknown outcome, `verify` runs first, and the handl
 there. `verify` also runs after the handler: if the service can be queried, the handler's report alone does not close
 the undo. Only a declared failure is FAILED. An undeclared exception, a timeout and "not yet" are UNKNOWN.
 
+A `verify` that can tell whether others use the effect also runs before the first attempt (`guarded`). If they do, the
+attempt fails permanently, unless an operator has forced it.
+
 A service may accept an undo for later (HTTP 202, `Accepted`), which is also UNKNOWN. While the service may still be
 working on it, the entry has `polls` set. The attempt then only queries the service, if it can, and "still there" means
 "not yet".
@@ -18,7 +21,8 @@ A compare-and-restore undo reads the resource before it runs the handler:
 - It holds the before-image: the outcome is NOTHING_TO_UNDO, or UNDONE after an unknown attempt. It is DEFERRED while
   the call's write may not be visible yet. An operator decides if a later call that is not undone may have written that
   value.
-- It holds anything else: the attempt fails permanently, so the newer value is kept and an operator decides.
+- It holds anything else: the attempt fails permanently, so the newer value is kept and an operator decides. If the
+  operator forces the undo, the handler runs, provided that the resource still holds the value that the operator saw.
 - It cannot be read: the attempt fails and is retried.
 
 If the tool has no `verify`, the resource is read again after the handler. The comparison is not a lock: a write between
@@ -57,6 +61,7 @@ from amends.compensators.core.effects import (
     half_lease_elapsed,
     is_key_expired,
 )
+from amends.compensators.core.handler_results import in_use_failure
 from amends.compensators.core.ownership import CLOSING
 from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
@@ -117,19 +122,18 @@ def run_undo_attempt(member: ClaimedAttempt, started_at_ms: int) -> Steps[UndoEv
     now_ms: int = yield ReadClock()
     if half_lease_elapsed(started_at_ms, now_ms, entry.lease_ms):
         return _late(member)
-    if entry.verify is not None and (entry.verify_first or entry.polls):
+    if entry.verify is not None and (entry.verify_first or entry.polls or entry.guarded):
         within_ms = started_at_ms + entry.lease_ms - now_ms
         answer: VerifyAnswer = yield AskVerify(member.command, entry, within_ms)
-        if not isinstance(answer, IsStillThere):
-            return _verified(member.event(UndoStatus.UNDONE), answer)
-        if entry.polls:
-            return _not_yet(member, answer.evidence, answer.retry_after_ms)
+        if (outcome := _outcome_before_handler(member, answer)) is not None:
+            return outcome
         now_ms = yield ReadClock()
         if half_lease_elapsed(started_at_ms, now_ms, entry.lease_ms):
             return _late(member)
     if entry.compares:
         shows: Comparison = yield Compare(member.command, entry, started_at_ms + entry.lease_ms - now_ms)
-        if not isinstance(shows, MatchesAfterImage):
+        is_overruled = isinstance(shows, MatchesNeitherImage) and entry.overwrites == shows.current_digest != ""
+        if not isinstance(shows, MatchesAfterImage) and not is_overruled:
             return _outcome_without_restore(member, shows)
         if entry.polls:
             return _not_yet(member, "the resource still holds the value that the call wrote")
@@ -150,6 +154,25 @@ def run_undo_attempt(member: ClaimedAttempt, started_at_ms: int) -> Steps[UndoEv
     return outcome
 
 
+def _outcome_before_handler(member: ClaimedAttempt, answer: VerifyAnswer) -> UndoEvent | None:
+    """Return the outcome that an answer of `verify` determines, or None if the handler is to run."""
+    entry = member.entry
+    if isinstance(answer, IsStillThere):
+        if entry.polls:
+            return _not_yet(member, answer.evidence, answer.retry_after_ms)
+        if answer.in_use and not entry.forced:
+            return member.event(UndoStatus.FAILED, error=in_use_failure(answer.evidence), retryable=False)
+        return None
+    if entry.verify_first or entry.polls:
+        return _verified(member.event(UndoStatus.UNDONE), answer)
+    if isinstance(answer, Inconclusive):  # no attempt has sent anything
+        error = answer.error or Failure("amends.NotRead", f"verify could not check the effect: {answer.evidence}")
+        return member.event(UndoStatus.FAILED, error=error, retry_after_ms=answer.retry_after_ms)
+    if entry.unsettled:
+        return member.event(UndoStatus.DEFERRED, evidence="the call's effect may not be visible yet")
+    return _verified(member.event(UndoStatus.NOTHING_TO_UNDO), answer)
+
+
 def _confirm_no_effect(member: ClaimedAttempt, outcome: UndoEvent) -> Steps[UndoEvent]:
     """Mark a repeated request's outcome if its key had no effect. `verify` has found none of the earlier requests."""
     if outcome.status is UndoStatus.UNKNOWN:  # this request may have had one
@@ -165,7 +188,7 @@ def _outcome_without_restore(
     member: ClaimedAttempt, shows: MatchesBeforeImage | MatchesNeitherImage | Inconclusive
 ) -> UndoEvent:
     match shows:
-        case MatchesBeforeImage() if member.entry.overwritten:
+        case MatchesBeforeImage() if member.entry.overwritten and not member.entry.forced:
             return member.event(UndoStatus.FAILED, error=_OVERWRITTEN, retryable=False)
         case MatchesBeforeImage() if member.entry.unsettled:
             return member.event(UndoStatus.DEFERRED, evidence="the call's write may not be visible yet")
@@ -173,7 +196,8 @@ def _outcome_without_restore(
             status = UndoStatus.UNDONE if member.entry.verify_first else UndoStatus.NOTHING_TO_UNDO
             return replace(member.event(status, evidence=shows.evidence), verified=True)
         case MatchesNeitherImage():
-            return member.event(UndoStatus.FAILED, error=shows.error, retryable=False)
+            failed = member.event(UndoStatus.FAILED, error=shows.error, retryable=False)
+            return replace(failed, current=shows.current, expected=shows.expected, current_digest=shows.current_digest)
         case Inconclusive():
             error = shows.error or Failure("amends.NotRead", "the current value could not be read")
             return member.event(UndoStatus.FAILED, error=error, retryable=True)

@@ -21,11 +21,11 @@ from typing import Any
 
 from amends.compensators.declarative.conditions import holds
 from amends.compensators.declarative.templating import evaluate_or_none
-from amends.tools.answers import Absent, Accepted, AlreadyUndone, NotUndone, Present, StillThere, Undone, Unknown
+from amends.tools.answers import Absent, Accepted, AlreadyUndone, InUse, NotUndone, Present, StillThere, Undone, Unknown
 from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.definition.handlers import Role
-from amends.tools.overrides.request_spec import BODY, CALLER_REJECTED, OK, RequestSpec, ResponseCase
+from amends.tools.overrides.request_spec import BODY, CALLER_REJECTED, OK, REFINES, RequestSpec, ResponseCase
 
 _SUCCESSES = (200, 201, 204, OK)
 
@@ -57,7 +57,7 @@ class NoReply:
 
 
 Exchange = Reply | NotSent | NoReply
-HandlerAnswer = Undone | AlreadyUndone | Accepted | NotUndone | StillThere | Present | Absent | Unknown
+HandlerAnswer = Undone | AlreadyUndone | Accepted | NotUndone | StillThere | InUse | Present | Absent | Unknown
 
 
 def mcp_text(result: Mapping[str, Any]) -> str:
@@ -104,6 +104,7 @@ def _interpret(role: Role, request: RequestSpec, exchange: Exchange, root: Mappi
     if exchange.error_text:
         seen += f' ("{exchange.error_text}")'
     meanings = [name for name, cases in request.cases.items() if any(_holds(case, exchange, root) for case in cases)]
+    meanings = [name for name in meanings if name not in map(REFINES.get, meanings)]
     if len(meanings) > 1:
         return Unknown(f"{seen}, which matches both {' and '.join(meanings)}")
     if meanings == ["key_refused_when"] and isinstance(exchange.status, int) and exchange.status >= 500:
@@ -133,9 +134,11 @@ def _holds(case: ResponseCase, reply: Reply, root: Mapping[str, Any]) -> bool:
 
 def _meant(meaning: str, evidence: str, request: RequestSpec, root: Mapping[str, Any]) -> HandlerAnswer:
     match meaning:
-        case "present_when":
-            output = evaluate_or_none(request.output, root) if request.output else None
-            return Present(MISSING if output is None else output, evidence=evidence)
+        case "present_when" | "unclear_when":
+            found = (evaluate_or_none(text, root) if text else None for text in (request.output, request.written))
+            output, written = (MISSING if each is None else each for each in found)
+            is_own = meaning == "present_when"
+            return Present(output, evidence=evidence, written=written, origin="own" if is_own else "unclear")
         case "refused_when" | "refused_for_good_when":
             return NotUndone(evidence, retryable=meaning == "refused_when")
         case "key_refused_when":
@@ -144,10 +147,11 @@ def _meant(meaning: str, evidence: str, request: RequestSpec, root: Mapping[str,
             return _PLAINLY[meaning](evidence)
 
 
-_PLAINLY: dict[str, type[Undone | AlreadyUndone | Accepted | StillThere | Absent]] = {
+_PLAINLY: dict[str, type[Undone | AlreadyUndone | Accepted | StillThere | InUse | Absent]] = {
     "undone_when": Undone,
     "already_undone_when": AlreadyUndone,
     "accepted_when": Accepted,
     "still_there_when": StillThere,
+    "in_use_when": InUse,
     "absent_when": Absent,
 }

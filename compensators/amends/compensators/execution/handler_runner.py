@@ -318,6 +318,7 @@ def _about_undo(
         started_offset=entry.started_offset,
         generation=entry.generation,
         owner=owner,
+        forced=entry.forced,
     )
     offsets = (entry.started_offset, entry.outcome_offset)
     step_key = partial(forward_key, entry.step_id)

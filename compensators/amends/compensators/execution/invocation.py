@@ -32,11 +32,13 @@ from amends.compensators.core.handler_results import (
 from amends.compensators.execution.handler_input import Invocation
 from amends.compensators.execution.request_handler import lending_connection, run_request_handler
 from amends.schemas.contract import Contract
-from amends.schemas.facts import Failure
+from amends.schemas.facts import Failure, Origin
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.answers import Accepted, Present, Unknown
+from amends.tools.arguments.call_conditions import find_origin
 from amends.tools.arguments.expressions import Resolved, is_accepted, resolve
+from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.definition.handlers import Role
 from amends.tools.errors import NoHandler
 from amends.tools.registry import HandlerRegistry
@@ -151,14 +153,17 @@ def _contract(asked: Invocation) -> Contract | None:
 
 
 def _with_arguments(asked: Invocation, answer: Answer, output: object) -> Answer:
-    """Resolve the undo's arguments from the new output. On failure, add the reason to the evidence for operators."""
+    """Add what the new output determines: the effect's origin, and the undo's arguments or why they are missing."""
     contract, step = _contract(asked), asked.step
     if not isinstance(answer, Succeeded | ProbeAnswer) or contract is None or step is None:
         return answer
+    if answer.origin is Origin.OWN:
+        answer = replace(answer, origin=find_origin(contract, step.input, step.captured, output))
     ids = {**step.external_resource_ids, **answer.external_resource_ids}
     found = resolve(contract, input=step.input, output=output, captured=step.captured, external_resource_ids=ids)
     if isinstance(found, Resolved):
-        return replace(answer, undo_arguments=found.data)
+        generated_id = find_generated_id(contract, found.arguments, step.input, output, ids)
+        return replace(answer, undo_arguments=found.data, generated_id=generated_id)
     return answer if contract.undo is None else replace(answer, evidence=f"{answer.evidence} ({found.reason})".strip())
 
 

@@ -3,13 +3,15 @@
 - The before-image is read after the call is admitted, and is stored in STARTED. If it cannot be read, the call is not
   made, because it could not be undone.
 - A step keeps the before-image of its first attempt. A later read might show the step's own effect.
-- The after-image is read after a successful call, for a compare-and-restore undo, unless the tool declares what it
-  writes. It is never guessed. Without it, the undo goes to an operator unless the current value still equals the
-  before-image.
+- The after-image is read after a successful call, for a compare-and-restore undo, unless the tool declares or predicts
+  what it writes. A prediction is stored in STARTED, so it outlives an agent that dies inside the call. Without an
+  after-image, the undo goes to an operator unless the current value still equals the before-image.
 """
 
 from __future__ import annotations
 
+import dataclasses
+import logging
 from collections.abc import Generator
 from typing import Any
 
@@ -22,6 +24,8 @@ from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
 from amends.tools.arguments.conversion import is_vague
 from amends.tools.arguments.live_objects import id_class_in, searchable
+
+log = logging.getLogger(__name__)
 
 Image = Generator[Effect, Any, bytes]
 
@@ -47,6 +51,34 @@ def before_image(call: Call, admitted: Admitted, limits: Limits, subject: str) -
         yield Withdraw(admitted)
         raise error_messages.capture_not_recordable(subject, why)
     return image
+
+
+def predicted_image(
+    call: Call, captured: bytes, input_bytes: int, admitted: Admitted, limits: Limits
+) -> Generator[Effect, Any, bytes | None]:
+    """Return the after-image that the tool's `writes` function predicts, or None if there is no usable prediction."""
+    if call.capture is None or call.capture.predicts is None:
+        return None
+    predicts = dataclasses.replace(call.capture.predicts, injected=call.capture.injected)
+    read: Result = yield ReadImage(predicts, {**call.arguments, "captured": decode_payload(captured)})
+    if not isinstance(read, Raised):
+        image, why = _recordable(read.value, limits)
+        if input_bytes + len(captured) + len(image) > limits.input_bytes_max + limits.captured_bytes_max:
+            why = "it does not fit in one record with the input and the before-image"
+        if not why:
+            return image
+    elif isinstance(read.error, Exception):
+        why = f"its function raised {type(read.error).__name__}"
+    else:
+        yield Withdraw(admitted)
+        raise read.error
+    log.warning(
+        "the value that %s will write was not predicted, because %s. If the call is interrupted, its undo may need an "
+        "operator.",
+        call.contract.tool_name,
+        why,
+    )
+    return None
 
 
 def with_after_image(outcome: StepEvent, call: Call, limits: Limits) -> Generator[Effect, Any, StepEvent]:

@@ -27,7 +27,7 @@ from typing import Any
 
 from amends.producers.flows.approval import await_approval, check_accepted, is_taken
 from amends.producers.flows.call_identity import identify_call
-from amends.producers.flows.capture import before_image, with_after_image
+from amends.producers.flows.capture import before_image, predicted_image, with_after_image
 from amends.producers.flows.fencing import await_processor, check_other_writers, fenced, may_collide
 from amends.producers.flows.intent import (
     ScopeConfig,
@@ -72,6 +72,7 @@ from amends.producers.model.outcome import (
     build_outcome,
     not_executed,
     undo_arguments_known_before,
+    with_conditions,
 )
 from amends.schemas._record import replace
 from amends.schemas.facts import FENCE, LATE, ApprovalTerms, StepEvent, StepStatus
@@ -140,9 +141,13 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
     if captured is None and call.capture is not None:
         captured = yield from before_image(call, admission, config.limits, subject)
     if captured is not None:
+        written = yield from predicted_image(call, captured, len(payload), admission, config.limits)
         asked = yield ReadClock()  # a slow capture must not count against the half lease
         undo_arguments = undo_arguments_known_before(call, captured)
-        started = replace(started, captured=captured, undo_arguments=undo_arguments, timestamp_ms=asked.wall_ms)
+        started = replace(
+            started, captured=captured, written=written, undo_arguments=undo_arguments, timestamp_ms=asked.wall_ms
+        )
+    started = with_conditions(started, call)
     cleared = yield from _write_intent(started, asked, admit, admission, config, subject)
     if not isinstance(cleared, int):
         return _result_without_call(cleared, call, subject, config, status)
@@ -287,7 +292,7 @@ def _write_outcome(
             # The task is being cancelled or the process is exiting. Any further wait could be interrupted again.
             yield QueueEvent(outcome)
             return
-        if call.capture is not None:
+        if call.capture is not None and started.written is None:
             outcome = yield from with_after_image(outcome, call, config.limits)
         write: Write = yield WriteEvent(outcome)
         for smaller in OUTCOME_REDUCERS:

@@ -15,12 +15,13 @@ from typing import Any, Protocol
 from amends.producers.model.effects import Result, Returned
 from amends.schemas._record import Record, replace
 from amends.schemas.contract import Contract
-from amends.schemas.facts import ACCEPTED, NOT_AWAITED, UNDO_UNRESOLVED, Failure, StepEvent, StepStatus
+from amends.schemas.facts import ACCEPTED, NOT_AWAITED, UNDO_UNRESOLVED, Failure, Origin, StepEvent, StepStatus
 from amends.schemas.payload.codec import RESULT_BYTES_MAX, Bounded, decode_payload, encode_bounded, encode_payload
 from amends.schemas.payload.encrypted import encrypted_among
 from amends.schemas.rules.data_flow import RULES, ids_made
 from amends.schemas.rules.truncation import text_of, whole_ids, without_output
 from amends.tools.arguments.amounts import recorded_amount
+from amends.tools.arguments.call_conditions import destroys_data, find_origin
 from amends.tools.arguments.error_results import reported_error
 from amends.tools.arguments.expressions import (
     MISSING,
@@ -32,12 +33,14 @@ from amends.tools.arguments.expressions import (
     resolve,
     written_by_call,
 )
+from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.arguments.secrets import redact_secrets
 from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition.handlers import Handler
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 MESSAGE_CHARACTERS_MAX = 2_000
+_OWN = Origin.OWN
 _PLAIN_TYPES = frozenset({dict, list, str, int, float, bool, type(None)})
 
 
@@ -61,6 +64,7 @@ class Reported(Record):
     value: Any
     external_resource_ids: Mapping[str, str]
     written: Any = MISSING
+    origin: Origin = Origin.OWN  # any other value overrides the contract's `existed_when`
 
 
 class Resolver(Protocol):
@@ -169,7 +173,8 @@ def build_outcome(started: StepEvent, call: Call, result: Result, limits: Limits
     except Exception as error:  # the call took effect, and an unencodable result must not hide that
         why = failure(error, call.secrets)
         noted = {"output_unrecorded": f"{why.type}: {why.message}"}
-        return _follow_up(started, StepStatus.SUCCEEDED, wall_ms, attributes=noted)
+        origin = Origin.UNCLEAR if call.contract.existed_when else _OWN
+        return _follow_up(started, StepStatus.SUCCEEDED, wall_ms, attributes=noted, origin=origin)
 
 
 def not_executed(started: StepEvent, reason: str, wall_ms: int) -> StepEvent:
@@ -204,6 +209,8 @@ def _follow_up(
     attributes: Mapping[str, str] | None = None,
     makes: tuple[str, ...] | None = None,
     written: bytes | None = None,
+    origin: Origin = _OWN,
+    generated_id: str = "",
 ) -> StepEvent:
     """Build a later event of the same attempt."""
     return StepEvent(
@@ -230,7 +237,19 @@ def _follow_up(
         data_flow=0 if makes is None else RULES,
         makes=makes or (),
         written=written,
+        origin=origin,
+        generated_id=generated_id,
     )
+
+
+def with_conditions(started: StepEvent, call: Call) -> StepEvent:
+    """Return a STARTED event with what the contract's conditions say about the input and the before-image."""
+    contract = call.contract
+    if not contract.destroys_data and not contract.existed_when:
+        return started
+    captured = None if started.captured is None else decode_payload(started.captured)
+    destroys = destroys_data(contract, call.arguments, captured)
+    return replace(started, destroys=destroys, origin=find_origin(contract, call.arguments, captured))
 
 
 def undo_arguments_known_before(call: Call, captured: bytes | None) -> bytes | None:
@@ -276,8 +295,9 @@ def redacted(message: str, secrets: Collection[str]) -> str:
 
 
 def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, limits: Limits, wall_ms: int) -> StepEvent:
-    value, ids, written = result.value, None, MISSING
+    value, ids, written, origin = result.value, None, MISSING, _OWN
     if type(value) is Reported:
+        origin = value.origin
         value, ids, written = value.value, whole_ids(value.external_resource_ids, MESSAGE_CHARACTERS_MAX), value.written
     elif (failed := reported_error(value)) is not None:
         refusal = isinstance(value, BaseException) and refused(call.contract, value)
@@ -293,11 +313,15 @@ def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, lim
     taken = result.accepted
     if taken is None and is_accepted(call.contract, call.arguments, value):
         taken = ""
-    undo, attributes = None, None
+    if call.contract.existed_when and origin is _OWN:
+        captured = None if started.captured is None else decode_payload(started.captured)
+        origin = find_origin(call.contract, call.arguments, captured, value)
+    undo, attributes, generated_id = None, None, ""
     if call.contract.undo is not None:
         found = call.resolved(value, ids, started.captured)
         if isinstance(found, Resolved):
             undo = found.data
+            generated_id = find_generated_id(call.contract, found.arguments, call.arguments, value, ids)
             if call.to_encrypt:  # an earlier attempt of the step may have had different secrets
                 attributes = encrypted_among(started.attributes)
         else:  # the call still succeeded; undoing it opens an incident with this reason
@@ -320,6 +344,8 @@ def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, lim
         attributes=attributes,
         makes=ids_made(value, ids),
         written=_written(started, call, value, written, limits) if accepted_error is None else None,
+        origin=origin,
+        generated_id=generated_id,
     )
 
 

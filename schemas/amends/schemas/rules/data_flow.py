@@ -60,6 +60,7 @@ _NAME = re.compile(
     r"(?=.+[-_/@:.#~+].*\w)\w[-\w/@:.#~+]*\w/?"  # no repeated group: `\w` includes `_`, so it would backtrack badly
     r"|(?:[#@]|(?:~|\.{0,2})/|[A-Za-z]:\\|\w+://)\W*\w\S*"
 )
+_ID_NAME = re.compile(r"(?:^|[._])(?i:id|uuid|pk|key|ref|reference|number|no|sid|arn|ts)s?$|[a-z](?:Id|ID|Number)s?$")
 _WORD = re.compile(r"[\w-]{3,}")
 _DIGIT = re.compile(r"\d")
 _SPACE = re.compile(r"\s")
@@ -83,6 +84,12 @@ def is_id(text: str) -> bool:
     if _SPACE.search(text) is not None or _NO_ID.fullmatch(text) is not None:
         return False
     return _ID.fullmatch(text) is not None or _NAME.fullmatch(text) is not None
+
+
+@lru_cache(maxsize=1_024)
+def is_id_name(name: str) -> bool:
+    """Return whether the name of a parameter or field, or a dotted path, says that its value is an id."""
+    return _ID_NAME.search(name) is not None
 
 
 def id_digest(text: str) -> str:

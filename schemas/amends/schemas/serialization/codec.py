@@ -51,10 +51,10 @@ ON_TOPICS: tuple[type[Record], ...] = tuple(record for record in RECORDS if reco
 """The records that are topic values. A contract is only a field of other records and never has registry framing."""
 
 FINGERPRINTS: Mapping[type[Record], str] = {
-    StepEvent: "65d7ba6d3174e664",
+    StepEvent: "13148887a8ae8b99",
     WorkflowEvent: "7e3723cdd28d4bd7",
     UndoEvent: "e684203d11d1e87b",
-    Resolution: "c473bcc4714e7cd4",
+    Resolution: "89611c01f7284c91",
     Timeout: "805b4a93e5c364e2",
     Carry: "66b9f7f83b50eaf4",
     UndoCommand: "2b41ad4ce657a85a",
@@ -63,7 +63,7 @@ FINGERPRINTS: Mapping[type[Record], str] = {
     WorkflowEcho: "b5f4f3cfca63075a",
     Incident: "4a1fe017cb5d8666",
     DeadLetter: "8797431fa218c131",
-    Contract: "6e9b1ad1d9609f53",
+    Contract: "6bae4714a0dbfe52",
 }
 """The fingerprints of the current schemas, which a test checks. With them, current records need no fastavro."""
 

@@ -82,7 +82,10 @@ LEFT_OUT = frozenset({
 })  # fmt: skip
 """The (record, field) pairs that the older release works without."""
 
-SAFEGUARDS = frozenset({("Contract", "destroys_data"), ("Contract", "existed_when"), ("UndoTerms", "deletes_data")})
+SAFEGUARDS = frozenset({
+    ("Contract", "destroys_data"), ("Contract", "existed_when"),
+    ("UndoTerms", "deletes_data"), ("UndoTerms", "function"),
+})  # fmt: skip
 """The declared fields that are dropped all the same. Ready-made contracts set them, and must work during an upgrade."""
 
 NEW_WORDS: Mapping[str, frozenset[Enum]] = {"0.1.0": frozenset({TimeoutKind.WINDOW})}

@@ -330,13 +330,16 @@ def is_accepted(contract: Contract, input: object, output: object) -> bool:
     if not contract.accepted_when:
         return False
     root = {"input": decoded_form(input), "output": decoded_form(output)}
+    return evaluate_condition(contract.accepted_when, root) is not False
+
+
+def evaluate_condition(text: str, root: Mapping[str, Any]) -> bool | None:
+    """Return whether a condition holds, or None if it fails on this data or reads a value that was not recorded."""
     try:
-        matched = compile_expression(contract.accepted_when).search(root)
+        matched = compile_expression(text).search(root)
     except SEARCH_ERRORS:
-        return True
-    if any(_is_hidden(root, path) for path in paths_read(contract.accepted_when)):
-        return True
-    return is_true(matched)
+        return None
+    return None if any(_is_hidden(root, path) for path in paths_read(text)) else is_true(matched)
 
 
 def is_true(found: object) -> bool:

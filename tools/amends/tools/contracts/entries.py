@@ -178,6 +178,9 @@ def declaration_of(entry: Entry) -> Declaration:
             raise ContractError(f"{entry.location(key, min(given))}: {key} takes no options. Remove {min(given)!r}.")
         if key in _UNDOS:
             given = {option: rest.pop(option) for option in _OF_UNDO if option in rest} | given
+        if isinstance(writes := given.get("writes"), Mapping):
+            where = entry.location(key, "writes")
+            given["writes"] = _import_handler(where, require_mapping(f"{where}: writes", writes, (PYTHON,)).get(PYTHON))
         function = _import_handler(entry.location(key, PYTHON), spec[key][PYTHON])
         add_named_handler(declared, key, function, given, entry.location(key))
     declaration = Declaration(declared, replace(entry, spec=rest) if rest else None)

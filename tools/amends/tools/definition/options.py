@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Literal, TypedDict, cast, get_args
 
 from amends.schemas._record import Record
@@ -25,6 +25,7 @@ from amends.schemas.contract import (
 )
 from amends.schemas.policy import SECONDED, Around
 from amends.tools.answers import Accepted
+from amends.tools.arguments.call_conditions import ALWAYS, NEVER
 from amends.tools.definition.amount_options import amount_attributes
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.definition.handlers import Exceptions
@@ -41,6 +42,10 @@ _NAME = re.compile(r"[^\s\x00-\x1f]{1,200}")
 _LANE = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]{0,99}")
 ATTEMPTS_MAX = 1_000
 APPROVAL_MS = 24 * 60 * 60 * 1000
+_MISPLACED = {  # the nearest name would have the opposite meaning
+    "deletes_data": "set it on the undo. For a call that deletes data, set `destroys_data` on the tool.",
+    "destroys_data": "set it on the tool. For an undo that deletes data, set `deletes_data` on the undo.",
+}
 
 
 class ToolOptions(TypedDict, total=False):
@@ -96,6 +101,14 @@ class ToolOptions(TypedDict, total=False):
     amount_unit: Literal["major", "minor"] | int
     """The unit of `amount`: "major" (12.50), "minor" (1250 cents or 1250 yen, as in ISO 4217), or a fixed number of
     decimal places. Default: "major"."""
+    existed_when: str
+    """A JMESPath condition over `input`, `captured` and `output` that means the call found its effect already there, as
+    a get-or-create does. Such a call has nothing to undo. If an earlier try of the call may have made the effect, or
+    the condition cannot be evaluated, an operator decides."""
+    destroys_data: bool | str
+    """Whether the call deletes or overwrites data of which the service keeps no copy, or a JMESPath condition over
+    `input` and `captured` for that. Undos with `deletes_data` wait until such a call is undone. By default, they wait
+    for later calls that are irreversible or unclassified, or whose undo restores a before-image."""
     checks: Mapping[str, Any]
     """What a workflow's pre-flight gate checks for this tool: "reachable", "credentials", "undo_credentials", "quota",
     "limits", "resources", "lane", and functions under names of your own. Without a gate, nothing is checked."""
@@ -132,6 +145,9 @@ class UndoOptions(TypedDict, total=False):
     """The longest delay between attempts. Default: 60s."""
     retry_within: Duration
     """How long after the first failed attempt retries may start, whatever `attempts` allows. Default: no limit."""
+    deletes_data: bool
+    """Whether the undo deletes or overwrites data that the call stored. If another call of the workflow has destroyed
+    data and is not undone, this may be the last copy, so an operator decides. Default: False."""
     commutes: bool
     """Whether the undo gives the same result in any order with other writers' changes. Default: False."""
     agent_tool: str
@@ -174,9 +190,10 @@ class ProbeOptions(TypedDict, total=False):
 class CaptureOptions(TypedDict, total=False):
     """Options of `.capture`."""
 
-    writes: str
-    """A JMESPath expression over `input`, `captured` and `output` that gives the value after the call. By default, the
-    capture runs again after the call to read it."""
+    writes: str | Callable[..., Any]
+    """The value after the call: a JMESPath expression over `input`, `captured` and `output`, or a function that
+    predicts it before the call, for example with a dry run. The function can take the call's arguments and `captured`,
+    and must have no side effects. By default, or if it raises, the capture runs again after the call."""
 
 
 class DataShape(Record):
@@ -217,6 +234,7 @@ def build_contract(effect: Effect, name: str, shape: Shape | DataShape, given: T
     )
     _exceptions(where, "refused_by", given.get("refused_by", ()))
     _plain(where, given, {"version": str, "repeatable": bool, "accepted_when": str, "pivot": bool})
+    _plain(where, given, {"existed_when": str})
     approval_ms = _approval(where, given, effect)
     failed_calls_max: object = given.get("failed_calls_max")
     if failed_calls_max is not None and (type(failed_calls_max) is not int or failed_calls_max < 0):
@@ -237,6 +255,8 @@ def build_contract(effect: Effect, name: str, shape: Shape | DataShape, given: T
         pivot=given.get("pivot"),
         second_person=_second_person(where, given),
         attributes=amount_attributes(where, given),
+        destroys_data=_destroys_data(where, given, effect),
+        existed_when=given.get("existed_when", ""),
     )
 
 
@@ -250,7 +270,7 @@ def build_undo_terms(tool_name: str, shape: Shape | DataShape, given: UndoOption
     """Validate an undo's options and return them as `UndoTerms`."""
     where = f"{shape.location}: the undo of {tool_name!r}"
     _reject_unknown_options(where, given, UndoOptions)
-    _plain(where, given, {"lane": str, "residue": str, "commutes": bool})
+    _plain(where, given, {"lane": str, "residue": str, "commutes": bool, "deletes_data": bool})
     lane = given.get("lane") or tool_name.partition(".")[0]
     if not is_lane(lane):
         raise ContractError(
@@ -283,7 +303,21 @@ def build_undo_terms(tool_name: str, shape: Shape | DataShape, given: UndoOption
         breaker_failures=_count(where, given, "breaker_failures", 0),
         retry_within_ms=_duration(where, given, "retry_within", None),
         answers_later=given.get("done_within") is not None or Accepted in (shape.returns, *get_args(shape.returns)),
+        deletes_data=given.get("deletes_data", False),
     )
+
+
+def _destroys_data(where: str, given: ToolOptions, effect: Effect) -> str:
+    """Return the option as a JMESPath expression, or "" if it is not given."""
+    value: object = given.get("destroys_data", "")
+    if not isinstance(value, bool | str):
+        raise ContractError(f"{where}: destroys_data={value!r} must be True, False or a JMESPath condition.")
+    if isinstance(value, str) and value.lower() in ("true", "false", "yes", "no"):
+        raise ContractError(f"{where}: destroys_data={value!r} is a string. Write True or False, without quotes.")
+    for option in ("destroys_data", "existed_when"):
+        if effect is Effect.NONE and given.get(option):
+            raise ContractError(f"{where}: {option} does not apply to a tool that changes nothing. Remove it.")
+    return value if isinstance(value, str) else ALWAYS if value else NEVER
 
 
 def _count(where: str, given: Mapping[str, Any], option: str, least: int) -> int | None:
@@ -325,13 +359,15 @@ def parse_restores(tool_name: str, shape: Shape, given: UndoOptions) -> str:
     return str(value)
 
 
-def parse_writes(tool_name: str, shape: Shape, given: CaptureOptions) -> str:
-    """Validate a capture's options and return its `writes` expression, or "" if it has none."""
+def parse_writes(tool_name: str, shape: Shape, given: CaptureOptions) -> str | Callable[..., Any]:
+    """Validate a capture's options and return its `writes` expression or function, or "" if it has none."""
     where = f"{shape.location}: the capture handler of {tool_name!r}"
     _reject_unknown_options(where, given, CaptureOptions)
     value: object = given.get("writes", "")
-    if not isinstance(value, str):
-        raise ContractError(f'{where}: writes={value!r} must be a JMESPath string, such as "input.address".')
+    if not isinstance(value, str) and not callable(value):
+        raise ContractError(
+            f'{where}: writes={value!r} must be a JMESPath string, such as "input.address", or a function.'
+        )
     return value
 
 
@@ -370,6 +406,7 @@ def refuse_unknown(where: str, given: Mapping[str, Any], known: Collection[str])
         if name not in known:
             near = difflib.get_close_matches(name, known, 1)
             hint = f"did you mean {near[0]!r}?" if near else f"the options are {', '.join(known)}."
+            hint = _MISPLACED.get(name, hint)
             raise ContractError(f"{where} has no option {name!r}; {hint}")
 
 

@@ -35,7 +35,8 @@ def find_reads(shape: Shape, contract: Contract, capture: Handler | None) -> Rea
     undo = () if contract.undo is None else contract.undo.arguments.values()
     reads: dict[str, list[Path]] = {}
     amounts = amount_expressions(contract).values()
-    for text in filter(None, (*undo, *amounts, *contract.resources, contract.accepted_when, contract.writes)):
+    conditions = (contract.accepted_when, contract.existed_when, contract.destroys_data)
+    for text in filter(None, (*undo, *amounts, *contract.resources, *conditions, contract.writes)):
         with suppress(JMESPathError):  # an invalid resource expression reads nothing
             for path in paths_read(text):
                 if len(path) > 1 and path[0] == "input":

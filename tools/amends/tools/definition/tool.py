@@ -221,7 +221,7 @@ class Tool:
     def add_undo(self, handler: Handler, terms: UndoTerms, restores: str = PLAIN) -> None:
         self._add(handler, self.undo)
         optional = tuple(sorted(set(terms.arguments) - handler.shape.required))
-        terms = replace(terms, optional_arguments=optional)
+        terms = replace(terms, optional_arguments=optional, function=_import_path(handler.shape.function))
         validation.check_undo(self, handler, terms)
         self.undo, self._undo_terms, self._restores = handler, terms, restores
         if handler.is_interactive:
@@ -434,6 +434,13 @@ class Tool:
         if self.contract.call.idempotency is Idempotency.NEITHER:
             raise CannotResend(f"{self.name} cannot be re-sent: it is not idempotent, so it could take effect twice.")
         return validation.call_with_recorded_input(self, arguments, key, unset)
+
+
+def _import_path(function: object) -> str:
+    """Return "module:name" for a module-level function, or "" for any other callable, whose name may be shared."""
+    if not inspect.isfunction(function) or not function.__qualname__.isidentifier():
+        return ""
+    return f"{function.__module__}:{function.__qualname__}"
 
 
 def _find_unrecorded(

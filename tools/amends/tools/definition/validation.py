@@ -12,6 +12,7 @@ from jmespath.exceptions import JMESPathError
 from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency, UndoTerms, lane_of
 from amends.schemas.payload.codec import SecretDigest
 from amends.tools.arguments.amounts import amount_expressions
+from amends.tools.arguments.call_conditions import ALWAYS, NEVER
 from amends.tools.arguments.conversion import is_vague
 from amends.tools.arguments.expressions import (
     ROOTS,
@@ -31,6 +32,11 @@ from amends.tools.definition.signature import Shape
 from amends.tools.errors import ArgumentsDoNotFit, CannotResend, ContractError
 
 UNDOABLE = (Effect.REVERSIBLE, Effect.COMPENSABLE)
+CONDITIONS = {
+    "existed_when": (("input", "captured", "output"), "output.created == `false`"),
+    "destroys_data": (("input", "captured"), "captured.exists"),
+}
+"""The conditions on a call that can read its before-image: what each may read, and an example."""
 
 
 class ToolDeclaration(Protocol):
@@ -150,10 +156,24 @@ def check_capture(tool: ToolDeclaration, handler: Handler, writes: str) -> None:
     check_before_call(tool, handler)
     if writes:
         _check_expression(tool, handler, "writes", writes)
+    if (predicts := handler.predicts) is None:
+        return
+    check_takes_handlers(tool, predicts)
+    check_before_call(tool, predicts, ("captured",))
+    if predicts.asynchronous > handler.asynchronous:
+        raise ContractError(
+            f"{predicts.location}: the capture of {tool.name} is synchronous, so its `writes` function cannot be "
+            "awaited. Make both plain functions, or both coroutine functions."
+        )
+    if "captured" in tool.shape.recorded:
+        raise ContractError(
+            f"{predicts.location}: a `writes` function receives the before-image as `captured`, which is also an "
+            f"argument of {tool.name}. Rename that argument, or give `writes` as a JMESPath expression."
+        )
 
 
-def check_before_call(tool: ToolDeclaration, handler: Handler) -> None:
-    """Check a capture or preflight. Both run in the agent before the step exists, so they get only the input."""
+def check_before_call(tool: ToolDeclaration, handler: Handler, supplied: tuple[str, ...] = ()) -> None:
+    """Check a capture or preflight. Both run before the step exists, so they get only the input and `supplied`."""
     shape, known, role = handler.shape, tool.shape.recorded, handler.role
     if handler.needs_step or handler.takes_key:
         raise ContractError(
@@ -173,11 +193,13 @@ def check_before_call(tool: ToolDeclaration, handler: Handler) -> None:
                 f"{handler.location}: {name!r} is a secret, so a {role} would receive only its digest. Read the secret "
                 f"from your own configuration inside the {role}."
             )
-        if name in shape.required and name not in known:
+        if name in shape.required and name not in known and name not in supplied:
             raise ContractError(f"{handler.location}: {tool.name} has no argument {name!r}{_nearest(name, known)}.")
 
 
-def _check_call_expression(tool: ToolDeclaration, option: str, text: str, example: str) -> None:
+def _check_call_expression(
+    tool: ToolDeclaration, option: str, text: str, example: str, roots: tuple[str, ...] = ("input", "output")
+) -> None:
     where = f"{tool.location}: {option} = {text!r}"
     try:
         paths = paths_read(text)
@@ -186,9 +208,13 @@ def _check_call_expression(tool: ToolDeclaration, option: str, text: str, exampl
     wrong = find_function_error(text)
     if wrong is not None:
         raise ContractError(f"{where}: {wrong}.")
+    if option in CONDITIONS and not paths and text not in (ALWAYS, NEVER):
+        raise ContractError(f'{where} is a constant. Write a condition, such as "{example}".')
     for path in paths:
-        if not path or path[0] not in ("input", "output"):
-            raise ContractError(f'{where} must start from input or output, such as "{example}".')
+        if not path or path[0] not in roots:
+            raise ContractError(f'{where} must start from {" or ".join(roots)}, such as "{example}".')
+        if path[0] == "captured" and tool.capture is None:
+            raise ContractError(f"{where} reads `captured`, but {tool.name} captures nothing. Add a `.capture`.")
         if path[0] == "input":
             _check_input(tool, where, path[1:])
 
@@ -230,6 +256,9 @@ def check_whole(tool: ToolDeclaration, contract: Contract) -> None:
     undo, verify = contract.undo, tool.verify
     if contract.accepted_when:
         _check_call_expression(tool, "accepted_when", contract.accepted_when, "output.status == 'pending'")
+    for option, (roots, example) in CONDITIONS.items():
+        if text := getattr(contract, option):
+            _check_call_expression(tool, option, text, example, roots)
     for option, text in amount_expressions(contract).items():
         _check_call_expression(tool, option, text, f"input.{option}")
     if tool.probe is not None and not is_lane(lane_of(contract)):
@@ -261,7 +290,7 @@ def check_whole(tool: ToolDeclaration, contract: Contract) -> None:
         )
     if compares and tool.capture is not None:
         _check_runs_in_compensator(tool, tool.capture)
-    if tool.capture is not None and contract.writes and not compares:
+    if tool.capture is not None and (contract.writes or tool.capture.predicts) and not compares:
         raise ContractError(
             f"{tool.capture.location}: `writes` is used only by an undo that compares before it restores. "
             f'Set restores="compare" on the undo of {tool.name}, or remove `writes`.'
@@ -299,7 +328,8 @@ def problems(tool: ToolDeclaration) -> list[str]:
     if tool.effect is Effect.IRREVERSIBLE:
         found.append(f"{tool.name} cannot be undone: an operator must decide if its workflow is rolled back")
     if contract.undo is not None:
-        found.extend(_crash_warnings(tool.name, contract, contract.undo))
+        predicts = tool.capture is not None and tool.capture.predicts is not None
+        found.extend(_crash_warnings(tool.name, contract, contract.undo, predicts))
         resends = contract.call.idempotency is not Idempotency.NEITHER and contract.restores != COMPARE
         if resends and contract.probe is None and (injected := sorted(tool.not_recorded)):
             found.append(
@@ -311,13 +341,13 @@ def problems(tool: ToolDeclaration) -> list[str]:
     return found
 
 
-def _crash_warnings(name: str, contract: Contract, undo: UndoTerms) -> Iterator[str]:
+def _crash_warnings(name: str, contract: Contract, undo: UndoTerms, predicts: bool) -> Iterator[str]:
     """Yield the cases in which a crash leaves an outcome that cannot be resolved automatically."""
     compares = contract.restores == COMPARE
     if contract.verify is None and not compares and undo.idempotency is Idempotency.NEITHER:
         yield f"the undo of {name} takes no key and has no verify: a crash inside it needs an operator"
     if compares:
-        if not contract.writes or needs_outcome_for(contract.writes):
+        if not predicts and (not contract.writes or needs_outcome_for(contract.writes)):
             yield (
                 f"the capture handler of {name} does not say what the call writes: "
                 "a crash inside the call, after its effect, "

@@ -2,8 +2,8 @@
 
 The options and their rules are those of the decorators (`definition/options.py`). Each option that is given overrides
 the existing value, and the others are kept. A handler given as a request replaces the existing handler entirely.
-Replacing an undo also drops its verify and its comparison, which belonged to the old undo, but keeps its `agent_tool`.
-`null` removes a handler.
+Replacing an undo also drops its verify and its comparison, which belonged to the old undo, but keeps its `agent_tool`
+and `deletes_data`. `null` removes a handler.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from amends.tools.definition.options import (
     is_lane,
 )
 from amends.tools.definition.signature import Shape
-from amends.tools.definition.validation import UNDOABLE
+from amends.tools.definition.validation import CONDITIONS, UNDOABLE
 from amends.tools.errors import ContractError
 from amends.tools.overrides.mcp_options import split_mcp_options, with_mcp_options
 from amends.tools.overrides.request_spec import (
@@ -242,14 +242,16 @@ def _with_undo(where: str, contract: Contract, described: Mapping[str, Any]) -> 
 
 
 def _with_overlap_options(where: str, before: UndoTerms | None, request: RequestSpec, options: Any) -> Any:
-    """Keep the replaced undo's `agent_tool` and require its `covers`. Losing either could undo a step twice."""
+    """Keep the replaced undo's `agent_tool` and `deletes_data`, and require its `covers`. Losing any could do harm."""
     if before is not None and before.covers and "covers" not in options:
         raise ContractError(
             f"{where} replaces an undo that covers {', '.join(before.covers)}: set `covers` explicitly, even if to []."
         )
     if options.get("covers") and len(set(request.places) - {KEY_PLACEHOLDER}) > 1:
         raise ContractError(f"{where}.covers needs a request that reads only one id, by which other calls are matched.")
-    return options if before is None else {"agent_tool": before.agent_tool, **options}
+    if before is None:
+        return options
+    return {"agent_tool": before.agent_tool, "deletes_data": before.deletes_data, **options}
 
 
 def _undo_terms(where: str, name: str, options: Any, *, sends_key: bool) -> UndoTerms:
@@ -287,7 +289,8 @@ def _with_verify(where: str, contract: Contract, described: Mapping[str, Any]) -
         raise ContractError(
             f"{where} checks whether an undo took effect, but the tool has no undo. Add `undo`, or use `probe`."
         )
-    return replace(contract, verify=VerifyTerms(**_requested(where, Role.VERIFY, spec, contract)[1]))
+    request, fields = _requested(where, Role.VERIFY, spec, contract)
+    return replace(contract, verify=VerifyTerms(**fields, guards="in_use_when" in request.cases))
 
 
 # --- the whole ------------------------------------------------------------------------------------------------------
@@ -312,6 +315,11 @@ def _check_whole(where: str, contract: Contract, spec: Mapping[str, Any], shape:
     if spec.get("accepted_when"):
         text = checked_expression(f"{where}.accepted_when", spec["accepted_when"], ("input", "output"))
         _check_reads(f"{where}.accepted_when", text, contract, shape)
+    for option, (roots, _) in CONDITIONS.items():
+        if isinstance(spec.get(option), str):
+            _check_reads(
+                f"{where}.{option}", checked_expression(f"{where}.{option}", spec[option], roots), contract, shape
+            )
     for option, text in amount_expressions(contract).items():
         if option in spec:
             checked_expression(f"{where}.{option}", text, ("input", "output"))
@@ -320,6 +328,11 @@ def _check_whole(where: str, contract: Contract, spec: Mapping[str, Any], shape:
     for role, request in requests.items():
         for text in request.expressions if role in spec else ():
             _check_reads(f"{where}.{role}", text, contract, shape)
+    if shape is not None and contract.restores != COMPARE and Role.PROBE in requests and requests[Role.PROBE].written:
+        raise ContractError(
+            f"{where}.probe.written is used only by an undo that compares before it restores. Remove it, or give the "
+            "tool a `capture` and a `restore`."
+        )
     # A lookup by a key that was never sent finds nothing. A probe would then report a call as absent, and a verify
     # would cause a second undo.
     by_key = {role for role, request in requests.items() if KEY_PLACEHOLDER in request.places}

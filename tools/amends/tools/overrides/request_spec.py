@@ -42,9 +42,11 @@ MEANINGS = {
         "refused_for_good_when",
         "key_refused_when",
     ),
-    Role.PROBE: ("present_when", "absent_when"),
-    Role.VERIFY: ("undone_when", "still_there_when"),
+    Role.PROBE: ("present_when", "absent_when", "unclear_when"),
+    Role.VERIFY: ("undone_when", "still_there_when", "in_use_when"),
 }
+REFINES = {"unclear_when": "present_when", "in_use_when": "still_there_when"}
+"""The meanings that are a special case of another. A response that matches both has the special meaning."""
 
 CALLER_REJECTED = frozenset({401, 403, 407, 429})
 """Statuses that reject the caller. The request had no effect, and they say nothing about the resource."""
@@ -102,17 +104,19 @@ class RequestSpec(Record):
     places: tuple[str, ...]  # the distinct placeholders, except `base`
     cases: Mapping[str, tuple[ResponseCase, ...]]  # by meaning
     output: str = ""  # for a probe: a JMESPath expression over `body` that gives the call's result
+    written: str = ""  # for a probe: a JMESPath expression over `body` that gives the value that the call wrote
 
     @property
     def expressions(self) -> tuple[str, ...]:
         """All the JMESPath expressions that the request evaluates on a step or a response."""
         conditions = (case.condition for cases in self.cases.values() for case in cases)
-        return tuple(text for text in (*self.places, *conditions, self.output) if text not in ("", KEY_PLACEHOLDER))
+        texts = (*self.places, *conditions, self.output, self.written)
+        return tuple(text for text in texts if text not in ("", KEY_PLACEHOLDER))
 
 
 def spec_keys(role: Role) -> tuple[str, ...]:
     """Return the keys that a specification for this role may have."""
-    return (HTTP, MCP, *MEANINGS[role], *(("output",) if role is Role.PROBE else ()))
+    return (HTTP, MCP, *MEANINGS[role], *(("output", "written") if role is Role.PROBE else ()))
 
 
 def parse_request_spec(where: str, role: Role, given: object) -> RequestSpec:
@@ -126,11 +130,19 @@ def parse_request_spec(where: str, role: Role, given: object) -> RequestSpec:
     placeholders = tuple(dict.fromkeys(_places(f"{where}.{kind}", filled)))
     cases = {name: parse_cases(f"{where}.{name}", kind, name, spec[name]) for name in MEANINGS[role] if name in spec}
     if role is not Role.UNDO and not cases:
-        raise ContractError(f"{where} does not say what a response means: add {' and '.join(MEANINGS[role])}.")
+        raise ContractError(f"{where} does not say what a response means: add {' and '.join(MEANINGS[role][:2])}.")
+    if "in_use_when" in cases and (lacking := [name for name in MEANINGS[role] if name not in cases]):
+        raise ContractError(
+            f"{where}.in_use_when is checked before the undo, which runs only if the effect is still there and unused. "
+            f"Add {' and '.join(lacking)}."
+        )
     if "key_refused_when" in cases and KEY_PLACEHOLDER not in placeholders:
         raise ContractError(f"{where}.key_refused_when has no effect, because the request does not send {{key}}.")
-    output = checked_expression(f"{where}.output", spec["output"], (BODY,)) if "output" in spec else ""
-    return RequestSpec(kind, filled, placeholders, cases, output)
+    output, written = (
+        checked_expression(f"{where}.{name}", spec[name], (BODY,)) if name in spec else ""
+        for name in ("output", "written")
+    )
+    return RequestSpec(kind, filled, placeholders, cases, output, written)
 
 
 def require_mapping(where: str, given: object, known: Collection[str] | None = None) -> dict[str, Any]:

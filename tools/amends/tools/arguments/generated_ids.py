@@ -1,0 +1,54 @@
+"""Find the ids in an undo's target that the service generated, as opposed to those that the caller named.
+
+Two calls that return the same generated id made one thing, which must be undone once. Two calls that name the same
+account made two changes to it, which must both be undone. So a value counts only if it comes from the output and
+appears nowhere in the input. It must also be the undo's only argument, look like an id, or have the name of one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from amends.schemas.contract import COMPARE, Contract, Idempotency
+from amends.schemas.rules.data_flow import id_digest, is_id, is_id_name
+from amends.tools.arguments.expressions import needs_outcome, needs_outcome_for
+from amends.tools.arguments.live_objects import leaves
+
+
+def find_generated_id(
+    contract: Contract, arguments: Mapping[str, Any], input: object, output: object, ids: Mapping[str, str] | None
+) -> str:
+    """Return a digest of the generated ids that a call's undo acts on, or "" if it has none.
+
+    Args:
+        arguments: The undo's resolved arguments.
+        input: The call's arguments, in decoded form.
+        ids: The call's external resource ids.
+    """
+    undo = contract.undo
+    if undo is None or contract.restores == COMPARE:
+        return ""
+    if undo.arguments:
+        found = [str(value) for value in _ids_among(arguments, undo.arguments)]
+    elif contract.captures or undo.idempotency is Idempotency.NATURAL or not needs_outcome(contract):
+        return ""
+    else:  # the undo takes the whole step, so its target can only be presumed
+        own = output.get("id") if isinstance(output, dict) else output
+        found = [str(value) for value in (own, *(ids or {}).values()) if type(value) in (str, int)]
+    if not found:
+        return ""
+    named = {str(leaf).casefold() for leaf in leaves(input)}
+    generated = [value for value in found if value.casefold() not in named]
+    return id_digest("\n".join(generated)) if generated else ""
+
+
+def _ids_among(arguments: Mapping[str, Any], expressions: Mapping[str, str]) -> Iterator[object]:
+    for name, value in arguments.items():
+        text = expressions[name]
+        if not needs_outcome_for(text):
+            continue
+        is_named = len(arguments) == 1 or is_id_name(name) or is_id_name(text) or "external_resource_ids" in text
+        for leaf in value if type(value) is list else leaves(list(value.values())) if type(value) is dict else (value,):
+            if (isinstance(leaf, str) and is_id(leaf)) or (is_named and leaf is not None and type(leaf) is not bool):
+                yield leaf
