@@ -7,12 +7,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
+from amends.schemas.rules.retries import RETRY_AFTER_MAX_MS, doubled_ms
 from amends.schemas.text import escape_line
 
 PAUSE_MS, PAUSE_CAP_MS = 1_000, 60_000
 """The pause after a failure, and its cap. The pause doubles with each consecutive failure."""
-RETRY_AFTER_MAX_MS = 3_600_000
-"""The longest Retry-After that is honoured."""
 REFUSED_AGAIN_MS = 600_000
 
 _OF_THE_PAGE = frozenset({400, 409, 413, 422})
@@ -71,6 +70,6 @@ def next_sink_backoff(pace: SinkBackoff, answer: DeliveryResult, now_ms: int, ga
     wait_ms = max(gap_ms, min(answer.retry_after_ms, RETRY_AFTER_MAX_MS))
     if answer.verdict is not DeliveryVerdict.FAILED:
         return SinkBackoff(now_ms + wait_ms)
-    pause_ms = min(PAUSE_CAP_MS, PAUSE_MS << min(pace.failures, 30))
+    pause_ms = doubled_ms(PAUSE_MS, pace.failures, PAUSE_CAP_MS)
     since_ms = pace.failing_since_ms if pace.failures else now_ms
     return SinkBackoff(now_ms + max(wait_ms, pause_ms), pace.failures + 1, since_ms, answer.message)

@@ -13,6 +13,7 @@ from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.contract import CallTerms, UndoTerms
 from amends.schemas.facts import ACCEPTED, Party, StepEvent, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN
+from amends.schemas.rules.retries import doubled_ms
 
 
 def wait_for_agent(placed: Sequence[LedgerEntry]) -> str:
@@ -81,7 +82,7 @@ def _wait_for_undo(own: Sequence[LedgerEntry], terms: UndoTerms) -> str:
         until = _utc(accepted[0] + terms.accepted_ms)
         return f"waiting for the service to complete the undo that it accepted, until {until}"
     spent = sum(event.status in (UndoStatus.FAILED, UndoStatus.UNKNOWN) for _, event in events)
-    backoff_ms = min(terms.backoff_cap_ms, terms.backoff_ms << min(max(spent - 1, 0), 30))
+    backoff_ms = doubled_ms(terms.backoff_ms, max(spent - 1, 0), terms.backoff_cap_ms)
     return f"waiting for {compensator} to try its undo again, not before {_utc(at_ms + backoff_ms)}"
 
 

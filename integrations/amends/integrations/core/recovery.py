@@ -14,6 +14,7 @@ from amends.integrations.core.adapter import Answer, ToolCall, Verdict
 from amends.integrations.core.ending import CallRecord, in_brackets
 from amends.integrations.core.invocation import NO_RESULT, Invocation, is_already_done
 from amends.schemas.contract import Effect
+from amends.schemas.rules.retries import doubled_ms
 from amends.tools.errors import AlreadyDone, AlreadyRunning, AmendsError, NotApproved, OutcomeUnknown
 
 _DELAY_MAX_MS = 30_000
@@ -60,7 +61,7 @@ def recovery_flow(first: Invocation, retries: int, delay_ms: int, alternatives: 
             yield Resolve()
             if any(each.took_effect is None for each in failures):
                 break
-        last = yield Retry(min(delay_ms * 2 ** (tries - 1), _DELAY_MAX_MS))
+        last = yield Retry(doubled_ms(delay_ms, tries - 1, _DELAY_MAX_MS))
         failures, tries = [*failures, *find_failures(last)], tries + 1
     if not find_failures(last):
         return last

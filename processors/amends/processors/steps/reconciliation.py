@@ -42,6 +42,7 @@ from amends.processors.model.step_queries import (
 from amends.processors.model.undo_window import warned_at_ms
 from amends.schemas.contract import COMPARE, NO_RESEND, Contract, Effect, Idempotency
 from amends.schemas.facts import Party, StepEvent, StepStatus
+from amends.schemas.rules.retries import doubled_ms
 
 RESENDS_MAX = 3
 """How many unanswered re-sends are made before the next stage."""
@@ -156,5 +157,4 @@ def _probe_again_ms(step: Step, contract: Contract) -> int:
     spent = step.probes - step.probes_before
     if spent == 0 or contract.probe is None:
         return 0
-    wait_ms = min(contract.probe.backoff_cap_ms, contract.probe.backoff_ms * 2 ** min(spent - 1, 30))
-    return step.probed_at_ms + int(wait_ms)
+    return step.probed_at_ms + doubled_ms(contract.probe.backoff_ms, spent - 1, contract.probe.backoff_cap_ms)

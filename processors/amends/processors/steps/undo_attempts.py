@@ -70,7 +70,7 @@ from amends.schemas.facts import (
     UndoEvent,
     UndoStatus,
 )
-from amends.schemas.rules.retries import NO_EFFECT, requested_delay_ms
+from amends.schemas.rules.retries import NO_EFFECT, doubled_ms, requested_delay_ms
 
 UNDO_FAILED = "undo_failed"
 ABANDONED_KINDS = (UNDO_FAILED, "changed_since")
@@ -527,7 +527,7 @@ def retry_backoff_ms(contract: Contract | None, spent: int) -> int:
     """
     if contract is None or contract.undo is None:
         return 0
-    return int(min(contract.undo.backoff_cap_ms, contract.undo.backoff_ms * 2 ** min(spent - 1, 30)))
+    return doubled_ms(contract.undo.backoff_ms, spent - 1, contract.undo.backoff_cap_ms)
 
 
 def _error_text(event: UndoEvent) -> str:

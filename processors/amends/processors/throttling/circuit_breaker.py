@@ -26,6 +26,7 @@ from amends.processors.model.config import BreakerConfig
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.keys import incident_id
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN, BREAKER_WAITING
+from amends.schemas.rules.retries import doubled_ms
 from amends.schemas.text import escape_line
 
 
@@ -79,7 +80,7 @@ def after_operator_retry(breaker: Breaker, by: str, at_ms: int) -> Breaker:
 
 
 def _open_breaker(breaker: Breaker, at_ms: int, error: str, config: BreakerConfig) -> Breaker:
-    pause_ms = min(config.pause_cap_ms, config.pause_ms * 2 ** min(breaker.pauses, 30))
+    pause_ms = doubled_ms(config.pause_ms, breaker.pauses, config.pause_cap_ms)
     return dataclasses.replace(
         breaker,
         opened_at_ms=breaker.opened_at_ms or at_ms,

@@ -1,6 +1,6 @@
-"""The event attributes that say when, and with which idempotency key, a request is retried.
+"""When, and with which idempotency key, a request is retried: the backoff, and the event attributes that change it.
 
-A processor of release 0.2.0 ignores them: it retries with its own backoff and the same key.
+A processor of release 0.2.0 ignores the attributes: it retries with its own backoff and the same key.
 """
 
 from __future__ import annotations
@@ -15,6 +15,11 @@ RETRY_AFTER_MAX_MS = 3_600_000
 
 NO_EFFECT = "no_effect"
 """Attribute of an undo's outcome or an operator's `retry`: no request with the current key took effect."""
+
+
+def doubled_ms(first_ms: float, doublings: int, cap_ms: float) -> int:
+    """Return an exponential backoff: `first_ms`, doubled `doublings` times but at most 30, and at most `cap_ms`."""
+    return int(min(cap_ms, first_ms * 2 ** min(doublings, 30)))
 
 
 def delay_attributes(delay_ms: int) -> dict[str, str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from amends.kafka.errors import AccessRefused, GroupRefused, InstanceIdTaken, RecordGone, TopicsWrong
 from amends.processors.runtime.engine_switch import TwoEnginesError, two_engines_message
 from amends.processors.runtime.interfaces import EngineError, RightMissingError
+from amends.schemas.rules.retries import doubled_ms
 from amends.schemas.topics import TRANSACTIONS
 
 STARTS_WITHOUT_CHECKPOINT_MAX = 20
@@ -38,4 +39,4 @@ class RejoinPolicy:
             raise EngineError(
                 f"joined the group {self._starts} times without committing a checkpoint; the last error was: {fault}"
             ) from fault
-        return int(min(WAIT_MAX_MS, WAIT_MS * 2 ** (self._starts - 1)))
+        return doubled_ms(WAIT_MS, self._starts - 1, WAIT_MAX_MS)
