@@ -26,7 +26,7 @@ def pipeline(monkeypatch):
 def at_stake(pipeline):
     (incident,) = pipeline.incidents.values()
     money = money_of(incident.attributes)
-    return money and str(money)
+    return money and f"{money.amount:f} {money.currency}".rstrip()
 
 
 CASES = [

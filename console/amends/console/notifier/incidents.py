@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from amends.console.notifier.page import Impact
 from amends.console.views.causes import Cause, find_cause
 from amends.console.views.incident_versions import combine_partition_records, is_open, newer_incident_record
-from amends.console.views.money import Money, add_money
+from amends.console.views.money import add_money
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.rules.amounts import money_of
 from amends.schemas.rules.incident_decisions import BREAKER_WAITING, UNCONFIRMED_BY
@@ -117,7 +117,7 @@ class IncidentIndex:
         records = list(self._open_records(cause))
         counts = (each.attributes.get(BREAKER_WAITING, "") for each in records if not each.workflow_id)
         workflows = len(named) + sum(int(count) for count in counts if count.isdecimal())
-        amounts = add_money(Money(*money) for each in records if (money := money_of(each.attributes)))
+        amounts = add_money(money_of(each.attributes) for each in records)
         return Impact(min(incidents, key=age_order), len(incidents), workflows, amounts)
 
     def _open_records(self, cause: Cause) -> Iterator[Incident]:

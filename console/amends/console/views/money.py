@@ -3,23 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from decimal import MAX_PREC, Context, Decimal
 
-from amends.schemas.rules.amounts import money_of
+from amends.schemas.rules.amounts import Money, money_of
+
+__all__ = ["Money", "add_money", "read_amount"]
 
 _EXACT = Context(prec=MAX_PREC)
-
-
-@dataclass(frozen=True, slots=True)
-class Money:
-    """An amount in one currency. The currency is "" if the tool declares none."""
-
-    amount: Decimal
-    currency: str
-
-    def __str__(self) -> str:
-        return f"{self.amount:,f} {self.currency}".rstrip()
 
 
 def add_money(amounts: Iterable[Money | None]) -> tuple[Money, ...]:
@@ -33,5 +23,4 @@ def add_money(amounts: Iterable[Money | None]) -> tuple[Money, ...]:
 
 def read_amount(attributes: Mapping[str, str]) -> Money | None:
     """Return the amount in the attributes of a step event, incident or dead letter, if there is a valid one."""
-    found = money_of(attributes)
-    return None if found is None else Money(*found)
+    return money_of(attributes)

@@ -36,10 +36,10 @@ def with_note(step: Step, kind: str, offset: int, at_ms: int, text: str = "") ->
 
 def with_amount(step: Step, attributes: Mapping[str, str], offset: int, at_ms: int) -> Step:
     """Return the step with the amount in an event's attributes, if that is valid."""
-    money = money_of(attributes)
-    if money is None or find_note(step, AT_STAKE) == str(money):
+    text = " ".join(money_attributes(money_of(attributes)).values())
+    if not text or find_note(step, AT_STAKE) == text:
         return step
-    return with_note(without_note(step, AT_STAKE), AT_STAKE, offset, at_ms, str(money))
+    return with_note(without_note(step, AT_STAKE), AT_STAKE, offset, at_ms, text)
 
 
 def amount_attributes(step: Step | None) -> dict[str, str]:

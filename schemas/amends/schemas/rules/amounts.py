@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from decimal import Decimal
-from typing import NamedTuple
 
 AMOUNT, CURRENCY = "amount", "currency"
 """Attributes of a step's REQUESTED, STARTED or outcome, and of its incidents and dead letters. The last holds.
@@ -18,21 +18,34 @@ TENANT_CHARACTERS_MAX = 256
 
 _AMOUNT = re.compile(r"-?[0-9]{1,20}(\.[0-9]{1,18})?")
 _CURRENCY = re.compile(r"[A-Z][A-Z0-9]{1,11}")
+_ISO_4217_DECIMALS = {
+    **dict.fromkeys(("BIF", "CLP", "DJF", "GNF", "ISK", "JPY", "KMF", "KRW", "PYG"), 0),
+    **dict.fromkeys(("RWF", "UGX", "UYI", "VND", "VUV", "XAF", "XOF", "XPF"), 0),
+    **dict.fromkeys(("BHD", "IQD", "JOD", "KWD", "LYD", "OMR", "TND"), 3),
+    **dict.fromkeys(("CLF", "UYW"), 4),
+}
+"""The currencies whose minor unit is not a hundredth."""
 
 
-class Money(NamedTuple):
-    """An exact amount in major units. The currency is "" if it is unknown."""
+@dataclass(frozen=True, slots=True)
+class Money:
+    """An exact amount in major units. The currency is "" if it is unknown. `str` formats it for people."""
 
     amount: Decimal
     currency: str
 
     def __str__(self) -> str:
-        return f"{self.amount:f} {self.currency}".rstrip()
+        return f"{self.amount:,f} {self.currency}".rstrip()
 
 
 def is_currency(text: str) -> bool:
     """Return whether the text is a currency code in upper case, such as "EUR" or "USDC"."""
     return _CURRENCY.fullmatch(text) is not None
+
+
+def minor_digits(currency: str) -> int:
+    """Return the number of decimal places of a currency's minor unit, which is 2 unless ISO 4217 says otherwise."""
+    return _ISO_4217_DECIMALS.get(currency.upper(), 2)
 
 
 def is_tenant(name: object) -> bool:

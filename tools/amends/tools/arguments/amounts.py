@@ -6,7 +6,7 @@ from decimal import Context, Decimal
 from typing import Any
 
 from amends.schemas.contract import Contract
-from amends.schemas.rules.amounts import AMOUNT, CURRENCY, Money, is_currency, money_attributes, money_of
+from amends.schemas.rules.amounts import AMOUNT, CURRENCY, Money, is_currency, minor_digits, money_attributes, money_of
 from amends.tools.arguments.expressions import MISSING, needs_outcome_for, search
 from amends.tools.arguments.live_objects import searchable
 
@@ -15,13 +15,6 @@ AMOUNT_UNIT = "amount_unit"
 MAJOR, MINOR = "major", "minor"
 AMOUNT_OPTIONS = (AMOUNT, CURRENCY, AMOUNT_UNIT)
 
-_ISO_4217_DECIMALS = {
-    **dict.fromkeys(("BIF", "CLP", "DJF", "GNF", "ISK", "JPY", "KMF", "KRW", "PYG"), 0),
-    **dict.fromkeys(("RWF", "UGX", "UYI", "VND", "VUV", "XAF", "XOF", "XPF"), 0),
-    **dict.fromkeys(("BHD", "IQD", "JOD", "KWD", "LYD", "OMR", "TND"), 3),
-    **dict.fromkeys(("CLF", "UYW"), 4),
-}
-"""The currencies whose minor unit is not a hundredth."""
 _DIGITS_MAX = 40
 _EXACT = Context(prec=2 * _DIGITS_MAX)  # the thread's own context may round
 
@@ -60,7 +53,7 @@ def _read(contract: Contract, input: object, output: object) -> Money | None:
     unit = declared.get(AMOUNT_UNIT, MAJOR)
     if amount is None or (unit == MINOR and not is_currency(currency)):
         return None
-    places = _ISO_4217_DECIMALS.get(currency, 2) if unit == MINOR else 0 if unit == MAJOR else int(unit)
+    places = minor_digits(currency) if unit == MINOR else 0 if unit == MAJOR else int(unit)
     return Money(amount.scaleb(-places, _EXACT), currency)
 
 
