@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from enum import StrEnum
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Self
 from urllib.parse import urlsplit
@@ -13,6 +13,7 @@ from pydantic import ConfigDict, Field, SecretStr, field_validator, model_valida
 
 from amends.kafka.config.section import Section
 from amends.kafka.errors import SettingsMisfit
+from amends.schemas.inputs.hosts import is_loopback
 
 _HOST = r"([\w.-]+|\[[0-9a-fA-F:]+\])"
 _URL = re.compile(rf"https?://{_HOST}(:\d{{1,5}})?(?P<path>/[!-~]*)?", re.ASCII)
@@ -25,15 +26,6 @@ class Role(StrEnum):
     OPERATOR = "operator"
     APPROVER = "approver"
     ADMIN = "admin"
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether a host name or address can only mean this machine."""
-    try:
-        address = ip_address(host.strip("[]"))
-    except ValueError:
-        return host.lower() == "localhost"
-    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
 
 
 def check_url(url: str) -> str:

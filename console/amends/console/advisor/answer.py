@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection
 from dataclasses import dataclass
 
@@ -23,14 +22,9 @@ class Proposal:
     reason: str
 
 
-def parse_proposals(body: bytes, valid: Collection[str]) -> tuple[tuple[Proposal, ...], int]:
-    """Return the valid proposals in a chat completion, and the number of those dropped. Raises `AdvisorFailed`."""
-    try:
-        text = json.loads(body)["choices"][0]["message"]["content"]
-        text = text.rpartition("</think>")[2]  # models put reasoning, code fences and prose around their JSON
-        items = json.JSONDecoder().raw_decode(text, text.index("{"))[0]["proposals"]
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
-        items = None
+def parse_proposals(answer: object, valid: Collection[str]) -> tuple[tuple[Proposal, ...], int]:
+    """Return the valid proposals in the model's JSON, and the number of those dropped. Raises `AdvisorFailed`."""
+    items = answer.get("proposals") if isinstance(answer, dict) else None
     if not isinstance(items, list):
         raise AdvisorFailed("The advisor's answer is not a list of proposals. Nothing was changed.")
     kept: dict[str, Proposal] = {}

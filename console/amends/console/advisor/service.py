@@ -7,9 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-import httpx
-
 from amends.console.advisor.answer import AdvisorFailed, Proposal, parse_proposals
+from amends.console.advisor.chat import ChatError, Endpoint, NoCompletionError, ask_for_json
 from amends.console.advisor.prompt import build_request, usable_options
 from amends.console.advisor.settings import AdvisorSettings
 from amends.console.decisions.model import ActionOption
@@ -37,9 +36,10 @@ class Advisor:
 
     def __init__(self, settings: AdvisorSettings) -> None:
         self.enabled = settings.endpoint is not None
-        self.url = f"{settings.endpoint}/chat/completions" if settings.endpoint else ""
         self.model = settings.model or ""
-        self._settings = settings
+        key = "" if settings.api_key is None else settings.api_key.get_secret_value()
+        self._endpoint = Endpoint(settings.endpoint or "", self.model, settings.timeout_ms / 1000, key)
+        self.url = self._endpoint.completions_url if self.enabled else ""
         self._in_flight = 0
 
     def preview(
@@ -62,35 +62,12 @@ class Advisor:
         sent = self.preview(incident, options, steps=steps, now_ms=now_ms)
         self._in_flight += 1
         try:
-            async with asyncio.timeout(self._settings.timeout_ms / 1000):
-                body = await self._post(sent)
-        except TimeoutError:
-            raise _failed(f"did not answer within {self._settings.timeout_ms} ms") from None
-        except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
-            raise _failed(f"could not be reached ({type(error).__name__})") from None
+            answer = await asyncio.to_thread(ask_for_json, self._endpoint, sent, ANSWER_BYTES_MAX)
+        except NoCompletionError:
+            answer = None
+        except ChatError as error:
+            raise AdvisorFailed(f"The advisor {error}. Nothing was changed.") from None
         finally:
             self._in_flight -= 1
-        proposals, dropped = parse_proposals(body, valid)
+        proposals, dropped = parse_proposals(answer, valid)
         return Advice(proposals, dropped, sent, incident.version)
-
-    async def _post(self, sent: dict[str, Any]) -> bytes:
-        # The answer is read uncompressed, so that the size limit bounds memory. Redirects are not followed.
-        headers = {"Accept-Encoding": "identity", "User-Agent": "amends"}
-        if self._settings.api_key is not None:
-            headers["Authorization"] = f"Bearer {self._settings.api_key.get_secret_value()}"
-        async with (
-            httpx.AsyncClient(timeout=None) as client,  # noqa: S113 - `ask` limits the whole exchange
-            client.stream("POST", self.url, json=sent, headers=headers) as response,
-        ):
-            if response.status_code != httpx.codes.OK:  # the body may repeat the key
-                raise _failed(f"answered HTTP {response.status_code}; check its endpoint, model and API key")
-            body = bytearray()
-            async for chunk in response.aiter_raw():
-                body += chunk
-                if len(body) > ANSWER_BYTES_MAX:
-                    raise _failed(f"sent more than {ANSWER_BYTES_MAX} bytes")
-        return bytes(body)
-
-
-def _failed(what: str) -> AdvisorFailed:
-    return AdvisorFailed(f"The advisor {what}. Nothing was changed.")

@@ -15,11 +15,12 @@ from urllib.parse import urlsplit
 from starlette.requests import Request
 from starlette.responses import Response
 
-from amends.console.access_settings import AccessSettings, Role, is_loopback
+from amends.console.access_settings import AccessSettings, Role
 from amends.console.auth.identity import AccessDenied, Identity, build_person
 from amends.console.auth.limits import RateLimiter
 from amends.console.auth.sessions import Session, Sessions
 from amends.console.auth.tokens import TokenIndex, generate_token, hash_token
+from amends.schemas.inputs.hosts import is_loopback
 
 log = logging.getLogger(__name__)
 

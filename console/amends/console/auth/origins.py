@@ -6,7 +6,8 @@ import re
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
-from amends.console.access_settings import AccessSettings, is_loopback
+from amends.console.access_settings import AccessSettings
+from amends.schemas.inputs.hosts import is_loopback
 
 _HOST = re.compile(r"(?:([\w.-]+)|\[([0-9a-fA-F:.]+)\])(?::\d{1,5})?", re.ASCII)
 _LOCAL_PATH = re.compile(r"/(?!/)[!-\[\]-~]{0,2000}")  # no backslash, which browsers read as a slash

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from typing import TypeVar
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import urlencode
 
 from pydantic import BaseModel, SecretStr, ValidationError
 
-from amends.console.access_settings import is_loopback
 from amends.console.cli.exit_codes import FAILED, NEEDS_ATTENTION, NOT_FOUND, USAGE, Stop
 from amends.console.client.messages import PREFIX, Error
+from amends.kafka.client.http_requests import NoResponseError, send_request
+from amends.tools.definition.retry_after import header_delay_ms
 
 TIMEOUT_S = 120
 RATE_LIMIT_WAITS = 5
@@ -24,11 +23,6 @@ _EXIT_CODES = {404: NOT_FOUND, 409: NEEDS_ATTENTION, 413: USAGE, 414: USAGE, 422
 _MAYBE_WRITTEN = "The action may have been written: check with `amends audit` before you repeat it"
 
 Model = TypeVar("Model", bound=BaseModel)
-
-
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    def redirect_request(self, *_: object, **__: object) -> None:
-        """Refuse, because urllib would send the token to the new address."""
 
 
 class ApiConnection:
@@ -44,8 +38,6 @@ class ApiConnection:
         self.url = url
         self._timeout_s, self._alternative = timeout_s, alternative
         self._token = token
-        proxies: dict[str, str] | None = {} if is_loopback(urlsplit(url).hostname or "") else None
-        self._opener = urllib.request.build_opener(_NoRedirects, urllib.request.ProxyHandler(proxies))
 
     def get(self, model: type[Model], path: str, query: Mapping[str, object]) -> Model:
         given = {name: value for name, value in query.items() if value is not None}
@@ -56,27 +48,20 @@ class ApiConnection:
 
     def _send(self, path: str, body: bytes | None, writes: bool, waits: int = RATE_LIMIT_WAITS) -> bytes:
         headers = {"Accept": "application/json", "Content-Type": "application/json"}
-        request = urllib.request.Request(f"{self.url}{PREFIX}{path}", body, headers)  # noqa: S310 - http or https
         if self._token is not None:
-            request.add_unredirected_header("Authorization", f"Bearer {self._token.get_secret_value()}")
+            headers["Authorization"] = f"Bearer {self._token.get_secret_value()}"
         try:
-            try:
-                response = self._opener.open(request, timeout=self._timeout_s or TIMEOUT_S)
-            except urllib.error.HTTPError as error:
-                response = error
-            with response:
-                status, content, retry_after = response.status, response.read(), response.headers["Retry-After"] or ""
-        except (OSError, http.client.HTTPException) as error:
-            was_sent = not isinstance(error, urllib.error.URLError)
-            advice = _MAYBE_WRITTEN if writes and was_sent else f"Check AMENDS_CONSOLE__URL{self._alternative}"
-            reason = getattr(error, "reason", error)
-            raise self._stop(f"no answer from the console at {self.url} ({reason}). {advice}") from None
-        if status == 429 and waits and retry_after.isdecimal():  # a limited request was not processed
-            time.sleep(min(int(retry_after), 60))
+            response = send_request(f"{self.url}{PREFIX}{path}", body, headers, timeout_s=self._timeout_s or TIMEOUT_S)
+        except NoResponseError as error:
+            advice = _MAYBE_WRITTEN if writes and error.was_sent else f"Check AMENDS_CONSOLE__URL{self._alternative}"
+            raise self._stop(f"no answer from the console at {self.url} ({error}). {advice}") from None
+        if response.status == 429 and waits and (asked := response.headers.get_all("Retry-After")):
+            # A limited request was not processed.
+            time.sleep(min(header_delay_ms(asked, response.headers["Date"], datetime.now(UTC)) / 1000, 60))
             return self._send(path, body, writes, waits - 1)
-        if status != 200:
-            raise self._explain(status, content, writes)
-        return bytes(content)
+        if response.status != 200:
+            raise self._explain(response.status, response.body, writes)
+        return response.body
 
     def _explain(self, status: int, content: bytes, writes: bool) -> Stop:
         if 300 <= status < 400:

@@ -13,6 +13,7 @@ from typing import Annotated
 
 import typer
 
+from amends.console.advisor.chat import Endpoint
 from amends.console.cli.exit_codes import FAILED, USAGE
 from amends.console.cli.options import AsJson
 from amends.integrations.discover import files, llm
@@ -134,7 +135,7 @@ def accept(
 
 
 def _discover(
-    read: Callable[[], list[FoundTool]], endpoint: llm.Endpoint | None, output: Path | None, as_json: bool
+    read: Callable[[], list[FoundTool]], endpoint: Endpoint | None, output: Path | None, as_json: bool
 ) -> None:
     if output is not None and output.exists():  # it may be a contract file, or hold corrections
         raise DiscoveryError(f"{output} exists; remove it, or choose another file")
@@ -176,7 +177,7 @@ def _write(findings: Findings, output: Path | None, as_json: bool) -> None:
     _say(f"Proposals for {len(findings.proposals)} of {total} tools. None has any effect until you accept it.")
 
 
-def _endpoint(url: str | None, model: str | None, key_variable: str | None) -> llm.Endpoint | None:
+def _endpoint(url: str | None, model: str | None, key_variable: str | None) -> Endpoint | None:
     if url is None and model is None and key_variable is None:
         return None
     if url is None or model is None:
@@ -185,7 +186,7 @@ def _endpoint(url: str | None, model: str | None, key_variable: str | None) -> l
         raise DiscoveryError("--llm-url must be http(s)://HOST[:PORT][/PATH], without user, password or query")
     needs_key = key_variable is not None or os.environ.get(DEFAULT_KEY_VARIABLE, "").strip()
     key = _credential(key_variable or DEFAULT_KEY_VARIABLE, "--llm-key-env") if needs_key else ""
-    return llm.Endpoint(url, model, LLM_TIMEOUT_S, key)
+    return Endpoint(url, model, LLM_TIMEOUT_S, key)
 
 
 def _variable(name: str, option: str) -> str:

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-import http.client
 import json
-import re
-import urllib.error
-import urllib.request
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from typing import Any
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
+from amends.console.advisor.chat import ChatError, Endpoint, ask_for_json
 from amends.integrations.discover.model import DiscoveryError, FoundTool, Suggestion
 
 ANSWER_BYTES_MAX = 4 * 1024 * 1024
@@ -31,16 +26,6 @@ trace) or "irreversible". Only reversible and compensable tools have an undo, wh
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Endpoint:
-    """`url` is the base URL, without `/chat/completions`."""
-
-    url: str
-    model: str
-    timeout_s: float
-    key: str = field(default="", repr=False)
-
-
 class _Item(BaseModel):
     model_config = ConfigDict(extra="forbid", strict=True)
 
@@ -49,11 +34,6 @@ class _Item(BaseModel):
     undo: str | None = None
     arguments: dict[str, str] | None = None
     reason: str | None = None
-
-
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    def redirect_request(self, *_: Any, **__: Any) -> None:
-        """Refuse, because the key would go to the new address too."""
 
 
 def ask(endpoint: Endpoint, tools: Sequence[FoundTool]) -> tuple[list[Suggestion], list[str]]:
@@ -68,38 +48,15 @@ def ask(endpoint: Endpoint, tools: Sequence[FoundTool]) -> tuple[list[Suggestion
         for tool in tools
     ]
     messages = [{"role": "system", "content": INSTRUCTIONS}, {"role": "user", "content": json.dumps(listed)}]
-    return _parse(_complete(endpoint, {"model": endpoint.model, "messages": messages}), endpoint.key)
-
-
-def _complete(endpoint: Endpoint, body: object) -> str:
-    headers = {"Content-Type": "application/json"} | (
-        {"Authorization": f"Bearer {endpoint.key}"} if endpoint.key else {}
-    )
-    url = f"{endpoint.url.rstrip('/').removesuffix('/chat/completions')}/chat/completions"
     try:
-        request = urllib.request.Request(url, json.dumps(body).encode(), headers)  # noqa: S310 - http or https only
-        with urllib.request.build_opener(_NoRedirects).open(request, timeout=endpoint.timeout_s) as response:
-            answer = response.read(ANSWER_BYTES_MAX)
-    except urllib.error.HTTPError as error:  # its body is not shown, because it may quote a part of the key
-        error.close()
-        hint = "check the key" if error.code in (401, 403) else "check --llm-url and --llm-model"
-        raise DiscoveryError(f"the LLM endpoint answered with status {error.code}; {hint}") from None
-    except OSError as error:
-        raise DiscoveryError(f"the LLM endpoint did not answer: {getattr(error, 'reason', error)}") from None
-    except (http.client.HTTPException, ValueError) as error:
-        raise DiscoveryError(f"the request to the LLM endpoint failed: {type(error).__name__}") from None
-    try:
-        return str(json.loads(answer)["choices"][0]["message"]["content"])
-    except (ValueError, LookupError, TypeError, RecursionError):
-        raise DiscoveryError("the LLM endpoint did not answer with a chat completion; check --llm-url") from None
+        answer = ask_for_json(endpoint, {"model": endpoint.model, "messages": messages}, ANSWER_BYTES_MAX)
+    except ChatError as error:
+        raise DiscoveryError(f"the LLM endpoint {error}") from None
+    return _parse(answer, endpoint.key)
 
 
-def _parse(text: str, key: str) -> tuple[list[Suggestion], list[str]]:
-    text = text.rpartition("</think>")[2]
-    fenced = re.search(r"```(?:json)?(.*)```", text, re.DOTALL)
-    try:
-        answer = json.loads(fenced[1] if fenced and not text.lstrip().startswith(("{", "[")) else text)
-    except (ValueError, RecursionError):
+def _parse(answer: object, key: str) -> tuple[list[Suggestion], list[str]]:
+    if answer is None:
         return [], ["the whole answer: it is not JSON"]
     items = answer.get("proposals") if isinstance(answer, dict) else answer
     if not isinstance(items, list):

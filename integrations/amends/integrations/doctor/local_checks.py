@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
 import json
 import os
-import urllib.error
-import urllib.request
-from urllib.parse import urlsplit
 
-from amends.console.access_settings import is_loopback
 from amends.console.commands.config import sections
 from amends.console.settings import SECTION as CONSOLE
 from amends.console.settings import ConsoleSettings
 from amends.integrations.doctor.findings import Finding, Status
+from amends.kafka.client.http_requests import NoResponseError, send_request
 from amends.kafka.config.loader import load_settings
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
@@ -92,22 +88,12 @@ def check_console() -> Finding:
         return Finding("console", Status.SKIPPED, "AMENDS_CONSOLE__URL is not set")
     advice = "Start `amends console`, or correct AMENDS_CONSOLE__URL. A login proxy must let /healthz pass."
     try:
-        health = json.loads(_get(f"{url}/healthz"))
+        health = json.loads(send_request(f"{url}/healthz", timeout_s=REQUEST_S, bytes_max=_RESPONSE_BYTES_MAX).body)
         is_healthy, reason = health["healthy"], health["reason"]
-    except (OSError, http.client.HTTPException) as error:
-        return Finding("console", Status.FAILED, f"no answer from {url} ({getattr(error, 'reason', error)})", advice)
+    except NoResponseError as error:
+        return Finding("console", Status.FAILED, f"no answer from {url} ({error})", advice)
     except (ValueError, KeyError, TypeError):
         return Finding("console", Status.FAILED, f"{url} does not answer as an amends console does", advice)
     if not is_healthy:
         return Finding("console", Status.WARNING, f"{url} is not up to date: {reason}", "See the console's log.")
     return Finding("console", Status.OK, f"{url} is up to date")
-
-
-def _get(url: str) -> bytes:
-    proxies: dict[str, str] | None = {} if is_loopback(urlsplit(url).hostname or "") else None
-    try:
-        response = urllib.request.build_opener(urllib.request.ProxyHandler(proxies)).open(url, timeout=REQUEST_S)
-    except urllib.error.HTTPError as error:
-        response = error
-    with response:
-        return bytes(response.read(_RESPONSE_BYTES_MAX))

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import re
-import urllib.request
 from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
 from amends.integrations.durable import Execution, State
+from amends.kafka.client.http_requests import send_request
 
 TIMEOUT_S = 10
 _INVOCATION_ID = re.compile(r"inv_[0-9A-Za-z]+")
@@ -57,11 +57,10 @@ class Admin:
         if not _INVOCATION_ID.fullmatch(invocation_id):
             return []
         query = f"SELECT {columns} FROM {table} WHERE id = '{invocation_id}'"  # noqa: S608 - the id was checked
-        request = urllib.request.Request(self._url, json.dumps({"query": query}).encode())  # noqa: S310 - http(s) only
-        for name, value in self._headers.items():
-            request.add_unredirected_header(name, value)
-        with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:  # noqa: S310
-            rows: list[Row] = json.load(response)["rows"]
+        response = send_request(self._url, json.dumps({"query": query}).encode(), self._headers, timeout_s=TIMEOUT_S)
+        if response.status != 200:
+            raise OSError(f"Restate's admin API answered HTTP {response.status}. Check admin_url and admin_headers.")
+        rows: list[Row] = json.loads(response.body)["rows"]
         return rows
 
 

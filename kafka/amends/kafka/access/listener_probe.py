@@ -19,7 +19,6 @@ import struct
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
-from http.client import HTTPException
 
 PROBE_TIMEOUT_S = 3.0
 SASL_HANDSHAKE, SASL_HANDSHAKE_VERSION = 17, 1
@@ -150,23 +149,13 @@ def _receive_exactly(connection: socket.socket, size: int) -> bytes:
 
 def probe_token_endpoint(url: str) -> str:
     """Return why the token endpoint at `url` is unavailable to all clients, or "" if it responds or TLS fails."""
-    # Imported here to keep it out of an agent's normal startup. urllib uses the same proxies as librdkafka.
-    from urllib import error, request
+    # Imported here to keep urllib out of an agent's normal startup.
+    from amends.kafka.client.http_requests import NoResponseError, open_request
 
-    context = _context({}, verifying=False)
+    tls = _context({}, verifying=False)
     try:
-        asked = request.Request(url, data=b"grant_type=client_credentials")  # noqa: S310 - librdkafka uses the same URL
-        with request.urlopen(asked, timeout=PROBE_TIMEOUT_S, context=context):  # noqa: S310
-            return ""
-    except error.HTTPError as answer:
-        with answer:
-            is_transient = answer.code >= HTTPStatus.INTERNAL_SERVER_ERROR or answer.code in RETRIABLE_STATUSES
-            return f"HTTP {answer.code}" if is_transient else ""
-    except error.URLError as fault:
-        return "" if isinstance(fault.reason, ssl.SSLError) else str(fault.reason)
-    except ssl.SSLError:
-        return ""
-    except (OSError, HTTPException) as fault:
-        return str(fault) or type(fault).__name__
-    except ValueError:  # Not a valid URL, which librdkafka reports itself.
-        return ""
+        with open_request(url, b"grant_type=client_credentials", timeout_s=PROBE_TIMEOUT_S, tls=tls) as answer:
+            is_transient = answer.status >= HTTPStatus.INTERNAL_SERVER_ERROR or answer.status in RETRIABLE_STATUSES
+            return f"HTTP {answer.status}" if is_transient else ""
+    except NoResponseError as fault:  # librdkafka reports an invalid URL itself
+        return "" if isinstance(fault.cause, ssl.SSLError | ValueError) else str(fault)

@@ -16,7 +16,6 @@ from tests.support.pager import HANG_UP, ROUTING_KEY, WEBHOOK_SECRET, Service, c
 from amends.console.cli.app import run
 from amends.console.cli.exit_codes import FAILED, OK, USAGE
 from amends.console.notifier.backoff import (
-    RETRY_AFTER_MAX_MS,
     DeliveryResult,
     DeliveryVerdict,
     SinkBackoff,
@@ -28,6 +27,7 @@ from amends.console.notifier.settings import NotifierSettings
 from amends.console.notifier.sinks import Slack
 from amends.console.notifier.templates import page_text, page_title
 from amends.kafka.config.loader import load_settings
+from amends.schemas.rules.retries import RETRY_AFTER_MAX_MS
 from amends.tools.signing.standard_webhooks import verify
 
 TRIGGER = Page(opened("a"), PageStage.TRIGGERING, 1, 10_000)
@@ -154,8 +154,9 @@ def test_an_answer_that_drips_for_ever_is_given_up_on(monkeypatch: pytest.Monkey
     ("said", "wait_ms"),
     [
         ("30", 30_000),
+        ("inf", RETRY_AFTER_MAX_MS),
         ("Fri, 31 Dec 2999 23:59:59 GMT", RETRY_AFTER_MAX_MS),
-        *((said, 1_000) for said in ("Fri, 31 Dec 1999 23:59:59 GMT", "soon", "-5", "inf", "nan")),
+        *((said, 1_000) for said in ("Fri, 31 Dec 1999 23:59:59 GMT", "soon", "-5", "nan")),
     ],
 )
 def test_a_sink_is_left_alone_for_as_long_as_it_asks_within_reason(service: Service, said: str, wait_ms: int) -> None:

@@ -7,13 +7,12 @@ import base64
 import json
 import ssl
 import time
-import urllib.error
 import urllib.parse
-import urllib.request
 from dataclasses import dataclass, field
 
 from aiokafka.abc import AbstractTokenProvider
 
+from amends.kafka.client.http_requests import HttpResponse, send_request
 from amends.kafka.client.token_callback import TokenCallback
 from amends.kafka.errors import KafkaFault
 
@@ -38,17 +37,13 @@ class ClientCredentials:
     scope: str | None = None
     ca_file: str | None = None
 
-    def request(self) -> urllib.request.Request:
+    def request_token(self) -> HttpResponse:
+        """Ask the endpoint for a token. Raises OSError."""
         fields = {"grant_type": "client_credentials", **({"scope": self.scope} if self.scope else {})}
         pair = ":".join(urllib.parse.quote(part, safe="") for part in (self.client_id, self.client_secret))
-        return urllib.request.Request(  # noqa: S310  # the URL is the operator's own setting
-            self.url,
-            data=urllib.parse.urlencode(fields).encode(),
-            headers={
-                "Authorization": "Basic " + base64.b64encode(pair.encode()).decode(),
-                "Accept": "application/json",
-            },
-        )
+        headers = {"Authorization": "Basic " + base64.b64encode(pair.encode()).decode(), "Accept": "application/json"}
+        tls = ssl.create_default_context(cafile=self.ca_file)
+        return send_request(self.url, urllib.parse.urlencode(fields).encode(), headers, timeout_s=REQUEST_S, tls=tls)
 
 
 class CallbackTokenProvider(AbstractTokenProvider):  # type: ignore[misc]  # aiokafka has no types
@@ -87,14 +82,12 @@ class TokenProvider(AbstractTokenProvider):  # type: ignore[misc]  # aiokafka ha
         return self._token
 
     def _fetch_token(self) -> tuple[str, float]:
-        context = ssl.create_default_context(cafile=self._client.ca_file)
         url = self._client.url
         try:
-            with urllib.request.urlopen(self._client.request(), timeout=REQUEST_S, context=context) as answer:  # noqa: S310
-                body = json.load(answer)
+            answer = self._client.request_token()
+            if answer.status // 100 != 2:
+                raise NoTokenError(f"{url} answered {answer.status} {answer.reason}; check the client id and secret")
+            body = json.loads(answer.body)
             return str(body["access_token"]), float(body.get("expires_in", LIFE_S))
-        except urllib.error.HTTPError as error:
-            error.close()
-            raise NoTokenError(f"{url} answered {error.code} {error.reason}; check the client id and secret") from None
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise NoTokenError(f"no token from {url}: {type(error).__name__}: {error}") from None
