@@ -27,7 +27,7 @@ from amends.console.decisions.model import (
     Target,
 )
 from amends.console.decisions.planning import bulk as bulk_rules
-from amends.console.decisions.planning.consequences import IN_BULK
+from amends.console.decisions.planning.action_table import ACTIONS
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.control_plans import build_breaker_reset
 from amends.console.decisions.planning.dispatch import plan_request, require_author, require_text
@@ -96,7 +96,7 @@ class ActionService:
         """Freeze the members that match a filter now. Nothing is written. Raises Refused or KafkaFault."""
         self._state.refresh()
         members = bulk_rules.select_members(action, filter, self._context(by))
-        bulk = Bulk(secrets.token_hex(12), action, filter, IN_BULK[action], (), 0)
+        bulk = Bulk(secrets.token_hex(12), action, filter, ACTIONS[action].in_bulk, (), 0)
         return self._bulks.put(bulk_rules.with_members(bulk, members))
 
     def run(self, bulk_id: str, by: str, reason: str, evidence: str = "") -> Bulk:

@@ -22,8 +22,8 @@ from amends.console.decisions.model import (
     Bulk,
     Outcome,
     Target,
-    required_role,
 )
+from amends.console.decisions.planning.action_table import ACTIONS
 
 router = APIRouter(route_class=ApiRoute, tags=["actions"])
 
@@ -52,7 +52,7 @@ class SingleAction(ActionRequest):
 
 
 def _require_role(who: Identity, action: Action) -> None:
-    who.require(Permission.APPROVE if required_role(action) == "approver" else Permission.OPERATE)
+    who.require(Permission.APPROVE if ACTIONS[action].role == "approver" else Permission.OPERATE)
 
 
 @router.get("/actions")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -26,26 +26,19 @@ from amends.console.decisions.runbook import runbook_section, runbook_url
 from amends.console.operations.write_decision import By, DryRun, Reason, Yes, require_reason
 from amends.console.views.read_model import IncidentFilter
 from amends.schemas.commands import Incident, IncidentState
-from amends.schemas.facts import Decision, Resolution
+from amends.schemas.facts import Resolution
 from amends.schemas.rules.amounts import money_of
 from amends.schemas.rules.incident_decisions import (
+    DECISION_NAMES,
     UNCONFIRMED,
     UNCONFIRMED_BY,
-    decision_cli_name,
     decision_label,
 )
 
-
-class Choice(StrEnum):
-    """The values of `--decision`."""
-
-    RETRY = decision_cli_name(Decision.RETRY)
-    EDIT_ARGS = decision_cli_name(Decision.EDIT_ARGS)
-    MARK_UNDONE = decision_cli_name(Decision.MARK_UNDONE)
-    MARK_ABSENT = decision_cli_name(Decision.MARK_ABSENT)
-    PRESENT = decision_cli_name(Decision.PRESENT)
-    ACCEPT_LOSS = decision_cli_name(Decision.ACCEPT_LOSS)
-
+if TYPE_CHECKING:
+    Choice = Action
+else:  # the values of `--decision`
+    Choice = StrEnum("Choice", {action.name: action.value for action in Action if action in DECISION_NAMES})
 
 app = typer.Typer(no_args_is_help=True, help="List, inspect and resolve incidents.")
 

@@ -23,6 +23,7 @@ from amends.schemas.rules.incident_decisions import (
     UNCONFIRMED,
     confirming,
     decision_cli_name,
+    decision_names,
     decisions_for,
     is_same_person,
     why_invalid_arguments,
@@ -131,7 +132,7 @@ def _check_kind(incident: Incident, resolution: IncidentDecision) -> None:
             "follow its `To do` in `amends incidents show`"
         )
     if resolution.decision not in possible:
-        message = ", ".join(decision_cli_name(decision) for decision in possible)
+        message = ", ".join(decision_names(incident.kind))
         raise Refused(f"an incident of kind {incident.kind!r} accepts only these decisions: {message}")
 
 

@@ -9,7 +9,7 @@ from amends.schemas.facts import Resolution, WorkflowEvent
 
 
 class Action(StrEnum):
-    """What an operator can do."""
+    """What an operator can do. Each action has a row in `planning.action_table`."""
 
     RETRY = "retry"
     EDIT_ARGS = "edit-args"
@@ -51,11 +51,6 @@ class Outcome(StrEnum):
 
 
 ACCEPTED = frozenset({Outcome.READY, Outcome.WRITTEN, Outcome.NEEDS_SECOND})
-
-
-def required_role(action: Action) -> str:
-    """Return the role that an action needs."""
-    return "approver" if action in (Action.APPROVE, Action.REJECT) else "operator"
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,9 +123,6 @@ class ActionResult:
     @property
     def ok(self) -> bool:
         return self.outcome in ACCEPTED
-
-
-BULK_ACTIONS = (Action.RETRY, Action.REDRIVE, Action.MARK_UNDONE, Action.ACCEPT_LOSS, Action.ACKNOWLEDGE, Action.UNDO)
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,14 +108,22 @@ def decision_cli_name(decision: Decision) -> str:
     return decision.value.replace("_", "-")
 
 
+def decision_names(kind: str) -> tuple[str, ...]:
+    """Return the decisions that an operator is offered on this kind of incident, as the CLI spells them."""
+    return tuple(map(decision_cli_name, decisions_for(kind)))
+
+
 def command_for(incident_id: str, kind: str) -> str:
     """Return the command with which an operator decides this incident, or "" if it accepts no decision."""
     if kind == "approval":
         return f"amends approvals show {incident_id[:8]}"
-    choices = ", ".join(decision_cli_name(decision) for decision in decisions_for(kind))
+    choices = ", ".join(decision_names(kind))
     command = f"amends incidents resolve {incident_id[:8]} --decision DECISION --reason TEXT"
     return f"{command}\n(DECISION: {choices})" if choices else ""
 
+
+DECISION_NAMES = frozenset(name for kind in KINDS for name in decision_names(kind))
+"""The decisions that any kind of incident offers."""
 
 EDITED_BYTES_MAX = 4_096
 """The size limit of edited undo arguments, which equals that of resolved ones."""

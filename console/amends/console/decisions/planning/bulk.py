@@ -9,7 +9,6 @@ from decimal import Decimal
 
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import (
-    BULK_ACTIONS,
     Action,
     ActionRequest,
     Bulk,
@@ -18,10 +17,11 @@ from amends.console.decisions.model import (
     MemberState,
     Target,
 )
+from amends.console.decisions.planning.action_table import BULK_ACTIONS
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.control_plans import history_key
-from amends.console.decisions.planning.dispatch import find_incident, plan_on_incident, plan_request, require_text
-from amends.console.decisions.planning.incident_plans import DECISIONS, require_undecided
+from amends.console.decisions.planning.dispatch import plan_on_incident, plan_request, require_text
+from amends.console.decisions.planning.incident_plans import require_undecided
 from amends.console.decisions.planning.plan import Plan
 from amends.console.decisions.planning.retry_risk import why_not_retried_in_bulk
 from amends.console.decisions.rollback import OperatorRequest, reason_to_skip, select_rollback_targets
@@ -38,7 +38,7 @@ from amends.schemas.rules.incident_decisions import (
     UNCONFIRMED,
     UNCONFIRMED_BY,
     UNREADABLE_COMMAND,
-    decisions_for,
+    decision_names,
 )
 
 MEMBERS_MAX = 20_000
@@ -81,7 +81,7 @@ def plan_member(action: Action, member: BulkMember, reason: str, evidence: str, 
     request = ActionRequest(action, Target.INCIDENT, member.id, reason, member.version, evidence=evidence)
     if action is Action.UNDO:
         return plan_request(replace(request, target=Target.WORKFLOW), context)
-    incident = find_incident(member.id, context)
+    incident = context.find_incident(member.id)
     if action is Action.ACKNOWLEDGE or not incident.workflow_id:
         return plan_on_incident(request, incident, context)
     decided = Action.RETRY if action in RETRIES else action
@@ -89,7 +89,7 @@ def plan_member(action: Action, member: BulkMember, reason: str, evidence: str, 
     waiting = require_undecided(incident, member.version, history, context.now_ms).attributes
     if action in RETRIES and (why := why_not_retried_in_bulk(incident, history, context.now_ms)):
         raise Refused(why)
-    if waiting.get(UNCONFIRMED, DECISIONS[decided]) != DECISIONS[decided]:
+    if waiting.get(UNCONFIRMED, decided).replace("_", "-") != decided:
         raise Refused(f"{waiting.get(UNCONFIRMED_BY)} has decided {waiting[UNCONFIRMED]}, which awaits confirmation")
     plan = plan_on_incident(replace(request, action=decided), incident, context)
     if action is not Action.REDRIVE:
@@ -142,7 +142,7 @@ def _takes(incident: Incident, action: Action) -> bool:
         return incident.kind in (*ABANDONED_KINDS, UNREADABLE_COMMAND)
     is_decidable = bool(incident.workflow_id) or incident.kind == BREAKER_OPEN
     is_listed = action is Action.RETRY and incident.kind in ("unknown", "arguments_missing")
-    return is_decidable and (is_listed or DECISIONS[action] in decisions_for(incident.kind))
+    return is_decidable and (is_listed or action in decision_names(incident.kind))
 
 
 def _select_runs(wanted: BulkFilter, context: Context) -> list[BulkMember]:

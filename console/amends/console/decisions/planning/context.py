@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from amends.console.decisions.planning.history import RunHistory, replay_run
+from amends.console.decisions.planning.plan import NotFound
 from amends.console.views.read_model import DeadLetterRow, WorkflowFilter
 from amends.console.views.steps import LedgerEntry
 from amends.schemas.commands import Incident, WorkflowEcho
@@ -67,6 +68,13 @@ class Context:
         if status is None or status.workflow_offset != started_offset:
             return entries
         return [entry for entry in entries if not _is_heartbeat_timeout(entry, status.epoch)]
+
+    def find_incident(self, incident_id: str) -> Incident:
+        """Return the incident with this whole id. Raises NotFound."""
+        incident = self.state.incident(incident_id)
+        if incident is None:
+            raise NotFound(f"there is no incident {incident_id[:100]!r}")
+        return incident
 
     def history_of(self, incident: Incident) -> RunHistory:
         """Return the history of an incident's run."""

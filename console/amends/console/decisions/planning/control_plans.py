@@ -6,10 +6,8 @@ from collections.abc import Sequence
 
 from amends.console.decisions.incidents import IncidentDecision, Refused, build_resolutions
 from amends.console.decisions.model import Action, ActionRequest
-from amends.console.decisions.planning.consequences import ACKNOWLEDGES, describe_consequence
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import RecordedDecision
-from amends.console.decisions.planning.incident_plans import DECISIONS
 from amends.console.decisions.planning.plan import Conflict, Plan, RivalTest, lost_to
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Decision, Party, Resolution
@@ -35,8 +33,20 @@ def find_pause_version(target: operator_actions.Target, context: Context) -> int
     return max(versions, default=0)
 
 
-def plan_pause(request: ActionRequest, target: operator_actions.Target, context: Context) -> Plan:
-    """Plan a pause or a resume. Raises Refused."""
+def plan_pause(request: ActionRequest, context: Context) -> Plan:
+    """Plan the pause or the resume of a tool or lane. Raises Refused."""
+    return _plan_switch(request, operator_actions.Target(request.target.value, request.id), context)
+
+
+def plan_resume(request: ActionRequest, incident: Incident, context: Context) -> Plan:
+    """Plan the resume of the tool or lane that a `paused` incident names. Raises Refused."""
+    target = operator_actions.target_of(incident)
+    if target is None:
+        raise Refused(f"incident {incident.incident_id} names no tool or lane to resume")
+    return _plan_switch(request, target, context)
+
+
+def _plan_switch(request: ActionRequest, target: operator_actions.Target, context: Context) -> Plan:
     current = find_pause_version(target, context)
     seen = current if request.version is None else request.version
     pauses, what = request.action is Action.PAUSE, f"the {target.kind} {target.name}"
@@ -58,19 +68,12 @@ def plan_pause(request: ActionRequest, target: operator_actions.Target, context:
     return Plan((event,), consequence, lambda other: _version(other) >= version, history_key(event), version=current)
 
 
-def plan_breaker_reset(request: ActionRequest, incident: Incident, context: Context) -> Plan:
+def plan_breaker_reset(decision: IncidentDecision, incident: Incident, context: Context) -> Plan:
     """Plan a decision on an incident without a workflow, of which only a circuit breaker's takes one."""
-    arguments = None if request.arguments is None else request.arguments.encode()
-    decision = IncidentDecision(
-        DECISIONS[request.action], context.by, request.reason, request.evidence, arguments, request.no_effect
-    )
     _require_open(incident)
     (event,) = build_resolutions(incident, decision, phase=None, placed=(), unread=(), now_ms=context.now_ms)
     since_ms = max(incident.opened_at_ms, context.now_ms - RESET_COUNTS_FOR_MS)
-    consequence = describe_consequence(request.action, incident)
-    return _plan(
-        event, consequence, lambda other: other.at_ms >= since_ms and _version(other) == incident.version, context
-    )
+    return _plan(event, "", lambda other: other.at_ms >= since_ms and _version(other) == incident.version, context)
 
 
 def build_breaker_reset(tool: str, reason: str, context: Context) -> Resolution:
@@ -87,11 +90,7 @@ def plan_lane_redrive(request: ActionRequest, incident: Incident, context: Conte
     event = operator_actions.build_lane_redrive(
         incident.lane, by=context.by, reason=request.reason, now_ms=context.now_ms
     )
-    consequence = (
-        f"Has the processors send fresh commands for every undo that still waits in the lane {incident.lane}. The "
-        "unreadable record is not sent again, and nothing is undone twice."
-    )
-    return _plan(event, consequence, lambda other: other.at_ms > incident.opened_at_ms, context)
+    return _plan(event, "", lambda other: other.at_ms > incident.opened_at_ms, context)
 
 
 def plan_acknowledgement(request: ActionRequest, incident: Incident, context: Context) -> Plan:
@@ -106,7 +105,7 @@ def plan_acknowledgement(request: ActionRequest, incident: Incident, context: Co
         return is_same and other.at_ms >= incident.opened_at_ms
 
     closes = operator_actions.closes_when_acknowledged(incident)
-    plan = _plan(event, "Closes the incident. The record stays ignored." if closes else ACKNOWLEDGES, is_rival, context)
+    plan = _plan(event, "Closes the incident. The record stays ignored." if closes else "", is_rival, context)
     if first_by := incident.attributes.get(operator_actions.ACKNOWLEDGED_BY):
         raise Conflict(f"{first_by} has already acknowledged this incident", first_by)
     return plan

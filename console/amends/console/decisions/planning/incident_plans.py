@@ -11,43 +11,50 @@ from amends.console.decisions.approvals import (
 )
 from amends.console.decisions.incidents import EVIDENCE, IncidentDecision, Refused, build_resolutions
 from amends.console.decisions.model import Action, ActionRequest
-from amends.console.decisions.planning.consequences import describe_consequence
+from amends.console.decisions.planning import control_plans
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import Effect, RecordedDecision, RunHistory
-from amends.console.decisions.planning.plan import Conflict, Plan, RivalTest, find_rival, lost_to
+from amends.console.decisions.planning.plan import Conflict, NotFound, Plan, RivalTest, find_rival, lost_to
 from amends.console.decisions.planning.retry_risk import find_retry_risk
 from amends.console.decisions.planning.second_person import require_other_than_requester
 from amends.processors.steps.operator_decisions import can_be_run
 from amends.processors.transitions import two_person_rule
-from amends.schemas.commands import DeadLetter, Incident, IncidentState
+from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Decision, Resolution
+from amends.schemas.keys import incident_id
 from amends.schemas.rules import operator_actions
-from amends.schemas.rules.incident_decisions import ACKNOWLEDGED, IF_OPEN, KIND, UNCONFIRMED, UNCONFIRMED_BY
+from amends.schemas.rules.incident_decisions import (
+    ACKNOWLEDGED,
+    IF_OPEN,
+    KIND,
+    UNCONFIRMED,
+    UNCONFIRMED_BY,
+    UNREADABLE_COMMAND,
+)
 
 APPROVAL_MAX_MS = 100 * 365 * 86_400_000
-DECISIONS = {
-    Action.RETRY: Decision.RETRY,
-    Action.EDIT_ARGS: Decision.EDIT_ARGS,
-    Action.MARK_UNDONE: Decision.MARK_UNDONE,
-    Action.MARK_ABSENT: Decision.MARK_ABSENT,
-    Action.PRESENT: Decision.PRESENT,
-    Action.ACCEPT_LOSS: Decision.ACCEPT_LOSS,
-}
 
 
 def plan_decision(request: ActionRequest, incident: Incident, context: Context) -> Plan:
-    """Plan one of `DECISIONS`. Raises Refused."""
-    history = context.history_of(incident)
-    incident = require_undecided(incident, request.version, history, context.now_ms)
-    decision = DECISIONS[request.action]
+    """Plan an action that has the name of the `Decision` that it records. Raises Refused."""
+    decision = Decision(request.action.replace("-", "_"))
     arguments = None if request.arguments is None else request.arguments.strip().encode()
+    decided = IncidentDecision(
+        decision, context.by, request.reason, request.evidence, arguments, request.no_effect, request.other_names
+    )
+    if not incident.workflow_id:
+        return control_plans.plan_breaker_reset(decided, incident, context)
+    return _plan_on_workflow(decided, request.version, incident, context)
+
+
+def _plan_on_workflow(decided: IncidentDecision, version: int | None, incident: Incident, context: Context) -> Plan:
+    history, decision = context.history_of(incident), decided.decision
+    incident = require_undecided(incident, version, history, context.now_ms)
     needs_phase = incident.kind == "unknown" and decision not in EVIDENCE
     status = context.state.status(incident.workflow_id) if needs_phase else None
     events = build_resolutions(
         incident,
-        IncidentDecision(
-            decision, context.by, request.reason, request.evidence, arguments, request.no_effect, request.other_names
-        ),
+        decided,
         phase=None if status is None else status.phase,
         placed=context.state.entries(incident.workflow_id) if incident.kind == "unreadable" else history.entries,
         unread=context.state.unread_offsets(incident.workflow_id) if incident.kind == "unreadable" else (),
@@ -59,11 +66,18 @@ def plan_decision(request: ActionRequest, incident: Incident, context: Context) 
     # Without a history, an edit is left to the processor, which rejects it if an attempt may have taken effect.
     runs_again = decision is Decision.RETRY or (decision is Decision.EDIT_ARGS and history.workflow is not None)
     risk = find_retry_risk(incident, history, context.now_ms) if runs_again else ""
-    return _plan(request.action, incident, tuple(events), risk)
+    run = incident.workflow_id, incident.workflow_offset
+    return Plan(tuple(events), "", _is_rival(incident), *run, incident, incident.version, risk)
 
 
-def plan_redrive(request: ActionRequest, letter: DeadLetter, incident: Incident, context: Context) -> Plan:
-    """Plan the redrive of an abandoned undo, which is a retry of its incident. Raises Refused."""
+def plan_redrive(request: ActionRequest, context: Context) -> Plan:
+    """Plan the redrive of a dead letter. For an abandoned undo, that is a retry of its incident. Raises Refused."""
+    row = context.state.dead_letter(request.id)
+    if row is None:
+        raise NotFound(f"there is no dead letter {request.id[:100]!r}")
+    if (letter := row.letter) is None:
+        return _plan_unreadable_redrive(request, row.id.rsplit(":", 2)[0], context)
+    incident = context.find_incident(letter.incident_id)
     plan = plan_decision(replace(request, action=Action.RETRY), incident, context)
     try:
         redrive = operator_actions.build_redrive(letter, incident, by=context.by, reason="", now_ms=context.now_ms)
@@ -73,6 +87,17 @@ def plan_redrive(request: ActionRequest, letter: DeadLetter, incident: Incident,
         raise Conflict(f"{stale}{retried}", first_by) from None
     events = tuple(replace(event, attributes={**event.attributes, **redrive.attributes}) for event in plan.events)
     return replace(plan, events=events)
+
+
+def _plan_unreadable_redrive(request: ActionRequest, lane: str, context: Context) -> Plan:
+    if lane == "ledger":
+        raise Refused(operator_actions.UNREADABLE_RECORD_REFUSAL)
+    found = context.state.incident(incident_id("", -1, UNREADABLE_COMMAND, lane))
+    if found is None:
+        raise Refused(
+            f"the lane {lane} has no {UNREADABLE_COMMAND} incident: the processors repeat its commands anyway"
+        )
+    return control_plans.plan_lane_redrive(replace(request, version=None), found, context)
 
 
 def plan_approval(request: ActionRequest, incident: Incident, context: Context) -> Plan:
@@ -114,7 +139,7 @@ def plan_approval(request: ActionRequest, incident: Incident, context: Context) 
         event = _only_if_open(event, incident)
     return Plan(
         (event,),
-        describe_consequence(request.action, incident),
+        "",
         is_rival,
         incident.workflow_id,
         incident.workflow_offset,
@@ -142,19 +167,6 @@ def require_undecided(incident: Incident, seen_version: int | None, history: Run
     if history.workflow is not None and history.find_open(incident) is None:
         raise Conflict(f"incident {incident.incident_id} is out of date: its workflow has moved on. Review it again")
     return _with_unconfirmed(incident, history)
-
-
-def _plan(action: Action, incident: Incident, events: tuple[Resolution, ...], risk: str) -> Plan:
-    return Plan(
-        events,
-        describe_consequence(action, incident),
-        _is_rival(incident),
-        incident.workflow_id,
-        incident.workflow_offset,
-        incident,
-        incident.version,
-        risk,
-    )
 
 
 def _is_rival(incident: Incident) -> RivalTest:

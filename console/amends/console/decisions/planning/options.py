@@ -8,12 +8,13 @@ from dataclasses import replace
 
 from amends.console.decisions.approvals import parse_approval_request
 from amends.console.decisions.incidents import Refused
-from amends.console.decisions.model import Action, ActionInput, ActionOption, ActionRequest, Target, required_role
-from amends.console.decisions.planning import consequences, workflow_plans
+from amends.console.decisions.model import Action, ActionInput, ActionOption, ActionRequest, Target
+from amends.console.decisions.planning import workflow_plans
+from amends.console.decisions.planning.action_table import ACTIONS
+from amends.console.decisions.planning.consequences import describe_consequence, find_label
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.control_plans import find_pause_version
-from amends.console.decisions.planning.dispatch import find_incident, plan_request
-from amends.console.decisions.planning.incident_plans import DECISIONS
+from amends.console.decisions.planning.dispatch import plan_request
 from amends.console.decisions.planning.plan import Plan
 from amends.console.decisions.planning.second_person import needs_two
 from amends.console.decisions.retry import find_retryable_incidents
@@ -21,35 +22,20 @@ from amends.processors.model.step_queries import undo_arguments_for
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution
 from amends.schemas.rules import operator_actions
-from amends.schemas.rules.incident_decisions import BREAKER_OPEN, PAUSED_KIND, UNREADABLE_COMMAND, decisions_for
+from amends.schemas.rules.incident_decisions import BREAKER_OPEN, decision_names
 
-_ACTIONS = {decision: action for action, decision in DECISIONS.items()}
-_REASON = ActionInput("reason", "Reason", required=True)
-_EVIDENCE = ActionInput("evidence", "Evidence, such as an id or a link")
-_INPUTS = {
-    Action.MARK_UNDONE: (_REASON, _EVIDENCE),
-    Action.PRESENT: (_REASON, _EVIDENCE),
-    Action.MARK_ABSENT: (_REASON, _EVIDENCE),
-    Action.APPROVE: (_REASON, ActionInput("valid_for_ms", "Time to start the call", "duration", value="1h")),
-    Action.UNDO: (_REASON, ActionInput("savepoint", "Only back to this savepoint")),
-    Action.ACKNOWLEDGE: (ActionInput("reason", "Note"),),
-}
 _ACCEPT_RISK = ActionInput("accept_risk", "I have checked the service, and the undo must run", "checkbox", True)
 _NO_EFFECT = ActionInput(
     "no_effect", "The service shows that no earlier attempt took effect or still can: use a new key", "checkbox"
 )
 _OTHER_NAMES = ActionInput("other_names", "The undo now takes other argument names", "checkbox")
-_LABELS = {
-    (BREAKER_OPEN, Action.RETRY): "Try the tool now",
-    ("unreadable", Action.MARK_ABSENT): "Discard the record",
-}
 
 
 def list_options(target: Target, subject: str, context: Context) -> list[ActionOption]:
     """Return the actions for a subject, the usual one first, or none if the subject is unknown or closed."""
     try:
         if target is Target.INCIDENT:
-            return list(_on_incident(find_incident(subject.partition(".")[0], context), context))
+            return list(_on_incident(context.find_incident(subject.partition(".")[0]), context))
         if target is Target.WORKFLOW:
             return list(_on_workflow(subject, context))
         if target is Target.DEAD_LETTER:
@@ -80,37 +66,33 @@ def _retry_now(workflow_id: str, offset: int, step_id: str | None, context: Cont
 def _on_incident(incident: Incident, context: Context) -> Iterator[ActionOption]:
     if incident.state is IncidentState.CLOSED:
         return
-    request = ActionRequest(Action.ACKNOWLEDGE, Target.INCIDENT, incident.incident_id, version=incident.version)
-    if (pending := parse_approval_request(incident)) is not None:
-        for action in (Action.APPROVE, Action.REJECT):
-            yield _offer(replace(request, action=action, version=pending.approval.version), context, incident)
-    if incident.kind == "window_closing":
-        yield from _retry_now(incident.workflow_id, incident.workflow_offset, incident.step_id, context)
-    if incident.workflow_id or incident.kind == BREAKER_OPEN:
-        for decision in decisions_for(incident.kind):
-            yield _offer(replace(request, action=_ACTIONS[decision]), context, incident)
-    if incident.kind in (PAUSED_KIND, UNREADABLE_COMMAND):
-        yield _offer(
-            replace(request, action=Action.RESUME if incident.kind == PAUSED_KIND else Action.REDRIVE), context
-        )
-    if incident.kind in ("agent_failed", "agent_silent", "deadline_passed", "unfinished", "failed_after_success"):
-        undo = ActionRequest(Action.UNDO, Target.WORKFLOW, incident.workflow_id, version=incident.workflow_offset)
-        yield _offer(undo, context)
-    yield _offer(request, context)
+    run, pending = (incident.workflow_id, incident.workflow_offset), parse_approval_request(incident)
+    decisions = decision_names(incident.kind) if incident.workflow_id or incident.kind == BREAKER_OPEN else ()
+    for action, row in ACTIONS.items():
+        if not (action in decisions or incident.kind in row.kinds or action is Action.ACKNOWLEDGE):
+            continue
+        if action is Action.RETRY_NOW:
+            yield from _retry_now(*run, incident.step_id, context)
+        elif row.on_incident is None:
+            yield _offer(ActionRequest(action, Target.WORKFLOW, run[0], version=run[1]), context)
+        else:
+            version = incident.version if pending is None else pending.approval.version
+            request = ActionRequest(action, Target.INCIDENT, incident.incident_id, version=version)
+            yield _offer(request, context, incident)
 
 
 def _offer(request: ActionRequest, context: Context, incident: Incident | None = None) -> ActionOption:
-    action = request.action
+    action, row = request.action, ACTIONS[request.action]
     option = ActionOption(
         action,
         request.target,
         request.id,
         request.version,
         request.step_id,
-        _LABELS.get((incident.kind if incident else "", action), consequences.LABELS[action]),
-        consequences.describe_consequence(action, incident) if incident else "",
-        required_role(action),
-        _INPUTS.get(action, (_REASON,)),
+        find_label(action, incident.kind if incident else ""),
+        describe_consequence(action, incident) if incident else "",
+        row.role,
+        row.inputs,
     )
     try:
         plan = plan_request(replace(request, arguments="{}" if action is Action.EDIT_ARGS else None), context)

@@ -36,7 +36,7 @@ class Plan:
     """The events that carry out an action, and what is needed to judge them once they are in the ledger."""
 
     events: tuple[Resolution | WorkflowEvent, ...]
-    consequence: str
+    consequence: str  # "" for the text in the table of actions
     is_rival: RivalTest  # whether a decision is about the same subject, in the same version
     history_id: str  # the workflow id or other ledger key under which rivals are found
     workflow_offset: int = UNKNOWN_OFFSET

@@ -18,7 +18,9 @@ TOKEN_PREFIX = "token:"  # noqa: S105 - how the name of an API token begins
 def needs_two(plan: Plan, context: Context) -> bool:
     """Return whether the two-person rule of the workflow's policy or the tool's contract applies to a plan."""
     event = plan.events[0]
-    if not isinstance(event, Resolution) or not event.workflow_id or action_of(event) is Action.RETRY_NOW:
+    if not isinstance(event, Resolution) or not event.workflow_id:
+        return False
+    if action_of(event) in (Action.RETRY_NOW, Action.ACKNOWLEDGE):
         return False
     history = context.history(plan.history_id, plan.workflow_offset)
     if event.approved_by or history.workflow is None:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from amends.console.decisions.model import Action, MemberState, Outcome
-from amends.console.decisions.planning.consequences import LABELS
+from amends.console.decisions.model import MemberState, Outcome
+from amends.console.decisions.planning.action_table import ACTIONS
+from amends.console.decisions.planning.consequences import find_label
 from amends.console.views.run_detail import StepDetail
 from amends.schemas.commands import Phase
 
@@ -49,7 +50,7 @@ OUTCOMES: Mapping[Outcome, Label] = {
     Outcome.CONFLICT: ("This press changed nothing.", "warn"),
     Outcome.MAYBE_WRITTEN: ("Not confirmed.", "warn"),
 }
-DESTRUCTIVE = frozenset({Action.ACCEPT_LOSS, Action.UNDO, Action.REJECT})
+DESTRUCTIVE = frozenset(action for action, row in ACTIONS.items() if row.is_destructive)
 ERRORS: Mapping[int, str] = {
     400: "The console could not use this request",
     401: "You are not logged in",
@@ -90,9 +91,9 @@ def spell(name: str) -> str:
     return name.replace("_", " ").replace("-", " ").capitalize()
 
 
-def label_action(name: str) -> str | None:
+def label_action(name: str, kind: str = "") -> str | None:
     """Return the words on the button of the action that the CLI calls `name`, or None if there is no such action."""
-    return next((text for action, text in LABELS.items() if action == name.replace("_", "-")), None)
+    return next((find_label(action, kind) for action in ACTIONS if action == name.replace("_", "-")), None)
 
 
 def label_undo(step: StepDetail) -> Label | None:

@@ -11,7 +11,8 @@ from amends.console.auth.identity import Identity, Permission
 from amends.console.auth.rules import Actor, identity_of
 from amends.console.decisions.forms import parse_request
 from amends.console.decisions.incidents import Refused
-from amends.console.decisions.model import Action, ActionOption, ActionResult, Outcome, Target, required_role
+from amends.console.decisions.model import Action, ActionOption, ActionResult, Outcome, Target
+from amends.console.decisions.planning.action_table import ACTIONS
 from amends.console.web.display.words import OUTCOMES
 from amends.console.web.links import target_url
 from amends.console.web.notices import Notice, redirect_with_notice
@@ -39,7 +40,7 @@ def offered_actions(request: Request, target: Target, subject: str) -> list[Acti
 
 def require_role(who: Identity, action: Action) -> None:
     """Answer 403 unless the user's role allows the action."""
-    who.require(Permission.APPROVE if required_role(action) == "approver" else Permission.OPERATE)
+    who.require(Permission.APPROVE if ACTIONS[action].role == "approver" else Permission.OPERATE)
 
 
 @router.post("/actions")

@@ -9,20 +9,21 @@ from amends.console.actions.bulk import UnknownBulk
 from amends.console.api.services import services_of
 from amends.console.auth.rules import Operator
 from amends.console.decisions.incidents import Refused
-from amends.console.decisions.model import BULK_ACTIONS, Action, Bulk, BulkFilter
+from amends.console.decisions.model import Action, Bulk, BulkFilter
+from amends.console.decisions.planning.action_table import BULK_ACTIONS
 from amends.console.web.notices import Notice, redirect_with_notice
 from amends.console.web.pages.actions import Fields
 from amends.console.web.rendering import now_ms, render_page
 from amends.kafka.errors import KafkaFault
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
-from amends.schemas.rules.incident_decisions import decision_cli_name, decisions_for
+from amends.schemas.rules.incident_decisions import decision_names
 
 router = APIRouter()
 
 
 def bulk_actions_for(*kinds: str) -> list[Action]:
     """Return the bulk actions that apply to at least one of these kinds of incident."""
-    names = {decision_cli_name(decision) for kind in kinds for decision in decisions_for(kind)}
+    names = {name for kind in kinds for name in decision_names(kind)}
     if set(kinds) - {APPROVAL_INCIDENT}:
         names.add(Action.ACKNOWLEDGE)
     return [action for action in BULK_ACTIONS if action in names]
