@@ -11,8 +11,9 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from amends.compensators.declarative.responses import Reply, image_of
-from amends.compensators.declarative.templating import http_message, resolve_placeholders
+from amends.compensators.declarative.templating import Unfit, http_message, resolve_placeholders
 from amends.integrations.outgoing import bodies
+from amends.integrations.outgoing.origins import is_chosen_by_caller, is_replay, matches
 from amends.integrations.outgoing.redaction import Redactor, find_credentials, is_query_credential
 from amends.integrations.outgoing.responses import (
     Response,
@@ -23,9 +24,10 @@ from amends.integrations.outgoing.responses import (
     was_turned_into_read,
 )
 from amends.integrations.outgoing.routing import Target
-from amends.integrations.outgoing.steps import Outcome, OutgoingCall, find_step
+from amends.integrations.outgoing.steps import NotRead, Outcome, OutgoingCall, find_step
 from amends.integrations.outgoing.transfer import Trace, Transfer, tracing
 from amends.schemas.contract import Idempotency
+from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import Cut
 from amends.tools.answers import Unknown
 from amends.tools.arguments.secrets import secret_strings
@@ -33,6 +35,7 @@ from amends.tools.contracts.ready_made import HIDDEN_TEXT, PACKAGE
 from amends.tools.contracts.routes import Route
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import AlreadyDone, AmendsError
+from amends.tools.overrides.request_spec import RequestSpec
 from amends.tools.runner import secrets_here
 
 logger = logging.getLogger(__name__)
@@ -59,6 +62,7 @@ class Exchange:
         self._key_header = key_header
         self._trace = Trace()
         self._input: Mapping[str, Any] = {}
+        self._is_key_shared = bool(route and route.request.replay_header) and is_chosen_by_caller(self.own_key)
 
     @cached_property
     def own_key(self) -> str:
@@ -75,6 +79,7 @@ class Exchange:
         is_known = raw is not None and isinstance(given["body"], Cut)  # its digest is recorded
         distinct = object() if raw is None else b"" if is_known else hashlib.sha256(raw).digest()
         captures = self._route is not None and self._route.request.capture is not None
+        checks_replays = self._route is not None and self._route.request.on_replay is not None
         return OutgoingCall(
             tool,
             recorded,
@@ -86,6 +91,8 @@ class Exchange:
             distinct=(self._transfer.url, distinct),
             base_url="" if self._route is None else self._target.base(self._route),
             authorization="" if self._route is None else self._transfer.headers().get("authorization", ""),
+            is_key_shared=self._is_key_shared,
+            is_undone=(self._is_undone_async if asynchronous else self._is_undone) if checks_replays else None,
         )
 
     def _redact(self, value: Any) -> Any:
@@ -128,9 +135,12 @@ class Exchange:
         body = bodies.parse_response_body(response.headers, response.body)
         cases = {} if self._route is None else self._route.request.cases
         verdict, reason = classify(cases, response, body, self._input)
+        is_read = was_turned_into_read(transfer.method.upper(), self._target.parts.path, response)
+        if not is_read and (found := self._judge_existing(response, body, verdict, error)) is not None:
+            return found
         if verdict is Verdict.REFUSED and (trace.has_earlier_try or response.redirects):
             return Outcome(Verdict.UNKNOWN, reason=f"{reason}, but an earlier try or a redirect may have taken effect")
-        if was_turned_into_read(transfer.method.upper(), self._target.parts.path, response):
+        if is_read:
             return Outcome(Verdict.UNKNOWN, reason="a redirect turned the request into a GET")
         if error is not None and verdict is not Verdict.REFUSED:  # the caller has no result, so it may retry
             return Outcome(Verdict.UNKNOWN, reason=f"{reason}, and the client raised {type(error).__name__}")
@@ -144,6 +154,26 @@ class Exchange:
             )
         return Outcome(verdict, self._redact(build_output(response, body)), reason, response.status == 429)
 
+    def _judge_existing(self, response: Response, body: Any, verdict: Verdict, error: object) -> Outcome | None:
+        """Return the outcome of a request that found its effect already there, or None for any other request."""
+        if self._route is None:
+            return None
+        request, root, seen = self._route.request, {"input": self._input}, f"the service answered {response.status}"
+        existed = matches(request.existed_when, response, body, root)
+        if existed is None and verdict is not Verdict.REFUSED:
+            return Outcome(Verdict.UNKNOWN, reason=f"{seen}, with a body that existed_when could not read")
+        if existed and matches(request.cases.get(Verdict.UNKNOWN.value, ()), response, body, root):
+            return None
+        is_saved = self._is_key_shared and is_replay(request.replay_header, response)
+        if not existed and not (is_saved and verdict in (Verdict.SUCCEEDED, Verdict.ACCEPTED)):
+            return None
+        may_be_own = self._trace.was_retried or 303 in response.redirects or 302 in response.redirects
+        if error is not None:  # the caller has no result that the record could give it again
+            reason = f"{seen}, which means that the effect was already there"
+            return Outcome(Verdict.UNKNOWN if may_be_own else Verdict.REFUSED, reason=reason)
+        output, origin = self._redact(build_output(response, body)), Origin.UNCLEAR if may_be_own else Origin.EXISTED
+        return Outcome(Verdict.SUCCEEDED, output, origin=origin, is_replay=is_saved)
+
     def _replay(self, output: Any) -> Any:
         response = rebuild_response(output)
         if response is None:
@@ -154,7 +184,32 @@ class Exchange:
             )
         return self._transfer.rebuild(response)
 
-    # --- the capture ------------------------------------------------------------------------------------------------
+    # --- reads with the caller's client -----------------------------------------------------------------------------
+
+    def _is_undone(self, output: Any) -> bool:
+        return self._shows_undone(self._transfer.get(*self._live_request(output)), output)
+
+    async def _is_undone_async(self, output: Any) -> bool:
+        return self._shows_undone(await self._transfer.get(*self._live_request(output)), output)
+
+    def _live_request(self, output: Any) -> tuple[str, dict[str, str]]:
+        assert self._route is not None
+        assert self._route.request.on_replay is not None
+        try:
+            return self._read_request(self._route.request.on_replay, {"input": self._input, "output": output})
+        except Unfit as error:
+            raise NotRead(f"on_replay: {error}") from None
+
+    def _shows_undone(self, response: Response, output: Any) -> bool:
+        assert self._route is not None
+        assert self._route.request.on_replay is not None
+        body = bodies.parse_response_body(response.headers, response.body)
+        cases = self._route.request.on_replay.cases["undone_when"]
+        is_undone = matches(cases, response, body, {"input": self._input, "output": output})
+        is_object = isinstance(body, dict | list) and classify({}, response, body, {})[0] is Verdict.SUCCEEDED
+        if is_undone is None or not (is_undone or is_object):
+            raise NotRead(f"the service answered {response.status}, and on_replay does not say what that means")
+        return is_undone
 
     def _capture(self) -> Any:
         return self._image(self._transfer.get(*self._capture_request()))
@@ -165,9 +220,16 @@ class Exchange:
     def _capture_request(self) -> tuple[str, dict[str, str]]:
         assert self._route is not None
         assert self._route.request.capture is not None
-        capture, target = self._route.request.capture, self._target
-        message = http_message(capture.spec.template, resolve_placeholders(capture.spec, {}, {"input": self._input}))
-        url = (target.base(self._route) if capture.has_url else target.origin + target.parts.path) + message.target
+        capture = self._route.request.capture
+        return self._read_request(capture.spec, {"input": self._input}, has_url=capture.has_url)
+
+    def _read_request(
+        self, spec: RequestSpec, root: Mapping[str, Any], *, has_url: bool = True
+    ) -> tuple[str, dict[str, str]]:
+        """Return the URL and headers of a GET that has the request's own credentials."""
+        assert self._route is not None
+        target, message = self._target, http_message(spec.template, resolve_placeholders(spec, {}, root))
+        url = (target.base(self._route) if has_url else target.origin + target.parts.path) + message.target
         for pair in target.parts.query.split("&"):
             name = unquote(pair.partition("=")[0])
             is_credential = is_query_credential(name) or name in self._route.request.redact

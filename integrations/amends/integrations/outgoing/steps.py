@@ -26,6 +26,7 @@ from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import BareRunner, ObservingRunner, ScopeRunner
 from amends.producers.model.outcome import NotDone, Reported
 from amends.schemas.contract import Effect, Idempotency
+from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import canonical
 from amends.tools.calling.blocks import find_owner
 from amends.tools.calling.call import RequestOptions, Unrecorded
@@ -36,11 +37,13 @@ from amends.tools.contracts.catalog import ToolEntry
 from amends.tools.contracts.declaration import ToolContract
 from amends.tools.contracts.request_contract import KEY_ARGUMENT
 from amends.tools.definition.tool import BoundCall, Tool
-from amends.tools.errors import OutcomeUnknown, OutsideWorkflow
+from amends.tools.errors import OutcomeUnknown, OutsideWorkflow, Rejected
 from amends.tools.runner import RunningStep, current_step, mode
 
 # A UUID, a long random word or a timestamp. Such a key differs when the program runs again.
 _GENERATED_KEY = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-|(?=[a-z]*[0-9])[a-z0-9]{16}|[0-9]{10}", re.IGNORECASE)
+
+_UNDONE = "has since been undone"
 
 _turned_away: weakref.WeakKeyDictionary[ScopeRunner, dict[str, str]] = weakref.WeakKeyDictionary()
 """For each runner, the keys of the calls that were refused for the moment, by their digest."""
@@ -58,19 +61,31 @@ class RequestInconclusive(Exception):  # noqa: N818 - the name is recorded in th
     __module__ = "amends.integrations"
 
 
+class NotRead(LookupError):  # noqa: N818 - named after the condition
+    """The response to a read says nothing about its object. The message holds no secret."""
+
+
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What to record about a call. `is_transient` marks a refusal that the caller is expected to retry."""
+    """What to record about a call.
+
+    Attributes:
+        is_transient: The call was refused for the moment, so the caller is expected to retry.
+        origin: Which call made the effect of a success.
+        is_replay: The success is the service's saved response to a request that may be another call's.
+    """
 
     verdict: Verdict
     output: Any = None
     reason: str = ""
     is_transient: bool = False
+    origin: Origin = Origin.OWN
+    is_replay: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class OutgoingCall:
-    """A call that a client is about to make. For `make_call_async`, `send` and `capture` return awaitables.
+    """A call that a client is about to make. For `make_call_async`, its functions that do I/O return awaitables.
 
     Attributes:
         arguments: What is recorded and compared. It has no secrets and no generated key.
@@ -81,6 +96,8 @@ class OutgoingCall:
         capture: Reads the before-image with the caller's client, in place of the contract's capture.
         distinct: Values that tell a retry from another call whose recorded arguments are equal.
         base_url: The service's URL. A pre-flight gate checks `authorization`, the request's header, against it.
+        is_key_shared: The program chose `own_key` and the service replays keys, so another call may have used it.
+        is_undone: Reads the object that an output describes, and returns whether it has been undone since.
     """
 
     tool: Tool
@@ -93,6 +110,8 @@ class OutgoingCall:
     distinct: tuple[object, ...] = ()
     base_url: str = ""
     authorization: str = field(default="", repr=False)
+    is_key_shared: bool = False
+    is_undone: Callable[[Any], Any] | None = None
 
 
 def is_exempt() -> bool:
@@ -153,6 +172,7 @@ def make_call(call: OutgoingCall) -> Any:
                     raise
                 await_probe(attempt.scope, unknown.step)
                 recorded = runner.call(bound)
+                attempt.check_probed(recorded)
     except (RequestRefused, RequestInconclusive):
         recorded = None
     return attempt.finish(recorded)
@@ -175,9 +195,24 @@ async def make_call_async(call: OutgoingCall) -> Any:
                     raise
                 await await_probe_async(attempt.scope, unknown.step)
                 recorded = await runner.call_async(bound)
+                await attempt.check_probed_async(recorded)
     except (RequestRefused, RequestInconclusive):
         recorded = None
     return attempt.finish(recorded)
+
+
+def _unreadable(error: Exception) -> str:
+    """Describe a failed read of a replayed object. A client's own exceptions can quote a URL with credentials."""
+    return f"could not be checked ({error if isinstance(error, NotRead) else type(error).__name__})"
+
+
+def _stale_replay(call: OutgoingCall, stale: str) -> Rejected:
+    remedy = "Use a new key to make the call again." if stale == _UNDONE else "Try again with the same key."
+    return Rejected(
+        f"{call.tool.name} made nothing new, because its idempotency key was used before. The effect of that earlier "
+        f"request {stale}. {remedy}",
+        which="replay",
+    )
 
 
 class _Attempt:
@@ -222,7 +257,10 @@ class _Attempt:
                 self._result = self._call.send(self._begin(key))
         except Exception as error:
             self._error = error
-        return self._report(key)
+        outcome = self._judge()
+        if outcome.is_replay and (stale := self._find_stale(outcome.output)):
+            outcome = self._reject_replay(outcome, stale)
+        return self._report(key, outcome)
 
     async def _invoke_async(self, key: str) -> Reported:
         try:
@@ -230,7 +268,10 @@ class _Attempt:
                 self._result = await self._call.send(self._begin(key))
         except Exception as error:
             self._error = error
-        return self._report(key)
+        outcome = self._judge()
+        if outcome.is_replay and (stale := await self._find_stale_async(outcome.output)):
+            outcome = self._reject_replay(outcome, stale)
+        return self._report(key, outcome)
 
     def _begin(self, key: str) -> str:
         """Return the key to send. Observe mode makes up a key for a call that it cannot record."""
@@ -238,11 +279,48 @@ class _Attempt:
         step = find_step()
         return key if step is not None and step.key == key else self._call.own_key
 
-    def _report(self, key: str) -> Reported:
+    def _judge(self) -> Outcome:
         try:
-            outcome = self._call.judge(self._result, self._error)
+            return self._call.judge(self._result, self._error)
         except Exception as error:  # the caller still gets its response
-            outcome = Outcome(Verdict.UNKNOWN, reason=f"the response could not be read: {type(error).__name__}")
+            return Outcome(Verdict.UNKNOWN, reason=f"the response could not be read: {type(error).__name__}")
+
+    def check_probed(self, recorded: Any) -> None:
+        """Raise Rejected if a probe has found an object under a shared key, and that object is no longer in effect."""
+        if self._call.is_key_shared and not self._is_sent and (stale := self._find_stale(recorded)):
+            raise _stale_replay(self._call, stale)
+
+    async def check_probed_async(self, recorded: Any) -> None:
+        """Async version of `check_probed`."""
+        if self._call.is_key_shared and not self._is_sent and (stale := await self._find_stale_async(recorded)):
+            raise _stale_replay(self._call, stale)
+
+    def _find_stale(self, output: Any) -> str:
+        """Return why the caller cannot rely on a replayed output, or "". Observe mode rejects nothing."""
+        if self._call.is_undone is None or self._runner is None:
+            return ""
+        try:
+            with exempt():
+                return _UNDONE if self._call.is_undone(output) else ""
+        except Exception as error:
+            return _unreadable(error)
+
+    async def _find_stale_async(self, output: Any) -> str:
+        if self._call.is_undone is None or self._runner is None:
+            return ""
+        try:
+            with exempt():
+                return _UNDONE if await self._call.is_undone(output) else ""
+        except Exception as error:
+            return _unreadable(error)
+
+    def _reject_replay(self, outcome: Outcome, stale: str) -> Outcome:
+        self._error = _stale_replay(self._call, stale)
+        may_be_own = outcome.origin is Origin.UNCLEAR and stale != _UNDONE
+        reason = f"the service replayed an earlier request's response, and its effect {stale}"
+        return Outcome(Verdict.UNKNOWN if may_be_own else Verdict.REFUSED, reason=reason)
+
+    def _report(self, key: str, outcome: Outcome) -> Reported:
         if outcome.verdict is Verdict.REFUSED:
             is_keyed = self._call.tool.contract.call.idempotency is not Idempotency.NEITHER
             if outcome.is_transient and is_keyed and self._runner is not None and not self._call.own_key:
@@ -252,7 +330,7 @@ class _Attempt:
             raise RequestInconclusive(outcome.reason)
         if outcome.verdict is Verdict.ACCEPTED and (step := find_step()) is not None:
             step.accepted(outcome.reason)
-        return Reported(outcome.output, {})
+        return Reported(outcome.output, {}, origin=outcome.origin)
 
     def finish(self, recorded: Any) -> Any:
         """Return or raise what the caller gets. `recorded` is the runner's result."""

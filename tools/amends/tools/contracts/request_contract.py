@@ -1,6 +1,16 @@
 """The `request` option of a contract: which HTTP requests it describes, and what their responses mean.
 
-Only the agent's process reads it. It is not part of the recorded contract.
+Only the agent's process reads it. It is not part of the recorded contract. Three options recognise a request that found
+its effect already there, and so has nothing to undo:
+
+    existed_when: [200, "body.error == 'already_exists'"]   # takes precedence over succeeded_when and refused_when
+    replay_header: Idempotent-Replayed                      # marks the saved response to a known idempotency key
+    on_replay:                                              # a GET with the caller's client and credentials
+      url: "{base}/orders/{output.id}"
+      undone_when: [404, "body.state == 'cancelled'"]
+
+A saved response may describe an effect that has since been undone. `on_replay` reads the object if the replay may be of
+another call's request, and the call raises `Rejected` if the object is undone or cannot be read.
 """
 
 from __future__ import annotations
@@ -19,6 +29,7 @@ from amends.tools.errors import ContractError
 from amends.tools.overrides.request_spec import (
     BASE,
     BODY,
+    KEY_PLACEHOLDER,
     METHODS,
     RequestSpec,
     ResponseCase,
@@ -41,7 +52,11 @@ _MEANINGS = {
     "accepted_when": "accepted_when",
     "succeeded_when": "accepted_when",
 }
-_KEYS = ("method", "url", "when", "key_header", "key_field", "headers", "redact", "keep", "capture", *_MEANINGS)
+_KEYS = (
+    *("method", "url", "when", "key_header", "key_field", "headers", "redact", "keep", "capture"),
+    *_MEANINGS,
+    *("existed_when", "replay_header", "on_replay"),
+)
 _FORM_FIELD = re.compile(r"[\w.-]+(\[[\w.-]+\])*")
 
 
@@ -65,6 +80,9 @@ class RequestContract(Record):
     keep: tuple[str, ...]
     cases: Mapping[str, tuple[ResponseCase, ...]]
     capture: RequestCapture | None
+    existed_when: tuple[ResponseCase, ...] = ()
+    replay_header: str = ""
+    on_replay: RequestSpec | None = None
 
 
 def parse_request_contract(where: str, given: object) -> RequestContract:
@@ -77,7 +95,8 @@ def parse_request_contract(where: str, given: object) -> RequestContract:
     when = checked_expression(f"{where}.when", spec["when"], ("input",)) if "when" in spec else ""
     key_header, key_field = spec.get("key_header", ""), spec.get("key_field", "")
     headers = _texts(where, spec, "headers")
-    for option, names in (("headers", headers), ("key_header", [key_header] if "key_header" in spec else [])):
+    single = [(option, [spec[option]]) for option in ("key_header", "replay_header") if option in spec]
+    for option, names in (("headers", headers), *single):
         for name in names:
             if not isinstance(name, str) or not is_free_header(name):
                 raise ContractError(f"{where}.{option}: {name!r} is not a header that a contract can use.")
@@ -89,7 +108,11 @@ def parse_request_contract(where: str, given: object) -> RequestContract:
         if option in spec
     }
     capture = _parse_capture(f"{where}.capture", spec["capture"]) if "capture" in spec else None
-    conditions = [case.condition for each in cases.values() for case in each]
+    existed_when = _parse_existed_when(f"{where}.existed_when", spec, cases)
+    if "replay_header" in spec and not key_header:
+        raise ContractError(f"{where}.replay_header marks the replay of an idempotency key, so set `key_header` too.")
+    on_replay = _parse_on_replay(f"{where}.on_replay", spec, urls) if "on_replay" in spec else None
+    conditions = [case.condition for each in (*cases.values(), existed_when) for case in each]
     for text in (when, *conditions, *(capture.spec.expressions if capture else ())):
         _check_reads(where, text, urls)
     return RequestContract(
@@ -103,6 +126,9 @@ def parse_request_contract(where: str, given: object) -> RequestContract:
         tuple(_texts(where, spec, "keep")),
         cases,
         capture,
+        existed_when,
+        spec.get("replay_header", "").lower(),
+        on_replay,
     )
 
 
@@ -121,10 +147,45 @@ def _parse_capture(where: str, given: object) -> RequestCapture:
     return RequestCapture(request, http["url"] != BASE)
 
 
-def _check_reads(where: str, text: str, urls: tuple[UrlPattern, ...]) -> None:
+def _parse_existed_when(
+    where: str, spec: Mapping[str, Any], cases: Mapping[str, tuple[ResponseCase, ...]]
+) -> tuple[ResponseCase, ...]:
+    if "existed_when" not in spec:
+        return ()
+    existed = parse_cases(where, HTTP, "already_undone_when", spec["existed_when"])  # a 2xx or 4xx that proves a state
+    if (succeeded := cases.get("succeeded_when")) and set(succeeded) <= set(existed):
+        raise ContractError(
+            f"{where} matches every response that succeeded_when does, so nothing would ever be undone. List only the "
+            "responses that mean that the effect was already there."
+        )
+    return existed
+
+
+def _parse_on_replay(where: str, request: Mapping[str, Any], urls: tuple[UrlPattern, ...]) -> RequestSpec:
+    if "replay_header" not in request:
+        raise ContractError(f'{where} needs `replay_header`, such as "Idempotent-Replayed", to recognise a replay.')
+    spec = require_mapping(where, request["on_replay"], ("url", "query", "undone_when"))
+    if "url" not in spec or "undone_when" not in spec:
+        raise ContractError(
+            f'{where} needs a `url`, such as "{BASE}/orders/{{output.id}}", and `undone_when`, such as '
+            "\"body.state == 'cancelled'\"."
+        )
+    http = {"method": "GET", "url": spec.pop("url"), "query": spec.pop("query", {})}
+    parsed = parse_request_spec(where, Role.VERIFY, {HTTP: http, **spec})
+    if KEY_PLACEHOLDER in parsed.places:
+        raise ContractError(
+            f"{where} cannot use {{{KEY_PLACEHOLDER}}}. Name the object by its id, as in {{output.id}}."
+        )
+    for text in parsed.expressions:
+        _check_reads(where, text, urls, ("input", "output"))
+    return parsed
+
+
+def _check_reads(where: str, text: str, urls: tuple[UrlPattern, ...], roots: tuple[str, ...] = ("input",)) -> None:
     for root, *path in paths_read(text) if text else ():
-        if root not in ("input", BODY):
-            raise ContractError(f"{where}: {text!r} can read only `input` and the response's `body`.")
+        if root not in (*roots, BODY):
+            readable = ", ".join(f"`{each}`" for each in roots)
+            raise ContractError(f"{where}: {text!r} can read only {readable} and the response's `body`.")
         if root == "input" and path and path[0] not in INPUT:
             raise ContractError(f"{where}: {text!r}: the input of a request has only {', '.join(INPUT)}.")
     check_path_parameters(where, text, urls)
