@@ -6,7 +6,7 @@ BIN    := $(VENV)/bin
 PRODUCT := $(VENV)/.product-installed
 STAMP  := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-frameworks test-all test-docker check bench simulate killing chaos proof upgrades helm three-services up clean install
+.PHONY: demo test test-slow test-frameworks lock-frameworks test-all test-docker check bench simulate killing chaos proof upgrades helm three-services up clean install
 
 demo: $(PRODUCT)
 	$(BIN)/amends demo $(ARGS)
@@ -29,7 +29,8 @@ test-slow: $(STAMP)
 	$(BIN)/python -m pytest $(WITH_SERVERS) $(SLOW_SUITES)
 
 # Runs the suite of `protect` for each agent framework in its own environment, and the durable engines' tests on their
-# real servers. ARGS="crewai temporal" selects some.
+# real servers, all at pinned versions. A skipped test is a failure. ARGS="crewai temporal" selects some, and
+# ARGS=--newest uses the frameworks' newest releases.
 NAMED_FRAMEWORKS := $(filter $(basename $(notdir $(wildcard tests/frameworks/drivers/*.py))),$(ARGS))
 NAMED_ENGINES := $(filter temporal restate dbos,$(ARGS))
 test-frameworks: $(STAMP)
@@ -37,8 +38,12 @@ ifneq ($(NAMED_FRAMEWORKS)$(if $(NAMED_ENGINES),,all),)
 	$(BIN)/python -m tests.frameworks.environments $(filter-out $(NAMED_ENGINES),$(ARGS))
 endif
 ifneq ($(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),)
-	$(BIN)/python -m tests.engines $(filter-out --fresh $(NAMED_FRAMEWORKS),$(ARGS))
+	$(BIN)/python -m tests.engines $(filter-out --newest $(NAMED_FRAMEWORKS),$(ARGS))
 endif
+
+# Locks the frameworks' environments again, for the releases in constraints.txt.
+lock-frameworks: $(STAMP)
+	$(BIN)/python -m tests.frameworks.environments --lock $(ARGS)
 
 test-all: test test-slow test-frameworks
 

@@ -1,8 +1,10 @@
 """Runs the shared suite for each agent framework in an environment of its own, because their dependencies conflict.
 
-    python -m tests.frameworks.environments [--fresh] [--install-only] [NAME...] [-- PYTEST_ARGUMENT...]
+    python -m tests.frameworks.environments [--newest] [--install-only] [--at-once N] [NAME...] [-- PYTEST_ARGUMENT...]
+    python -m tests.frameworks.environments --lock [NAME...]
 
-An environment is made once, with the newest release of its framework that installs, and reused until `--fresh`.
+An environment has exactly the packages in `locks/NAME.txt`. `--lock` writes that file again, for the framework's
+release in constraints.txt. `--newest` uses a second environment with the newest releases that install together.
 """
 
 import argparse
@@ -10,11 +12,18 @@ import os
 import subprocess
 import sys
 import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from xml.etree import ElementTree
 
-CHECKOUT = Path(__file__).resolve().parents[2]
-ENVIRONMENTS = Path.home() / ".cache" / "amends" / "frameworks"
+from tests.support.environments import CHECKOUT, Environment, UnlockedError, read_pins
+
+from amends.local.servers.kafka import start_kafka
+from amends.local.servers.redis import start_redis
+
+LOCKS = Path(__file__).resolve().parent / "locks"
 
 # The module in amends.integrations, and the distributions that it adapts.
 FRAMEWORKS = {
@@ -27,13 +36,9 @@ FRAMEWORKS = {
     "llama_index": ["llama-index-core"],
     "strands": ["strands-agents"],
 }
-COMMON = [
-    f"--editable={CHECKOUT}[processors,compensators,overlay,console]",
-    "psutil",
-    "pytest",
-    "pytest-timeout",
-]
-SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "tests/frameworks"]
+EXTRAS = "processors,compensators,overlay,console"
+COMMON = ["psutil", "pytest", "pytest-timeout"]
+SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "-q", "-p", "no:cacheprovider", "tests/frameworks"]
 TELEMETRY_OFF = {
     "ANONYMIZED_TELEMETRY": "false",
     "CREWAI_DISABLE_TELEMETRY": "true",
@@ -50,15 +55,8 @@ TELEMETRY_OFF = {
 }
 
 
-def install(name, *, fresh=False):
-    """Makes or completes the environment of a framework, and returns its interpreter."""
-    uv = [sys.executable, "-m", "uv", "--quiet"]
-    python = ENVIRONMENTS / name / "bin" / "python"
-    if fresh or not python.exists():
-        subprocess.run([*uv, "venv", "--clear", "--python", sys.executable, ENVIRONMENTS / name], check=True)
-    # The framework comes first: in a conflict, uv prefers the newest release of what is named first.
-    subprocess.run([*uv, "pip", "install", "--python", python, *FRAMEWORKS[name], *COMMON], check=True)
-    return python
+def environment_for(name):
+    return Environment(name, [*FRAMEWORKS[name], *COMMON], EXTRAS, LOCKS / f"{name}.txt")
 
 
 def release(name, python):
@@ -68,59 +66,104 @@ def release(name, python):
 
 
 def missing_cases(name, report):
-    """Says why a JUnit report does not show that the framework's cases ran, or returns None if it does."""
+    """Says why a JUnit report does not show that the framework's cases ran, or returns None if it does.
+
+    A test may be skipped only if it is about another framework, or if the driver declares that it lacks the feature.
+    """
+    others = {f"test_{other}" for other in FRAMEWORKS if other != name}
     shared, skipped = 0, []
     for case in ElementTree.fromstring(report).iter("testcase"):
         title, skip = case.get("name"), case.find("skipped")
-        parameters = title.partition("[")[2].rstrip("]").split("-")
-        is_own = name in parameters or f"test_{name}" in f"{case.get('classname')}.{title}".split(".")
+        is_foreign = not others.isdisjoint(f"{case.get('classname')}.{title}".split("."))
         if skip is None:
-            shared += name in parameters
-        elif is_own and f"{name} lacks " not in skip.get("message", ""):  # A driver declares what its framework lacks.
+            shared += name in title.partition("[")[2].rstrip("]").split("-")
+        elif not is_foreign and f"{name} lacks " not in skip.get("message", ""):
             skipped.append(title)
     if skipped:
         return f"skipped: {', '.join(skipped)}"
     return None if shared else "no case of the shared suite ran"
 
 
-def run_suite(name, python, pytest_arguments):
-    """Runs the suite in one environment. Returns what went wrong, or None."""
+@contextmanager
+def shared_servers():
+    """Starts one broker and one Redis for all suites, and yields the variables that name them."""
+    with ExitStack() as stack:
+        kafka = start_kafka(os.environ.get("AMENDS_TEST_KAFKA"))
+        stack.callback(kafka.stop)
+        redis = start_redis(os.environ.get("AMENDS_TEST_REDIS"))
+        stack.callback(redis.stop)
+        # A suite recognises the embedded broker only if it has started that broker itself.
+        broker = {} if kafka.embedded else {"AMENDS_TEST_KAFKA": kafka.bootstrap_servers}
+        yield {**broker, "AMENDS_TEST_REDIS": redis.url}
+
+
+def run_suite(name, python, servers, pytest_arguments, *, is_alone):
+    """Runs the suite in one environment. Returns what went wrong, or None.
+
+    Unless the suite runs alone, its output is printed in one piece when it ends.
+    """
+    started = time.monotonic()
     with tempfile.TemporaryDirectory() as directory:
         report = Path(directory) / "report.xml"
         finished = subprocess.run(
             [python, "-m", "pytest", *SUITE, f"--junitxml={report}", *pytest_arguments],
             cwd=CHECKOUT,
-            env={**os.environ, **TELEMETRY_OFF, "FRAMEWORKS": name},
+            env={**os.environ, **TELEMETRY_OFF, **servers, "FRAMEWORKS": name},
+            stdout=None if is_alone else subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
             check=False,
         )
+        print(f"{finished.stdout or ''}{name} took {time.monotonic() - started:.0f} s\n", flush=True)
         if finished.returncode:
             return f"pytest exited with {finished.returncode}"
         return missing_cases(name, report.read_text())
 
 
-def main(arguments):
-    split = arguments.index("--") if "--" in arguments else len(arguments)
+def parse_options(arguments):
     parser = argparse.ArgumentParser(prog="python -m tests.frameworks.environments", description=__doc__.split("\n")[0])
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(FRAMEWORKS)} (default: all)")
-    parser.add_argument("--fresh", action="store_true", help="make the environments again, with the newest releases")
+    versions = parser.add_mutually_exclusive_group()
+    versions.add_argument("--newest", action="store_true", help="use the newest releases instead of the locked ones")
+    versions.add_argument("--lock", action="store_true", help="only write the lock files again")
     parser.add_argument("--install-only", action="store_true", help="do not run the suite")
-    options = parser.parse_args(arguments[:split])
+    parser.add_argument("--at-once", type=int, default=2, metavar="N", help="how many suites run at once (default: 2)")
+    options = parser.parse_args(arguments)
     if unknown := [name for name in options.names if name not in FRAMEWORKS]:
         parser.error(f"unknown framework {', '.join(unknown)}: choose from {', '.join(FRAMEWORKS)}")
+    return options
 
-    results = {}
-    for name in options.names or FRAMEWORKS:
+
+def main(arguments):
+    split = arguments.index("--") if "--" in arguments else len(arguments)
+    options = parse_options(arguments[:split])
+    names = options.names or list(FRAMEWORKS)
+    if options.lock:
+        pins = read_pins(CHECKOUT / "constraints.txt")
+        for name in names:
+            environment_for(name).write_lock([f"{each}=={pins[each]}" for each in FRAMEWORKS[name]])
+        return 0
+
+    pythons, problems = {}, {}
+    for name in names:
         try:
-            python = install(name, fresh=options.fresh)
+            pythons[name] = environment_for(name).install(newest=options.newest)
         except subprocess.CalledProcessError:
-            results[name] = "the environment could not be installed"
-            continue
-        label = release(name, python)
-        print(f"{label} in {python.parents[1]}", flush=True)
-        results[label] = None if options.install_only else run_suite(name, python, arguments[split + 1 :])
-    for label, problem in results.items():
-        print(f"{label}: {f'FAILED, {problem}' if problem else 'ok'}")
-    return int(any(results.values()))
+            problems[name] = "the environment could not be installed"
+        except UnlockedError as error:
+            problems[name] = str(error)
+    if pythons and not options.install_only:
+        at_once = max(1, min(options.at_once, len(pythons)))
+        with shared_servers() as servers, ThreadPoolExecutor(at_once) as pool:
+            runs = {
+                name: pool.submit(run_suite, name, python, servers, arguments[split + 1 :], is_alone=at_once == 1)
+                for name, python in pythons.items()
+            }
+            problems |= {name: run.result() for name, run in runs.items()}
+    for name in names:
+        label = release(name, pythons[name]) if name in pythons else name
+        print(f"{label}: {f'FAILED, {problems[name]}' if problems.get(name) else 'ok'}")
+    return int(any(problems.values()))
 
 
 if __name__ == "__main__":

@@ -2,7 +2,8 @@
 
 import pytest
 from tests.frameworks import driver
-from tests.frameworks.environments import FRAMEWORKS, main, missing_cases
+from tests.frameworks.environments import FRAMEWORKS, environment_for, main, missing_cases
+from tests.support.environments import CHECKOUT, read_pins
 
 PASSED = '<testcase classname="test_shared" name="test_a[crewai-flight]"/>'
 
@@ -19,10 +20,11 @@ def skipped(name, message):
         (PASSED + skipped("test_strands", "collection skipped"), None),
         (PASSED + skipped("test_b[crewai]", "no Apache Kafka"), "skipped: test_b[crewai]"),
         (PASSED + skipped("test_crewai", "collection skipped"), "skipped: test_crewai"),
+        (PASSED + skipped("test_gate", "collection skipped"), "skipped: test_gate"),
         (skipped("test_b[crewai]", "crewai lacks pauses: it blocks"), "no case of the shared suite ran"),
         ('<testcase classname="test_shared" name="test_a[strands]"/>', "no case of the shared suite ran"),
     ],
-    ids=range(7),
+    ids=range(8),
 )
 def test_only_declared_skips_are_accepted(cases, problem):
     assert missing_cases("crewai", f"<testsuite>{cases}</testsuite>") == problem
@@ -30,6 +32,13 @@ def test_only_declared_skips_are_accepted(cases, problem):
 
 def test_each_driver_has_an_environment():
     assert set(FRAMEWORKS) == set(driver.FRAMEWORKS)
+
+
+def test_each_lock_has_the_release_that_the_constraints_pin():
+    pinned = read_pins(CHECKOUT / "constraints.txt")
+    for name, distributions in FRAMEWORKS.items():
+        locked = read_pins(environment_for(name).lock)
+        assert [locked[each] for each in distributions] == [pinned[each] for each in distributions], name
 
 
 def test_an_unknown_framework_is_refused(capsys):
