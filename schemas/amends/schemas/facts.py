@@ -201,6 +201,12 @@ class StepEvent(Record):
     destroys: bool | None = None  # STARTED: the value of the contract's `destroys_data`. None: not declared.
     generated_id: str = ""  # SUCCEEDED: a digest of the undo's target, if that is an id that the service generated.
 
+    is_request: bool = False  # STARTED: the call is an intercepted request, whose error a program may handle.
+    optional: bool = False  # STARTED of a request: its contract is `optional`.
+    shared_key: bool = False  # STARTED: the program chose the idempotency key, so another call may have used it.
+    may_repeat: bool = False  # The client's last try succeeded, and an earlier one may have had an effect of its own.
+    looks_successful: bool = False  # UNKNOWN: the caller got a response that it may take for a success.
+
 
 class WorkflowEvent(Record):
     """An event about a workflow as a whole, such as its start, a heartbeat or a rollback request."""
@@ -229,6 +235,8 @@ class WorkflowEvent(Record):
     attributes: Mapping[str, str] = field(default_factory=dict)
     policy: bytes | None = None  # STARTED: the encoded `Policy`, or None for the default.
     destroyed_by: str = ""  # In a parent's request: a call outside the child that destroyed data and is not undone.
+
+    handled: tuple[str, ...] = ()  # SUCCEEDED, HEARTBEAT: the steps of the requests whose errors the program handled.
 
 
 class UndoEvent(Record):

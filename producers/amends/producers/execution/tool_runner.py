@@ -382,6 +382,8 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
         preflight=preflight,
         tool_call_id=options.tool_call_id,
         own_key=options.own_key if isinstance(options, RequestOptions) else None,
+        is_key_shared=isinstance(options, RequestOptions) and options.is_key_shared,
+        is_optional=tool.optional,
         approval_within_ms=options.approval_within_ms,
         unrecorded=bound.unrecorded,
         unset=bound.unset,

@@ -99,6 +99,7 @@ def build_started(
 ) -> StepEvent:
     """Build the STARTED event, which records the intent to make a call."""
     contract, uses = call.contract, ids_in(call.arguments)
+    is_request = call.own_key is not None and not config.beside_older_agents  # an older processor keeps no handled call
     return StepEvent(
         config.workflow_id,
         admission.step_id,
@@ -123,6 +124,9 @@ def build_started(
         data_flow=RULES,
         uses=bounded((*uses, *values_in(call.arguments, admission.deciding))) if admission.deciding else uses,
         touches=resource_digests(contract, call.arguments),
+        is_request=is_request,
+        optional=is_request and call.is_optional,
+        shared_key=call.is_key_shared,
     )
 
 

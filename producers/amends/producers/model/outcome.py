@@ -58,6 +58,14 @@ class NotDone(Exception):  # noqa: N818 - the name is recorded in the ledger
     __module__ = "amends.producers.outcome"  # the ledger records exception types by this path
 
 
+class Inconclusive(Exception):  # noqa: N818 - like `NotDone`
+    """A response that leaves the outcome UNKNOWN. With `looks_successful`, its caller may take it for a success."""
+
+    def __init__(self, reason: str, *, looks_successful: bool = False) -> None:
+        super().__init__(reason)
+        self.looks_successful = looks_successful
+
+
 class Reported(Record):
     """A result passed to `RecordedStep.succeed`. It counts as a success even if the value looks like an error."""
 
@@ -65,6 +73,8 @@ class Reported(Record):
     external_resource_ids: Mapping[str, str]
     written: Any = MISSING
     origin: Origin = Origin.OWN  # any other value overrides the contract's `existed_when`
+    may_repeat: bool = False  # the client retried, and an earlier try may have had an effect of its own
+    doubt: Failure | None = None  # with `may_repeat`: why the outcome is left to the probe, which can count the effects
 
 
 class Resolver(Protocol):
@@ -129,6 +139,8 @@ class Call(SelectiveRecord):
     checks: Mapping[str, Any] | None = None
     has_run: bool = False
     own_key: str | None = None  # see `RequestOptions`; None for other calls
+    is_key_shared: bool = False
+    is_optional: bool = False
 
     _NOT_SHOWN = ("secrets", "to_encrypt", "given", "searchable")
 
@@ -167,9 +179,16 @@ def build_outcome(started: StepEvent, call: Call, result: Result, limits: Limits
             )
             return _follow_up(started, StepStatus.UNKNOWN, wall_ms, error=taken)
         status = StepStatus.FAILED if refused(call.contract, result.error) else StepStatus.UNKNOWN
-        return _follow_up(started, status, wall_ms, error=why)
+        ended = _follow_up(started, status, wall_ms, error=why)
+        looks_successful = isinstance(result.error, Inconclusive) and result.error.looks_successful
+        return replace(ended, looks_successful=True) if looks_successful else ended
     try:
-        return _build_succeeded_event(started, call, result, limits, wall_ms)
+        ended = _build_succeeded_event(started, call, result, limits, wall_ms)
+        if type(result.value) is not Reported or not result.value.may_repeat:
+            return ended
+        if result.value.doubt is not None:
+            ended = replace(ended, status=StepStatus.UNKNOWN, error=result.value.doubt, written=None)
+        return replace(ended, may_repeat=True)
     except Exception as error:  # the call took effect, and an unencodable result must not hide that
         why = failure(error, call.secrets)
         noted = {"output_unrecorded": f"{why.type}: {why.message}"}

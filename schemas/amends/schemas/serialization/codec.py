@@ -51,8 +51,8 @@ ON_TOPICS: tuple[type[Record], ...] = tuple(record for record in RECORDS if reco
 """The records that are topic values. A contract is only a field of other records and never has registry framing."""
 
 FINGERPRINTS: Mapping[type[Record], str] = {
-    StepEvent: "13148887a8ae8b99",
-    WorkflowEvent: "7e3723cdd28d4bd7",
+    StepEvent: "56bacb6c8dae3ff3",
+    WorkflowEvent: "17cffde1bc7ee0c9",
     UndoEvent: "e684203d11d1e87b",
     Resolution: "89611c01f7284c91",
     Timeout: "805b4a93e5c364e2",

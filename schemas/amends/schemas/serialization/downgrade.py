@@ -76,6 +76,8 @@ LEFT_OUT = frozenset({
     ("WorkflowEcho", "resumptions"),
     ("StepEvent", "origin"), ("StepEvent", "destroys"), ("StepEvent", "generated_id"),
     ("WorkflowEvent", "destroyed_by"),
+    ("StepEvent", "is_request"), ("StepEvent", "optional"), ("StepEvent", "shared_key"), ("StepEvent", "may_repeat"),
+    ("StepEvent", "looks_successful"), ("WorkflowEvent", "handled"),
     ("UndoEvent", "current"), ("UndoEvent", "expected"), ("UndoEvent", "current_digest"),
     ("Resolution", "written"), ("Resolution", "origin"), ("Resolution", "generated_id"),
     ("UndoEntry", "guarded"), ("UndoEntry", "forced"), ("UndoEntry", "overwrites"),

@@ -22,6 +22,7 @@ class RequestOptions(CallOptions):
     """The options of an intercepted request."""
 
     own_key: str = ""  # The caller's idempotency key, if it has one.
+    is_key_shared: bool = False  # The program chose that key, and the service replays keys.
 
 
 NO_OPTIONS = CallOptions()
