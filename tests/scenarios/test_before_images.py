@@ -105,7 +105,7 @@ def test_a_value_that_a_later_call_wrote_is_not_taken_for_the_one_of_before(
         move("ada", "Rome")
         store.is_locked = True
     pipeline.work(100)
-    assert pipeline.end() == ["TURNED", "changed_since", "undo_failed"]
+    assert pipeline.end() == ["TURNED", "undo_failed"]
     store.is_locked = False
     pipeline.retry_all()
     pipeline.work(60)

@@ -48,7 +48,7 @@ def cancel(guest: str, booking: object = None, *, nights: int = 1, number: objec
 
 @compensable("targets.add")
 def add(guest: str, hotel: str, booking: object) -> str:
-    return "extra_0001"
+    return f"extra_of_{booking}"
 
 
 @add.undo(arguments={"extra": "output"}, idempotency="key", lane="default")

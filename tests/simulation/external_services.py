@@ -227,7 +227,7 @@ class Tool:
             self.name = f"{self.kind.lane}.{self.name}"
         self.contract, self.contract_bytes = _declared(self.name, self.kind, self.account, self.beside)
         if self.kind.compares:
-            self.capture = SimpleNamespace(shape=SimpleNamespace(hints={}))
+            self.capture = SimpleNamespace(shape=SimpleNamespace(hints={}), predicts=None)
 
 
 @dataclass(slots=True)

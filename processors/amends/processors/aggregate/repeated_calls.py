@@ -3,7 +3,8 @@
 After a rollback to a savepoint, the agent continues while some undos may still be waiting for an operator or for an
 unknown outcome to be resolved. In that time the agent may repeat a call, for example by reserving the same seat again.
 A naturally idempotent undo cannot tell the two effects apart: with the same arguments it reverts both. A
-compare-and-restore undo likewise mistakes the later call's write for the earlier one's.
+compare-and-restore undo likewise mistakes the later call's write for the earlier one's, and any undo reverts a later
+call that returned the same generated id.
 
 When such an undo becomes due, it is not run. An `undo_failed` incident is opened instead, once for each later call, and
 an operator can run the undo with `retry`. If the later call turns out to have had no effect, or is itself rolled back,
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate.view import UndoTargetKey, WorkflowView
 from amends.processors.model.state import ABSENT, NOWHERE, UNDO_DEAD, UNDO_DUE, Step, Undo, replace
-from amends.processors.model.step_queries import call_status, undo_arguments_for
+from amends.processors.model.step_queries import call_status, generated_target, undo_arguments_for
 from amends.processors.steps import call_attempts, undo_attempts
 from amends.schemas.contract import COMPARE, HAS_SECRETS, NO_RESEND, Contract, Idempotency
 from amends.schemas.payload.codec import without_secret_digests
@@ -28,7 +29,7 @@ def undo_target_key(step: Step, contract: Contract | None) -> UndoTargetKey | No
     digest includes a secret.
     """
     if contract is None or contract.undo is None or contract.undo.idempotency is not Idempotency.NATURAL:
-        return None
+        return generated_target(step, contract)
     has_secrets = contract.attributes.get(NO_RESEND) == HAS_SECRETS
     if contract.restores == COMPARE:
         goes_by: str | bytes | None = step.call_digest

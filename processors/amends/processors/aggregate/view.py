@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Protocol
 
 from amends.processors.aggregate.coverage_index import CoverageIndex
 from amends.processors.aggregate.dependency_graph import DependencyGraph
 from amends.processors.aggregate.linear_order import LinearOrder
-from amends.processors.model.state import Step
+from amends.processors.aggregate.safeguards.index import SafeguardIndex
+from amends.processors.model.state import Header, Step
 from amends.schemas.contract import Contract
 
 UndoTargetKey = tuple[str, str | bytes]
@@ -17,12 +19,15 @@ UndoTargetKey = tuple[str, str | bytes]
 class WorkflowView(Protocol):
     """A workflow's steps and indexes. `Workflow` satisfies this structurally, and documents each member."""
 
+    header: Header
     steps: list[Step]
     order: list[tuple[int, int]]
     marked: set[int]
     outstanding: set[int]
     undoing: set[int]
+    abandoned: set[int]
     coverage: CoverageIndex
+    safeguards: SafeguardIndex
     kept_by_target: dict[UndoTargetKey, set[int]]
     marked_by_target: dict[UndoTargetKey, set[int]]
 
@@ -31,3 +36,5 @@ class WorkflowView(Protocol):
     def put(self, step: Step) -> None: ...
 
     def undo_order(self) -> DependencyGraph | LinearOrder: ...
+
+    def waiting(self) -> Mapping[int, int]: ...

@@ -7,7 +7,7 @@ only the entries of the changed step are updated. The indexes that serve compens
 from __future__ import annotations
 
 from bisect import insort
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Protocol
 
 from msgspec import Struct, field
@@ -20,6 +20,9 @@ from amends.processors.aggregate.dependency_graph import WINDOW_OPEN, Dependency
 from amends.processors.aggregate.linear_order import STEPS_MAX, LinearOrder
 from amends.processors.aggregate.reconciliation_schedule import NOTHING_DUE, ReconciliationSchedule
 from amends.processors.aggregate.repeated_calls import undo_target_key
+from amends.processors.aggregate.safeguards.index import NO_SAFEGUARDS, SafeguardIndex
+from amends.processors.aggregate.safeguards.last_copies import find_postponed
+from amends.processors.aggregate.safeguards.overwrites import find_waiting
 from amends.processors.aggregate.view import UndoTargetKey
 from amends.processors.model.policy import policy_of
 from amends.processors.model.state import (
@@ -123,6 +126,7 @@ class Workflow(Struct):
     _moved: set[int] = field(default_factory=set)  # steps that changed since the undo order was last computed
     _names_data: bool = False  # whether data flow affects the undo order, which may then not be a chain
     coverage: CoverageIndex = NO_COVERAGE  # covering undos and the agent's own undos
+    safeguards: SafeguardIndex = field(default_factory=lambda: NO_SAFEGUARDS)
     # steps that rollbacks kept; some may be marked since
     kept_by_target: dict[UndoTargetKey, set[int]] = field(default_factory=dict)
     # marked steps, unless the rollback is of the whole workflow and so keeps none
@@ -246,10 +250,15 @@ class Workflow(Struct):
         if marks & _LEASED or self.leases.entries:
             self.leases.set(number, lease_ends_ms(step) if marks & _LEASED else None)
         if what is UNKNOWN or marks & _TIMER_DRIVEN or number in self.reconciliations.known:
-            self._index_due(number, what is UNKNOWN, marks)
+            lacks_output = marks & _TIMER_DRIVEN and what is PRESENT and step.undo_arguments is None
+            self._index_due(number, what is UNKNOWN or bool(lacks_output), marks)
 
     def _index_due(self, number: int, is_unknown: bool, marks: int) -> None:
-        """Add a step to the probe and reconciliation schedules, or remove it from them."""
+        """Add a step to the probe and reconciliation schedules, or remove it from them.
+
+        Args:
+            is_unknown: Its outcome is unknown, or the output that its undo needs.
+        """
         if self.reconciliations is NOTHING_DUE:
             self.reconciliations = ReconciliationSchedule()
         if is_unknown and self.probes is NOTHING_DUE:
@@ -280,6 +289,9 @@ class Workflow(Struct):
                 self._dependencies = self._kept_back = None
         if self.coverage.is_used:
             self.coverage.note_use(step)
+        if self.safeguards is NO_SAFEGUARDS:
+            self.safeguards = SafeguardIndex()
+        self.safeguards.note(step, contract, marked=marked, outstanding=outstanding)
         if not self._names_data and step.flow is not None:
             self._names_data = self.coverage.is_used or may_be_independent(step.flow)
         more = (_MARKED if marked else 0) | (_OUTSTANDING if outstanding else 0)
@@ -328,6 +340,8 @@ class Workflow(Struct):
         The graph is built on first use and then updated only for the steps that changed. A simple chain is rebuilt on
         each call.
         """
+        if self.safeguards.was_waiting or self.abandoned:
+            self.waiting()
         if self._dependencies is None:
             if self.is_in_one_order:
                 self._moved.clear()
@@ -348,6 +362,24 @@ class Workflow(Struct):
                 self._kept_back.note(self, self._moved)
         self._moved.clear()
         return self._dependencies
+
+    def waiting(self) -> Mapping[int, int]:
+        """Map each step that waits behind a later write to its record to that step (see `safeguards.overwrites`)."""
+        index = self.safeguards
+        if index is NO_SAFEGUARDS:
+            return {}
+        if index.waiting is None:
+            index.waiting = find_waiting(self)
+            self._moved |= index.was_waiting ^ index.waiting.keys()
+            index.was_waiting = frozenset(index.waiting)
+        return index.waiting
+
+    def postponed(self) -> Container[int]:
+        """Return the steps that a safeguard keeps waiting, without an incident of their own, despite `undo_order`."""
+        waiting = self.waiting() if self.abandoned else ()
+        if self.safeguards.deleting and self.safeguards.recovering:
+            return find_postponed(self, waiting).union(waiting)
+        return waiting
 
     def kept_back(self) -> Container[int]:
         """Return the steps that must wait, despite `undo_order`, because a covered step depends on them."""
@@ -391,8 +423,11 @@ class Workflow(Struct):
         return self._is_pending(step) or (step.number in self.outstanding and may_have_undone(self, step))
 
     def _is_pending(self, step: Step) -> bool:
-        """Whether the step's dependencies wait for it. An abandoned undo blocks them only under `halt`."""
-        return self.halts_around(step) if step.number in self.abandoned else step.number in self.outstanding
+        """Whether the step's dependencies wait for it. One that waits for an operator blocks them only under `halt`."""
+        number = step.number
+        if self.abandoned and (number in self.abandoned or number in self.waiting()):
+            return self.halts_around(step)
+        return number in self.outstanding
 
     def halts_around(self, step: Step) -> bool:
         """Whether the step's dependencies must wait while its undo waits for an operator."""

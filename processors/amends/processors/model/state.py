@@ -18,6 +18,7 @@ from amends.schemas._record import Record
 from amends.schemas._record import replace as replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
+from amends.schemas.facts import Origin
 from amends.schemas.rules.approvals import Approval
 
 NOWHERE = -1
@@ -52,6 +53,14 @@ class UndoState(StrEnum):
     UNDONE = "undone"
     NOTHING = "nothing"  # there was nothing to undo
     LOSS = "loss"  # an operator accepted that the effect remains
+
+
+class Danger(StrEnum):
+    """Why an undo is withheld (see `aggregate.safeguards`)."""
+
+    NOT_OURS = "not_ours"  # another caller may have made the effect
+    SAME_UNDO = "same_undo"  # another step's undo may revert the same effect
+    LAST_COPY = "last_copy"  # it may delete the last copy of some data
 
 
 # Aliases for the hot path. Each event looks up about a hundred enum members, and on CPython 3.11 a lookup through the
@@ -131,6 +140,10 @@ class Undo(Record, array_like=True, gc=False):
     doubted_for: int = 0  # how many other steps may have undone it, as of the last check
     was_lost: bool = False  # the effect before this generation was accepted as a loss
     made_again_by: int = NOWHERE  # the last later step that it would also revert, as reported (`repeated_calls`)
+    withheld: str = ""  # the `Danger` for which it was handed to an operator
+    overruled: tuple[str, ...] = ()  # the dangers that an operator has accepted
+    forced: bool = False  # an operator wants it to run although others have changed or used its target
+    current_digest: str = ""  # of the value that its last failed comparison read
 
 
 class StoredIncident(Record, array_like=True, gc=False):
@@ -196,6 +209,9 @@ class Step(Record, array_like=True, gc=False):
     approval: Approval | None = None  # None if no approval was requested
     child: Child | None = None  # set for a child workflow: its only attempt is CHILD_STARTED, its undo a request
     probes_before: int = 0  # how many of `probes` were made before the probe limit was last reset
+    origin: Origin = Origin.OWN  # which call made its effect
+    destroys: bool | None = None  # whether it destroys data; None if its contract does not say
+    generated_id: str = ""  # a digest of the undo's target, if that is an id that the service generated
 
 
 class Savepoint(NamedTuple):
@@ -299,6 +315,7 @@ class Header(Record, array_like=True, gc=False):
     unconfirmed: tuple[UnconfirmedDecision, ...] = ()  # oldest first
     resumptions: tuple[tuple[str, int], ...] = ()  # (agent, when it last resumed the workflow), oldest first
     superseded_offset: int = NOWHERE  # the STARTED of the next run
+    destroyed_by: str = ""  # as its parent last reported: a call outside it that destroyed data and is not undone
 
     @property
     def is_interrupted(self) -> bool:

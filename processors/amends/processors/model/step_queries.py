@@ -28,6 +28,9 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_notes import UNDONE_ALONE, has_note
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
+from amends.schemas.facts import Origin
+
+_EXISTED = Origin.EXISTED
 
 
 def call_status(step: Step) -> CallStatus:
@@ -59,6 +62,17 @@ def undo_arguments_for(step: Step) -> bytes | None:
     if undo is not None and undo.edited_arguments and undo.state not in CLOSED_UNDO:
         return undo.edited_arguments.encode()
     return step.undo_arguments
+
+
+def generated_target(step: Step, contract: Contract | None) -> tuple[str, bytes] | None:
+    """Return the undo's handler and target, if that is an id that the service generated. Tools can share a handler."""
+    if not step.generated_id or step.undo_arguments is None or contract is None or contract.undo is None:
+        return None
+    terms = contract.undo
+    handler = terms.function or terms.handler
+    if terms.specification is not None:
+        handler = terms.handler.removeprefix(contract.tool_name)  # what remains names the connection
+    return handler, b"\n".join((step.generated_id.encode(), step.undo_arguments, terms.specification or b""))
 
 
 def first_sent(step: Step) -> int:
@@ -98,7 +112,7 @@ def outstanding_status(step: Step, contract: Contract | None) -> CallStatus:
     the service takes the call's idempotency key, a step that was undone or accepted as a loss has had its one effect,
     and any later success only replays the old response.
     """
-    if step.effect is NO_EFFECT:
+    if step.effect is NO_EFFECT or step.origin is _EXISTED:
         return ABSENT
     undo = step.undo
     if undo is None or (undo.state not in CLOSED_UNDO and undo.covered_before == NOWHERE):

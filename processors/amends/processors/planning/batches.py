@@ -53,12 +53,13 @@ class ReadyWork(Record):
 
 def ready(workflow: Workflow, bounds: WorkflowUndoLimits, now_ms: int, wake: Callable[[int], None]) -> ReadyWork:
     """Return the work that is ready now, and call `wake` with each time at which more will be."""
-    dependencies, kept_back = workflow.undo_order(), workflow.kept_back()
+    dependencies, kept_back, postponed = workflow.undo_order(), workflow.kept_back(), workflow.postponed()
     made = ReadyWork(dependencies, [], [], [])
     under_way: dict[str, int] = {}  # by lane
     heads: list[tuple[Rank, Step, Contract]] = []
     for queue in dependencies.ready.values():
         free = (rank for rank in queue if rank[2] not in kept_back) if kept_back else queue
+        free = (rank for rank in free if rank[2] not in postponed) if postponed else free
         heads.extend(_of_tool(workflow, islice(free, EXAMINED_MAX), bounds, now_ms, wake, under_way, made))
     for _, step, contract in sorted(heads):
         lane = lane_of(contract)
@@ -136,7 +137,7 @@ def build_batch(
     run: UndoBatch = [(step, contract)]
     held: dict[int, int] = {}
     waiting: list[tuple[Rank, Step, Contract]] = []
-    done = [step.number]
+    done, postponed = [step.number], workflow.postponed()
     while len(run) < UNDO_BATCH_MAX:
         while done:
             for base in dependencies.bases_of(done.pop()):
@@ -145,7 +146,9 @@ def build_batch(
                     continue
                 if not dependencies.is_pending(base):
                     done.append(base)
-                elif (member := _member(workflow, base, lane_of(contract), now_ms)) is not None:
+                elif (
+                    base not in postponed and (member := _member(workflow, base, lane_of(contract), now_ms)) is not None
+                ):
                     heappush(waiting, (dependencies.rank_of(base), *member))
         if not waiting:
             break

@@ -160,13 +160,13 @@ def _are_commanded(steps: list[Step], fresh: Mapping[tuple[object, ...], int], n
 def _probe_due(workflow: Workflow, step: Step, now_ms: int) -> Due:
     """Return when to probe a step next, if it is outstanding or the workflow needs its outcome."""
     contract = workflow.contract_of(step)
-    if contract is None or contract.probe is None or step.number not in workflow.unsure:
+    if contract is None or contract.probe is None:
         return NEVER
     marked = step.number in workflow.marked
     if step.number not in workflow.outstanding and (marked or not workflow.needs_outcome(step)):
         return NEVER
     what = outstanding_status(step, contract) if marked else call_status(step)
-    if what is not CallStatus.UNKNOWN:
+    if what not in (CallStatus.UNKNOWN, CallStatus.PRESENT):
         return NEVER
     stage = next_reconciliation_stage(step, what, contract, marked=marked, now_ms=now_ms)
     return Due(
@@ -241,6 +241,7 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
     is_used = idempotency is Idempotency.KEY and undo.first_opened_at_ms > 0
     if is_used and not is_key_remembered(terms, undo.first_opened_at_ms, now_ms):
         idempotency = Idempotency.NEITHER
+    guarded = contract.verify is not None and contract.verify.guards
     return UndoEntry(
         step_id=step.step_id,
         tool_name=step.tool_name,
@@ -259,11 +260,15 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
         started_offset=intent_offset(step),
         outcome_offset=step.outcome_offset,
         compares=compares,
-        unsettled=compares and any(now_ms < a.ended_at_ms + contract.call.settle_ms for a in step.attempts),
+        unsettled=(compares or guarded)
+        and any(now_ms < a.ended_at_ms + contract.call.settle_ms for a in step.attempts),
         overwritten=compares and _is_overwritten(workflow, step),
         polls=now_ms < undo.accepted_until_ms and shows_whether_undone(contract),
         not_after_ms=safe_retry_ends_ms(undo, contract),
         covered_by=tuple(c.step_id for c in may_cover(workflow, step)) if workflow.coverage.has_coverers else (),
+        guarded=guarded,
+        forced=undo.forced,
+        overwrites=undo.current_digest if undo.forced else "",
     )
 
 

@@ -11,6 +11,9 @@
 An attempt never returns to an earlier state. If two outcomes contradict each other, SUCCEEDED wins and an incident
 opens.
 
+An attempt that found its effect already there proves that the step made nothing, unless another attempt of the step may
+have made it. The origin is then unclear.
+
 An attempt that the service accepted for later (HTTP 202) is unknown and `accepted`. Its response is kept, because the
 probe needs it. If a service is declared to answer 202 and takes no idempotency key, an attempt whose response was lost
 also counts as accepted.
@@ -44,7 +47,18 @@ from amends.processors.model.state import (
 from amends.processors.model.step_queries import call_status, find_open_incident, is_covered
 from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_refusal
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
-from amends.schemas.facts import ACCEPTED, LATE, UNDO_UNRESOLVED, Decision, Party, Resolution, StepEvent, StepStatus
+from amends.schemas.facts import (
+    ACCEPTED,
+    LATE,
+    UNDO_UNRESOLVED,
+    Decision,
+    Origin,
+    Party,
+    Resolution,
+    StepEvent,
+    StepStatus,
+)
+from amends.schemas.payload.codec import holds_lost_value
 from amends.schemas.rules.data_flow import IDS_MAX, RULES, bounded
 from amends.schemas.rules.retries import requested_delay_ms
 
@@ -139,9 +153,17 @@ def apply_evidence(step: Step, event: Resolution, offset: int, at_ms: int) -> St
     named = set(event.attempts)
     if event.decision is Decision.PRESENT:
         if not _is_known_better(step, event):
-            arguments = step.undo_arguments if _is_commanded(step) else event.undo_arguments or step.undo_arguments
-            outcome_offset = offset if event.output_payload is not None else step.outcome_offset
-            step = replace(step, outcome_offset=outcome_offset, undo_arguments=arguments)
+            arguments = (
+                step.undo_arguments if _is_commanded(step) else _usable(event.undo_arguments) or step.undo_arguments
+            )
+            holds_output = event.output_payload is not None or event.written is not None
+            step = replace(
+                step,
+                outcome_offset=offset if holds_output else step.outcome_offset,
+                undo_arguments=arguments,
+                generated_id=event.generated_id if arguments is event.undo_arguments else step.generated_id,
+                origin=event.origin if step.origin is Origin.OWN else step.origin,
+            )
         attempts = tuple(_seen(a, step.undo) if a.name in named else a for a in step.attempts)
         step = replace(step, present=True, attempts=attempts, flow=_with_makes(step.flow, event))
     elif event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
@@ -180,7 +202,8 @@ def _is_known_better(step: Step, present: Resolution) -> bool:
     """
     if present.writer is Party.PERSON:
         return False
-    is_bare = present.output_payload in (None, b"null") and not present.external_resource_ids
+    is_bare = present.output_payload in (None, b"null") and not present.external_resource_ids and not present.written
+    is_bare = is_bare and present.origin is Origin.OWN
     if step.outcome_offset == NOWHERE or step.undo_arguments is None:
         return is_bare and any(a.state is ATTEMPT_OPEN and a.name in present.attempts for a in step.attempts)
     succeeded = {attempt.name for attempt in step.attempts if attempt.state is ATTEMPT_SUCCEEDED}
@@ -236,7 +259,7 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
     These are the call's description from its first STARTED, the offset and ids of its output, and the undo arguments.
     """
     changes: dict[str, Any] = {}
-    output, undo_arguments = event.output_payload, event.undo_arguments
+    output, undo_arguments = event.output_payload, _usable(event.undo_arguments)
     succeeded = event.status is _SUCCEEDED
     if event.status is _STARTED:
         if not step.attempts or all(a.started_offset == NOWHERE for a in step.attempts):
@@ -250,7 +273,12 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
                 "effect": event.side_effect_classification,
                 "flow": _flow(event),
                 "call_digest": event.call_digest[:DIGEST_KEPT],
+                "destroys": event.destroys,
             }
+            if not step.attempts:
+                changes["origin"] = event.origin
+        elif event.writer is not _COMPENSATOR and _had_no_effect(step, event.attempt):  # it read a new before-image
+            changes = {"destroys": event.destroys, "origin": event.origin}
     elif succeeded or _is_accepted(event):
         if succeeded:
             holds_output = output is not None or undo_arguments is not None
@@ -258,6 +286,8 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
             holds_output = output is not None and step.outcome_offset == NOWHERE
         if holds_output:
             changes["outcome_offset"] = offset
+        if event.origin is not step.origin:
+            changes["origin"] = _origin(step, event)
         flow = _with_makes(step.flow, event)
         if flow is not step.flow:
             changes["flow"] = flow
@@ -268,8 +298,30 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         return changes
     reads = contract is not None and contract.captures
     if step.undo_arguments is None or (succeeded and not (reads and _has_sent_before(step, event))):
-        changes["undo_arguments"] = undo_arguments
+        changes["undo_arguments"], changes["generated_id"] = undo_arguments, event.generated_id
     return changes
+
+
+def _usable(undo_arguments: bytes | None) -> bytes | None:
+    """Return an event's undo arguments, or None if they hold a placeholder, as another producer's can."""
+    return None if undo_arguments is None or holds_lost_value(undo_arguments) else undo_arguments
+
+
+def _had_no_effect(step: Step, new_attempt: str) -> bool:
+    """Whether `new_attempt` is new, and all attempts before it are known to have had no effect."""
+    is_known = all(a.name != new_attempt and (a.state in WITHOUT_EFFECT or a.absent) for a in step.attempts)
+    return is_known and call_status(step) is ABSENT
+
+
+def _origin(step: Step, event: StepEvent) -> Origin:
+    """Return the origin of a step's effect after a response that gives another than the step has."""
+    if any(a.name == event.attempt and a.state is ATTEMPT_SUCCEEDED for a in step.attempts):  # a duplicate
+        return step.origin
+    others = [a for a in step.attempts if a.name != event.attempt and a.state not in WITHOUT_EFFECT and not a.absent]
+    if not others:
+        return event.origin
+    was_known = step.present or any(a.state is ATTEMPT_SUCCEEDED for a in others)
+    return Origin.OWN if was_known and step.origin is Origin.OWN else Origin.UNCLEAR
 
 
 def _with_refusal(

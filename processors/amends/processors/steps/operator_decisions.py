@@ -4,6 +4,8 @@
 - `retry` makes an abandoned undo due again and resets its retry limits. It starts a new generation, and so uses a new
   idempotency key, if the old key was used and is known to have had no effect, or the operator confirms that it had
   none (`NO_EFFECT`).
+- A forced `retry` overrules the danger for which an undo was withheld, which no other retry can, or another writer's
+  change. The second holds until the next decision, and only for the value that the operator saw.
 - `mark_undone` and `accept_loss` close the undo. While an attempt is open they wait for it to end, and UNDONE takes
   precedence.
 - `retry_now` only moves the start of the attempt that is already granted, so it can never cause a second one.
@@ -19,7 +21,7 @@ from amends.processors.model.state import (
     UndoState,
     replace,
 )
-from amends.processors.model.step_queries import undo_arguments_for
+from amends.processors.model.step_queries import find_open_incident, undo_arguments_for
 from amends.processors.model.undo_window import is_closed
 from amends.processors.steps.undo_attempts import (
     close_by_operator,
@@ -32,6 +34,7 @@ from amends.schemas.facts import (
     Decision,
     Resolution,
 )
+from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
 from amends.schemas.rules.operator_actions import ATTEMPT, GENERATION, Action, action_of
 from amends.schemas.rules.retries import NO_EFFECT
 
@@ -43,10 +46,14 @@ def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None
         return step
     if event.decision is Decision.RETRY:
         possible = undo.state is UndoState.DEAD and can_be_run(step, contract)
+        if find_open_incident(step.incidents, UNDO_WITHHELD) is not None:
+            possible = possible and event.forced
+            undo = replace(undo, overruled=(*undo.overruled, undo.withheld), withheld="")
+        forced = event.forced and find_open_incident(step.incidents, "changed_since") is not None
         if NO_EFFECT in event.attributes:
             undo = replace(undo, doubt=False, done_from_attempt=NOWHERE)
         fresh = not undo.doubt and bool(undo.started)
-        return regrant_undo(step, undo, event.by, contract, at_ms, fresh=fresh) if possible else step
+        return regrant_undo(step, undo, event.by, contract, at_ms, fresh=fresh, forced=forced) if possible else step
     if event.decision not in (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS) or undo.state in CLOSED_UNDO:
         return step
     if undo.state is UndoState.OPEN:
@@ -102,11 +109,14 @@ def can_be_run(step: Step, contract: Contract | None) -> bool:
     return contract is not None and contract.undo is not None and undo_arguments_for(step) is not None
 
 
-def regrant_undo(step: Step, undo: Undo, by: str, contract: Contract | None, at_ms: int, *, fresh: bool) -> Step:
+def regrant_undo(
+    step: Step, undo: Undo, by: str, contract: Contract | None, at_ms: int, *, fresh: bool, forced: bool = False
+) -> Step:
     """Return the step with its undo made due again by an operator, and its retry limits reset.
 
     Args:
         fresh: Start the next generation, which has a new key. The old key must be known to have had no effect.
+        forced: Run the undo although others have changed or used its target.
     """
     forgotten_ms = safe_retry_ends_ms(undo, contract)
     # the operator accepts the risk of an expired key
@@ -129,5 +139,6 @@ def regrant_undo(step: Step, undo: Undo, by: str, contract: Contract | None, at_
         late=undo.late or is_closed(step, contract, at_ms),
         accepted_attempt=NOWHERE,
         accepted_until_ms=0,
+        forced=forced,
     )
     return close_undo_incidents(replace(step, undo=granted), at_ms, by)

@@ -8,7 +8,7 @@ Reconciliation begins `settle_ms` after the last attempt ended and uses the firs
 4. Open an incident.
 
 Stages 2 and 3 apply only to steps marked for compensation. A call that is known to have taken effect (PRESENT) is also
-re-sent if its undo needs an output that was lost.
+probed, and then re-sent, if its undo needs an output that was lost or lacks an id.
 
 A request that the service accepted for later (HTTP 202) is probed with backoff until the service's deadline, whatever
 the probe limit. If such a service takes a key, a call whose response was lost is re-sent without waiting for that
@@ -79,6 +79,9 @@ def next_reconciliation_stage(
         ask_at_ms = max(first_probe_at_ms(step, contract), _probe_again_ms(step, contract))
         if step.probes - step.probes_before < contract.probe.attempts_max or max(ask_at_ms, now_ms) < settled_ms:
             return NextStage(ReconciliationStage.PROBE, ask_at_ms)
+    if marked and status is CallStatus.PRESENT and _can_ask_for_output(step, contract):
+        visible_ms = max(attempt.ended_at_ms for attempt in step.attempts) + contract.call.settle_ms
+        return NextStage(ReconciliationStage.PROBE, max(visible_ms, _probe_again_ms(step, contract)))
     if marked and _can_resend(step, contract, now_ms):
         return NextStage(ReconciliationStage.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
     if status is CallStatus.UNKNOWN:
@@ -117,6 +120,14 @@ def is_permanent_refusal(event: StepEvent) -> bool:
     if event.status is not StepStatus.NOT_EXECUTED or event.writer is not Party.COMPENSATOR or event.error is None:
         return False
     return event.error.type.rpartition(".")[2] in _PERMANENT_REFUSALS
+
+
+def _can_ask_for_output(step: Step, contract: Contract) -> bool:
+    """Whether a probe may still supply the undo's arguments. It cannot once it has found the effect, or denied it."""
+    if contract.probe is None or contract.undo is None or step.present or undo_arguments_for(step) is not None:
+        return False
+    is_denied = any(incident.kind == "contradiction" for incident in step.incidents)
+    return not is_denied and step.probes - step.probes_before < contract.probe.attempts_max
 
 
 def _can_resend(step: Step, contract: Contract, now_ms: int) -> bool:

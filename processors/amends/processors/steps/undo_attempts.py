@@ -320,6 +320,7 @@ def _apply_failure(
     undo = _count_attempt(replace(undo, last_error=_error_text(event)), contract, at_ms)
     if not event.retryable:
         changed = event.error is not None and event.error.type == CHANGED_SINCE
+        undo = replace(undo, current_digest=truncate_text(event.current_digest))
         why = _error_text(event) if changed else f"rejected permanently: {_error_text(event)}"
         return _abandon(step, undo, why, offset, at_ms, "changed_since" if changed else UNDO_FAILED)
     if undo.spent >= _attempts_max(contract):

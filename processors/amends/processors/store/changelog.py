@@ -40,9 +40,10 @@ from amends.processors.model.step_queries import has_open_attempt
 from amends.processors.store.pending_replay import PendingReplay
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
+from amends.schemas.facts import Origin
 from amends.schemas.rules.approvals import Approval, ApprovalState
 
-LAYOUT = 2
+LAYOUT = 3
 """Increment this when you add a field. A partition record without the number has layout 1.
 
 A new kind of key that starts with `SEPARATOR` needs no increment, because every release skips and keeps those.
@@ -217,9 +218,10 @@ _read_header = _row_reader(
 _read_step = _row_reader(
     Step,
     effect=Effect,
+    origin=Origin,
     attempts=_rows(lambda name, state, *rest: Attempt(name, AttemptState(state), *rest)),
     undo_arguments=str.encode,
-    undo=_row_reader(Undo, state=UndoState, started=_pairs),
+    undo=_row_reader(Undo, state=UndoState, started=_pairs, overruled=tuple),
     incidents=_rows(StoredIncident),
     flow=_flow,
     approval=lambda row: Approval(ApprovalState(row[0]), *row[1:]),

@@ -262,5 +262,6 @@ def _unresolved(slot: Slot, number: int) -> Step | None:
     if workflow is None or number >= len(workflow.steps):
         return None
     step = workflow.steps[number]
-    is_open = number in workflow.unsure if step.undo is None else step.undo.state not in CLOSED_UNDO
+    is_awaited = number in workflow.unsure or number in workflow.probes.known
+    is_open = is_awaited if step.undo is None else step.undo.state not in CLOSED_UNDO
     return step if is_open else None

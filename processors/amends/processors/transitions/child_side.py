@@ -161,8 +161,8 @@ def asked(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
     at = int_attribute(event, CHILD_STARTED_OFFSET)
     before = next((ask for ask in family.asks if ask.announced == at), ParentRequest(at))
     others = (ask for ask in family.asks if ask.announced != at)
-    asks = tuple(sorted((*others, before._replace(offset=offset))))
-    workflow.put_header(replace(workflow.header, family=family._replace(asks=asks)))
+    family = family._replace(asks=tuple(sorted((*others, before._replace(offset=offset)))))
+    workflow.put_header(replace(workflow.header, family=family, destroyed_by=truncate_text(event.destroyed_by)))
 
 
 def answer(workflow: Workflow) -> None:
@@ -211,14 +211,15 @@ def waits_for_operator(workflow: Workflow) -> bool:
     """Whether the rollback can make no further progress until an operator decides."""
     if workflow.undoing or (workflow.live and not workflow.live.isdisjoint(workflow.outstanding)):
         return False
-    if all(_is_dead(workflow, number) for number in workflow.outstanding):
+    waiting = workflow.waiting()
+    if all(_is_dead(workflow, number) or number in waiting for number in workflow.outstanding):
         return bool(workflow.outstanding or workflow.header.unread)
-    halted = any(_is_dead(workflow, n) and workflow.halts_around(workflow.steps[n]) for n in workflow.with_incidents)
+    halted = any(workflow.halts_around(workflow.steps[number]) for number in (*workflow.abandoned, *waiting))
     if workflow.header.observe or not (halted or workflow.coverage.is_used):  # no abandoned undo blocks anything
         return False
     ready = [rank[2] for queue in workflow.undo_order().ready.values() for rank in queue]
-    kept_back = workflow.kept_back()
-    if not all(_is_dead(workflow, number) or number in kept_back for number in ready):
+    kept_back, postponed = workflow.kept_back(), workflow.postponed()
+    if not all(_is_dead(workflow, number) or number in kept_back or number in postponed for number in ready):
         return False
     return not any(_reconciles_while_blocked(workflow, number) for number in workflow.unsure & workflow.outstanding)
 

@@ -8,6 +8,7 @@ an agent to resume it.
 from __future__ import annotations
 
 from amends.processors.aggregate import abandoned_steps, agent_undo, covered_order, covered_steps, repeated_calls
+from amends.processors.aggregate.safeguards.withholding import guard_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.state import (
@@ -67,6 +68,22 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
     if workflow.outstanding and number not in workflow.marked:
         for earlier in repeated_calls.outstanding_with_same_target(workflow, step):
             put(workflow, workflow.steps[earlier], offset, at_ms)
+    if workflow.safeguards.deleting:
+        review_deleting_undos(workflow, offset, at_ms)
+
+
+def review_deleting_undos(workflow: Workflow, offset: int, at_ms: int) -> None:
+    """Withhold or release the undos that delete data, after a change in which calls that destroyed data remain."""
+    index, steps = workflow.safeguards, workflow.steps
+    if workflow.header.observe or not (
+        index.lost or index.beyond_repair or workflow.abandoned or workflow.header.destroyed_by
+    ):
+        return
+    for number in sorted(index.deleting, key=lambda number: -steps[number].first_offset):
+        before = steps[number].undo
+        advance_step(workflow, number, offset, at_ms)
+        if workflow.coverage.is_used and _has_changed(before, steps[number].undo):
+            _advance_covered(workflow, {number}, offset, at_ms)
 
 
 def renew_probes(workflow: Workflow) -> None:
@@ -88,6 +105,7 @@ def advance_all_steps(workflow: Workflow, offset: int, at_ms: int) -> None:
             _advance_covered(workflow, _advance_with_others(workflow, number, offset, at_ms), offset, at_ms)
         else:
             advance_step(workflow, number, offset, at_ms)
+    review_deleting_undos(workflow, offset, at_ms)
 
 
 def _advance_with_others(workflow: Workflow, number: int, offset: int, at_ms: int) -> set[int]:
@@ -164,6 +182,7 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
             step = covered_order.with_alone_flag(workflow, step, at_ms)
             step = covered_steps.with_doubt(workflow, step, offset, at_ms)
     if not (workflow.coverage.is_used and covered_steps.is_covered_by_another(workflow, step)):
+        step = guard_undo(workflow, step, offset, at_ms)
         step = repeated_calls.guard_repeated_call(workflow, step, offset, at_ms)
     if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
@@ -315,7 +334,7 @@ def _revived(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
 def _obstacle(workflow: Workflow, step: Step, at_ms: int) -> tuple[str, str] | None:
     """Return (incident kind, reason) if the step cannot be undone automatically, and otherwise None.
 
-    The kind "resend" opens no incident, because re-sending the call with its key may still retrieve the missing output.
+    The kind "resend" opens no incident, because a probe or a re-send may still retrieve the missing output.
     """
     contract = workflow.contract_of(step)
     if step.effect is Effect.IRREVERSIBLE:
@@ -331,7 +350,7 @@ def _obstacle(workflow: Workflow, step: Step, at_ms: int) -> tuple[str, str] | N
         return _window_closed(step, contract)
     if undo_arguments_for(step) is None:
         stage = next_reconciliation_stage(step, CallStatus.PRESENT, contract, marked=True, now_ms=at_ms).stage
-        if stage is ReconciliationStage.RESEND:
+        if stage in (ReconciliationStage.PROBE, ReconciliationStage.RESEND):
             return "resend", ""
         why = "needs an output that was never seen: its arguments can't be resolved"
         if reason := call_attempts.why_unresolved(step):

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import dataclasses
 
+from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
     CLOSED_UNDO,
@@ -135,6 +136,7 @@ def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> Workf
         timestamp_ms=now_ms,
         traceparent=header.traceparent,
         attributes={CHILD_STARTED_OFFSET: str(_started_offset(step)), SINCE_MS: str(since_ms)},
+        destroyed_by=find_destroyer(workflow, step),
     )
 
 

@@ -26,7 +26,7 @@ from amends.processors.transitions import (
     rollback,
     unanswered_calls,
 )
-from amends.processors.transitions.compensation import put, renew_probes
+from amends.processors.transitions.compensation import put, renew_probes, review_deleting_undos
 from amends.processors.transitions.failure_detection import Action, Signal
 from amends.schemas.commands import Phase
 from amends.schemas.facts import (
@@ -139,6 +139,7 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.with_incident("stray", f"{parent} requested its rollback, but is not its parent", offset, at_ms)
             return
         child_side.asked(workflow, event, offset)
+        review_deleting_undos(workflow, offset, at_ms)
     found = failure_detection.classify_event(workflow.header, event)
     if found is None:
         if _waits_for_its_plan(event):

@@ -169,6 +169,14 @@ def encode_result(value: object, external_resource_ids: Mapping[str, str]) -> by
 _CUT_BEGINS = encode_payload(Cut(0, "")).partition(b",")[0]  # a unique prefix, because `FORM` is reserved
 
 
+_OPAQUE_BEGINS = encode_payload(Opaque("", "", "")).partition(b",")[0]
+
+
+def holds_lost_value(payload: bytes) -> bool:
+    """Return whether a payload has an `Opaque` or `Cut` placeholder anywhere, without decoding it."""
+    return _OPAQUE_BEGINS in payload or _CUT_BEGINS in payload
+
+
 def is_cut(payload: bytes) -> bool:
     """Return whether a payload was truncated, without decoding it."""
     return payload.startswith(_CUT_BEGINS)

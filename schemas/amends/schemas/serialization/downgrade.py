@@ -14,6 +14,8 @@ the schemas are compatible. During an upgrade, `AMENDS_KAFKA__RECORDS_OF` makes 
 - A workflow with `undo_abandoned` cannot start. Processors of 0.2.0 would keep its abandoned calls, or roll it back.
 - `NO_EFFECT` is never written. Processors of 0.2.0 ignore it, so after a handover the two releases could each run the
   undo, with different keys. It is dropped from an undo's outcome, and an operator's retry with it is rejected.
+- The `SAFEGUARDS` of a contract are dropped, so its calls are undone as in the older release. The success of a call
+  that may have found its effect already there has no undo arguments, so that an operator usually decides.
 - A pause, a resume, "retry now" and the redrive of a lane are rejected, because processors of 0.2.0 would skip them.
 """
 
@@ -26,10 +28,11 @@ from enum import Enum
 from io import BytesIO
 from typing import Any, TypeVar
 
-from amends.schemas.contract import LANE, REQUESTS, Contract, UndoTerms
+from amends.schemas.contract import LANE, REQUESTS, Contract, ProbeTerms, UndoTerms
 from amends.schemas.facts import (
     SCOPE,
     UNDO_UNRESOLVED,
+    Origin,
     Resolution,
     StepEvent,
     StepStatus,
@@ -97,7 +100,9 @@ NEW_ATTRIBUTES: Mapping[str, frozenset[str]] = {"0.1.0": frozenset({ENCRYPTED, R
 """For each release, the contract attributes that were added after it and that it must not ignore."""
 
 _KEY_REFUSED = "key_refused_when"
+_NEW_IN_PROBES = frozenset({"written", "unclear_when"})
 _TOO_LARGE = "the arguments are too large for the release in AMENDS_KAFKA__RECORDS_OF"
+_NOT_OURS = "they were left out, because the call may have found its effect already there"
 _SINGLE_OBJECT = b"\xc3\x01"
 _HEADER_BYTES = 10
 _RECORDS_IN = frozenset({("StepEvent", "contract"), ("DeadLetter", "original")})
@@ -135,6 +140,7 @@ class _Translation:
         self._version = version
         self._new_values, self._attributes = _since(version, NEW_WORDS), _since(version, NEW_ATTRIBUTES)
         self._is_before_0_3 = _number(version) < [0, 3]
+        self._is_before_0_4 = _number(version) < [0, 4]
         schemas = released(version)
         self._fields: dict[str, frozenset[str]] = {}
         for schema in schemas.values():
@@ -153,6 +159,7 @@ class _Translation:
         name = type(record).__name__
         if name not in self._schemas:
             raise NewerThanRelease(f"a {name} is a record that release {self._version} does not know")
+        record = _without_origin(record) if self._is_before_0_4 else record
         converted = self._convert(self._as_in_0_2(record) if self._is_before_0_3 else record, name)
         body = BytesIO()
         self._write(body, self._schemas[name], converted)
@@ -197,6 +204,12 @@ class _Translation:
             raise self._newer(f"{at}.attributes.{min(new)}")
         if isinstance(record, UndoTerms) and self._is_before_0_3 and _KEY_REFUSED in _request_of(record):
             raise self._newer(f"{at}.{_KEY_REFUSED}")
+        if (
+            isinstance(record, ProbeTerms)
+            and self._is_before_0_4
+            and (new := _NEW_IN_PROBES.intersection(_request_of(record)))
+        ):
+            raise self._newer(f"{at}.{min(new)}")
         for field in dataclasses.fields(record):
             value = getattr(record, field.name)
             if field.name in known:
@@ -215,6 +228,15 @@ class _Translation:
         )
 
 
+def _without_origin(record: Record) -> Record:
+    """Return a success whose effect may be another caller's as one whose undo arguments are missing."""
+    if not isinstance(record, StepEvent | Resolution) or record.origin is Origin.OWN:
+        return record
+    is_outcome = isinstance(record, StepEvent) and record.status is not StepStatus.STARTED
+    why = {UNDO_UNRESOLVED: _NOT_OURS} if is_outcome else {}
+    return dataclasses.replace(record, undo_arguments=None, attributes={**record.attributes, **why})
+
+
 def _skipped_action(event: Resolution) -> Action | None:
     """Return the event's action if 0.2.0 would skip it. A lost acknowledgement is harmless."""
     action = action_of(event)
@@ -222,8 +244,8 @@ def _skipped_action(event: Resolution) -> Action | None:
     return None if is_plain_retry or action is Action.ACKNOWLEDGE else action
 
 
-def _request_of(terms: UndoTerms) -> Mapping[str, object]:
-    """Return the specification of an HTTP or MCP undo, or {} for any other."""
+def _request_of(terms: UndoTerms | ProbeTerms) -> Mapping[str, object]:
+    """Return the specification of an HTTP or MCP handler, or {} for any other."""
     try:
         found = json.loads(terms.specification or b"{}")
     except ValueError:

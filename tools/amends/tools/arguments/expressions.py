@@ -32,8 +32,11 @@ from amends.schemas.payload.codec import (
     SecretDigest,
     canonical,
     contains_not_kept,
+    decode_payload,
     decoded_form,
     encode_payload,
+    holds_lost_value,
+    opaque_in,
 )
 from amends.schemas.payload.encrypted import encrypted_parameters
 from amends.schemas.payload.placeholders import Reference
@@ -204,6 +207,8 @@ def resolve(
             value = search(text, root)
         except SEARCH_ERRORS as error:
             return Unresolved(f"{name} = {text} fails on the recorded data: {type(error).__name__}")
+        if (value is None or "to_string" in text) and (hidden := _hidden_part(text, root, is_text=value is not None)):
+            return Unresolved(f"{name} = {text} finds a value that was not kept in the ledger: {hidden}")
         if type(value) in (str, int):  # the usual id needs none of the checks below
             arguments[name] = value
             continue
@@ -220,6 +225,11 @@ def resolve(
             value, id_classes = decoded_form(value), (*id_classes, (name, id_class))
         arguments[name] = value
     data = encode_payload(arguments)
+    if holds_lost_value(data):  # encoding can itself drop a part, such as one that is nested too deeply
+        for name, value in decode_payload(data).items():
+            if lost := next(opaque_in(value), None):
+                text = contract.undo.arguments[name]
+                return Unresolved(f"{name} = {text} finds a value that was not kept in the ledger: {_type_name(lost)}")
     if len(data) > ARGUMENTS_BYTES_MAX:
         data = _with_references(contract.undo.arguments, arguments, input, captured)
     if len(data) > ARGUMENTS_BYTES_MAX:
@@ -246,6 +256,20 @@ def _type_name(value: object) -> str:
     if isinstance(value, SecretDigest | Cut):
         return "a secret" if isinstance(value, SecretDigest) else "a truncated value"
     return "null" if value is None else f"of type {type(value).__name__}"
+
+
+def _hidden_part(text: str, root: Mapping[str, Any], *, is_text: bool) -> str:
+    """Describe a placeholder that an expression has turned into text or has read as null, or return ""."""
+    for path in paths_read(text):
+        found: Any = root
+        for name in path:
+            if not isinstance(found, dict | LiveObject):
+                break
+            found = found.get(name)
+        parts = leaves(found) if is_text else (found,) if isinstance(found, Cut) else ()
+        if (hidden := next((part for part in parts if contains_not_kept(part)), None)) is not None:
+            return _type_name(hidden)
+    return ""
 
 
 def _where_it_ends(text: str, root: Mapping[str, Any]) -> str:

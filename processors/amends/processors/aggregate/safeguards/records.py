@@ -1,0 +1,77 @@
+"""Tell which calls overwrite a record, and whether two of them may concern the same one."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+from amends.processors.model.state import Step
+from amends.schemas.contract import COMPARE, Contract, Effect
+from amends.schemas.payload.codec import UnreadablePayload, decode_payload
+from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, newly_made
+
+
+def is_restorable(contract: Contract | None) -> bool:
+    """Whether the undo puts back what the call replaced, from a before-image in the ledger."""
+    if contract is None or contract.undo is None or not contract.captures:
+        return False
+    if contract.restores == COMPARE or contract.effect is Effect.REVERSIBLE:
+        return True
+    return any("captured" in text for text in contract.undo.arguments.values())
+
+
+def is_overwrite(step: Step, contract: Contract) -> bool:
+    """Whether a call changed a record that it had read before. A capture that names no record may only note a time."""
+    if contract.restores == COMPARE or (step.flow is not None and step.flow.touches):
+        return True
+    return contract.undo is not None and any("captured" in text for text in contract.undo.arguments.values())
+
+
+def may_be_same_record(one: Step, our_contract: Contract | None, other: Step, their_contract: Contract | None) -> bool:
+    """Whether two overwrites may concern one record, or a record and a part of it.
+
+    Declared resources decide. Without them, the arguments by which the undos find their records do, and then the ids
+    that the calls name. Calls that name nothing may concern anything.
+    """
+    if one.flow is not None and other.flow is not None and one.flow.touches and other.flow.touches:
+        return _overlap(set(one.flow.touches), set(other.flow.touches))
+    ours, theirs = _address(one, our_contract), _address(other, their_contract)
+    if ours and theirs:
+        return _is_within(ours, theirs) or _is_within(theirs, ours)
+    ours, theirs = _ids(one), _ids(other)
+    return not ours or not theirs or _overlap(ours, theirs)
+
+
+def made_record_of(creation: Step, overwrite: Step) -> bool:
+    """Whether `overwrite` names an id that `creation` produced."""
+    flow = creation.flow
+    return flow is not None and not newly_made(flow.makes or (), flow.uses).isdisjoint(_ids(overwrite))
+
+
+def _overlap(ours: frozenset[str] | set[str], theirs: frozenset[str] | set[str]) -> bool:
+    return UNKNOWN_ID in ours or UNKNOWN_ID in theirs or not ours.isdisjoint(theirs)
+
+
+def _ids(step: Step) -> frozenset[str]:
+    return frozenset(() if step.flow is None else (name for name in step.flow.uses if not name.startswith(VALUE)))
+
+
+def _is_within(part: frozenset[str], whole: frozenset[str]) -> bool:
+    """Whether each value of `whole` is also one of `part`, or a path that leads to one."""
+    return all(value in part or any(each.startswith((f"{value}/", f"{value}.")) for each in part) for value in whole)
+
+
+def _address(step: Step, contract: Contract | None) -> frozenset[str]:
+    """Return the plain values that the step's undo takes from the call's input."""
+    if contract is None or contract.undo is None or step.undo_arguments is None:
+        return frozenset()
+    names = tuple(name for name, text in contract.undo.arguments.items() if text.startswith("input."))
+    return _plain_values(step.undo_arguments, names) if names else frozenset()
+
+
+@lru_cache(maxsize=2_048)
+def _plain_values(undo_arguments: bytes, names: tuple[str, ...]) -> frozenset[str]:
+    try:
+        values = [decode_payload(undo_arguments).get(name) for name in names]
+    except (UnreadablePayload, AttributeError):
+        return frozenset()
+    return frozenset(str(value).rstrip("/") for value in values if type(value) in (str, int))

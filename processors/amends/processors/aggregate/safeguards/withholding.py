@@ -1,0 +1,92 @@
+"""Hand a due undo to an operator if it could do harm, and make it due again once it could not.
+
+The `undo_withheld` incident names one `Danger`. A forced retry overrules that danger for good, and no other. An attempt
+that has already started is not cancelled.
+"""
+
+from __future__ import annotations
+
+from amends.processors.aggregate.safeguards.last_copies import find_destroyer
+from amends.processors.aggregate.safeguards.same_undo import Sharing, find_sharing
+from amends.processors.aggregate.view import WorkflowView
+from amends.processors.model.state import (
+    PRESENT,
+    UNDO_DEAD,
+    UNDO_DUE,
+    UNDO_NOTHING,
+    Danger,
+    Step,
+    Undo,
+    replace,
+    truncate_text,
+)
+from amends.processors.model.step_queries import call_status, find_open_incident
+from amends.processors.steps.call_attempts import without_incident
+from amends.processors.steps.undo_attempts import close_undo_incidents, with_undo_dead
+from amends.schemas.contract import Contract
+from amends.schemas.facts import Origin
+from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
+
+
+def guard_undo(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
+    """Return an outstanding step with its undo withheld, released or closed, as the safeguards require."""
+    undo = step.undo
+    if undo is None or not (undo.state is UNDO_DUE or is_withheld(step)):
+        return step
+    shared = find_sharing(workflow, step) if step.generated_id and not (undo.started or undo.edited_by) else None
+    if shared is not None and shared[0] is Sharing.NOTHING_TO_UNDO:
+        evidence = f"it returned the same id as step {shared[1].step_id}"
+        closed = replace(undo, state=UNDO_NOTHING, evidence=evidence, over_offset=offset, version=undo.version + 1)
+        return close_undo_incidents(replace(step, origin=Origin.EXISTED, undo=closed), at_ms, evidence)
+    danger, reason = _find_danger(workflow, step, undo, None if shared is None else shared[1])
+    if undo.state is UNDO_DEAD:
+        if danger == undo.withheld:
+            return step
+        undo = replace(undo, state=UNDO_DUE, attempt=undo.attempt + bool(undo.started), version=undo.version + 1)
+        step = without_incident(
+            replace(step, undo=replace(undo, withheld="")), UNDO_WITHHELD, at_ms, "its cause is gone"
+        )
+    if not danger:
+        return step
+    noted = replace(step, undo=replace(undo, withheld=danger))
+    return with_undo_dead(noted, UNDO_WITHHELD, truncate_text(reason), offset, at_ms)
+
+
+def is_withheld(step: Step) -> bool:
+    """Whether the step's undo waits for an operator because of a `Danger`."""
+    return bool(step.incidents) and find_open_incident(step.incidents, UNDO_WITHHELD) is not None
+
+
+def _find_danger(workflow: WorkflowView, step: Step, undo: Undo, same: Step | None) -> tuple[str, str]:
+    """Return the first danger that no operator has overruled and a sentence about it, or two empty strings."""
+    if _may_be_anothers(step, workflow.contract_of(step)) and Danger.NOT_OURS not in undo.overruled:
+        return Danger.NOT_OURS, (
+            f"amends cannot tell whether {step.tool_name} made its effect or found it already there, so the undo may "
+            "remove another caller's work"
+        )
+    if same is not None and Danger.SAME_UNDO not in undo.overruled:
+        return Danger.SAME_UNDO, (
+            f"{step.tool_name} returned the same id as the call in step {same.step_id}, so its undo may repeat the "
+            "undo of that step. It is needed only if both calls had an effect"
+        )
+    number = step.number
+    if number in workflow.safeguards.deleting and Danger.LAST_COPY not in undo.overruled:
+        destroyer = find_destroyer(workflow, step)
+        if destroyer and (undo.state is UNDO_DEAD or not _would_wait(workflow, step)):
+            return Danger.LAST_COPY, (
+                f"the undo of {step.tool_name} deletes data that may be the last copy, because {destroyer} may have "
+                "destroyed the original and is not undone"
+            )
+    return "", ""
+
+
+def _would_wait(workflow: WorkflowView, step: Step) -> bool:
+    workflow.put(step)  # only a stored undo can be found waiting
+    return step.number in workflow.waiting()
+
+
+def _may_be_anothers(step: Step, contract: Contract | None) -> bool:
+    """Whether the effect's origin is unclear, or only the lost response would have shown that it existed before."""
+    if step.origin is Origin.UNCLEAR:
+        return True
+    return contract is not None and "output" in contract.existed_when and call_status(step) is not PRESENT
