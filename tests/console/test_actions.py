@@ -51,6 +51,32 @@ def test_a_bulk_retry_pays_each_refund_once_and_lists_the_one_in_doubt(deploymen
 
 
 @BOTH
+def test_no_command_repeats_a_refund_whose_answer_was_lost_unless_the_risk_is_accepted(deployment, api):
+    d = deployment
+    (order,) = d.stuck_refunds(status=tools.DROP)
+    d.shop.recover()
+    incident = d.open_incidents(order)[0].incident_id
+
+    def letters():
+        return json.loads(succeed(d, api, "dead-letters", "list", "--workflow", order, "--json"))
+
+    eventually(letters, DEADLINE_S)
+    resolve = ("incidents", "resolve", incident, "--decision", "retry")
+    redrive = ("dead-letters", "redrive", letters()[0]["id"])
+    for command in (resolve, (*resolve, "--no-effect"), ("workflows", "retry", order), redrive):
+        code, _, err = d.cli(*command, *GO, api=api)
+        assert (code, "--accept-risk" in err) == (4, True), command
+    assert json.loads(succeed(d, api, "audit", "--workflow", order, "--json")) == []
+    shown = [succeed(d, api, "incidents", "show", incident), succeed(d, api, "dead-letters", "show", redrive[2])]
+    shown += [d.http.get(f"{prefix}/incidents/{incident}").text for prefix in ("", "/api/v1")]
+    assert not any("amends-undo-" in text for text in shown)
+
+    succeed(d, api, *resolve, *GO, "--accept-risk")
+    eventually(lambda: d.shop.refunds(order) == 2, DEADLINE_S)
+    assert "accepted the risk" in succeed(d, api, "audit", "--workflow", order)
+
+
+@BOTH
 def test_a_dead_letter_is_exported_and_can_be_redriven_once(deployment, api):
     d = deployment
     (order,) = d.stuck_refunds()

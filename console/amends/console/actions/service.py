@@ -83,8 +83,7 @@ class ActionService:
         def plan(request: ActionRequest, context: Context) -> Plan:
             require_author(request.action, by, request.reason or ("-" if dry_run else ""))
             planned = plan_request(request, context)
-            is_checked = request.accept_risk or (request.no_effect and request.target is not Target.WORKFLOW)
-            if planned.risk and not (dry_run or is_checked):
+            if planned.risk and not (dry_run or request.accept_risk):
                 raise Refused(f"Nothing was written. {planned.risk} To go ahead, confirm that you accept this risk.")
             return planned
 
@@ -217,7 +216,8 @@ def _try_plan(planner: Planner, context: Context) -> Plan | ActionResult:
         if refused.late:
             first_by = refused.first_by if isinstance(refused, Conflict) else ""
             return ActionResult(Outcome.CONFLICT, str(refused), first_by)
-        return ActionResult(Outcome.NOT_FOUND if isinstance(refused, NotFound) else Outcome.REFUSED, str(refused))
+        outcome = Outcome.NOT_FOUND if isinstance(refused, NotFound) else Outcome.REFUSED
+        return ActionResult(outcome, str(refused), related=refused.related)
 
 
 def _failure(plan: Plan, deliveries: Sequence[Delivery]) -> ActionResult | None:

@@ -68,8 +68,8 @@ def list_options(
 def perform_action(console: Console, who: Actor, body: SingleAction) -> Reply[ActionResult]:
     """Perform one action. `approve` and `reject` need the approver role, all others the operator role.
 
-    With `version`, the action applies only if its subject has not changed; otherwise the status is 409. A retry that
-    could undo something twice is refused with 422 unless `accept_risk` or `no_effect` is set. The status 503 means
+    With `version`, the action applies only if its subject has not changed; otherwise the status is 409. An action that
+    has a risk, such as undoing a call twice, is refused with 422 unless `accept_risk` is set. The status 503 means
     that nothing was written, and 504 that Kafka did not acknowledge the write.
     """
     _require_role(who, body.action)

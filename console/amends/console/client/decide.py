@@ -29,6 +29,15 @@ def confirm(question: str, *, yes: bool) -> None:
         typer.confirm(escape_line(question), abort=True, err=True)
 
 
+def require_accepted_risk(request: ActionRequest, planned: ActionResult, *, dry_run: bool) -> None:
+    """Print the risk of a planned action. Raises Stop if the operator has not accepted it: `--yes` is not enough."""
+    if planned.risk and not (request.accept_risk or dry_run):
+        risk = escape_line(planned.risk)
+        raise Stop(f"Nothing was written. {risk} To go ahead anyway, add --accept-risk", NEEDS_ATTENTION)
+    if planned.risk:
+        show_note(f"Warning: {planned.risk}")
+
+
 def decide(
     backend: Backend,
     request: ActionRequest,
@@ -42,8 +51,7 @@ def decide(
     """Perform an action, but only on the version that `show` was given. Raises Stop if it is not accepted."""
     planned = require_accepted(backend.actions.perform(request, by, dry_run=True))
     show(planned)
-    if planned.risk:
-        show_note(f"Warning: {planned.risk}")
+    require_accepted_risk(request, planned, dry_run=dry_run)
     if dry_run:
         return planned
     confirm(question if isinstance(question, str) else question(planned), yes=yes)

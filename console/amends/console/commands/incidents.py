@@ -23,7 +23,7 @@ from amends.console.client.decide import decide, print_write_result
 from amends.console.commands.actions.bulk import add_bulk_commands
 from amends.console.decisions.model import Action, ActionRequest, ActionResult, Target
 from amends.console.decisions.runbook import runbook_section, runbook_url
-from amends.console.operations.write_decision import By, DryRun, Reason, Yes, require_reason
+from amends.console.operations.write_decision import AcceptRisk, By, DryRun, Reason, Yes, require_reason
 from amends.console.views.read_model import IncidentFilter
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution
@@ -154,6 +154,7 @@ def resolve(
             "--other-names", help="With edit-args: accept argument names that the recorded undo does not have."
         ),
     ] = False,
+    accept_risk: AcceptRisk = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: AsJson = False,
@@ -165,7 +166,8 @@ def resolve(
     the effect yourself. If the outcome of the call is unknown, use `present` (it took effect) or `mark-absent` (it had
     no effect). Use `accept-loss` to leave the effect in place.
 
-    The decision applies only to the version of the incident that is shown.
+    The decision applies only to the version of the incident that is shown. If it could undo a call twice, it needs
+    --accept-risk.
     """
     require_reason(reason)
     with open_backend(kafka) as backend:
@@ -180,7 +182,7 @@ def resolve(
             arguments=None if arguments is None else arguments.strip(),
             other_names=other_names,
             no_effect=no_effect,
-            accept_risk=True,  # the risk is printed before the question
+            accept_risk=accept_risk,
         )
         person = backend.acting_name(by)
         result = decide(

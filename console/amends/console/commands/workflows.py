@@ -26,7 +26,7 @@ from amends.console.commands.actions.single import retry_now
 from amends.console.decisions.model import Action, ActionRequest, ActionResult, Target
 from amends.console.decisions.retry import find_retryable_incidents
 from amends.console.decisions.rollback import OperatorRequest, delegate_to_ancestors
-from amends.console.operations.write_decision import By, DryRun, Reason, Yes, require_reason
+from amends.console.operations.write_decision import AcceptRisk, By, DryRun, Reason, Yes, require_reason
 from amends.console.views.event_text import CLOSED_AS
 from amends.console.views.read_model import IncidentFilter, WorkflowFilter
 from amends.console.views.timeline import WorkflowReport, build_workflow_report, paused_until, resume_advice
@@ -128,6 +128,7 @@ def undo_workflows(
     reason: Reason,
     savepoint: Annotated[str | None, typer.Option("--to", help="Undo only the steps after this savepoint.")] = None,
     by: By = None,
+    accept_risk: AcceptRisk = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: AsJson = False,
@@ -139,7 +140,7 @@ def undo_workflows(
     holds.
     """
     with open_backend(kafka) as backend:
-        request = OperatorRequest(backend.acting_name(by), reason, savepoint)
+        request = OperatorRequest(backend.acting_name(by), reason, savepoint, accept_risk)
         subjects = [find_rollback_target(backend, workflow_id) for workflow_id in dict.fromkeys(workflow_ids)]
         if savepoint is None:
             subjects = delegate_to_ancestors(subjects)
@@ -151,6 +152,7 @@ def retry_undos(
     workflow_id: Annotated[str, typer.Argument(metavar="WORKFLOW", help="The workflow's id.")],
     reason: Reason,
     by: By = None,
+    accept_risk: AcceptRisk = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: AsJson = False,
@@ -159,7 +161,8 @@ def retry_undos(
     """Retry all abandoned undos of a workflow.
 
     Each undo gets a fresh retry limit. Only the undos that are shown are retried: one that is decided in the meantime,
-    or abandoned later, is not affected.
+    or abandoned later, is not affected. If any of them could undo a call twice, nothing is retried without
+    --accept-risk.
     """
     require_reason(reason)
     with open_backend(kafka) as backend:
@@ -169,7 +172,7 @@ def retry_undos(
             raise Stop(f"workflow {workflow_id!r} has no open incident whose undo can be retried", NEEDS_ATTENTION)
         result = decide(
             backend,
-            ActionRequest(Action.RETRY, Target.WORKFLOW, workflow_id, reason, accept_risk=True),
+            ActionRequest(Action.RETRY, Target.WORKFLOW, workflow_id, reason, accept_risk=accept_risk),
             person,
             show=lambda planned: None if as_json else _show_retries(found, _retried_steps(planned)),
             question=lambda planned: f"Retry {len(_retried_steps(planned))} undo(s)?",

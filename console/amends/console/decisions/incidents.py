@@ -47,11 +47,16 @@ class IncidentDecision:
 
 
 class Refused(Exception):  # noqa: N818 - named after the condition
-    """The decision would have no effect; the message says why. `late` is true if the incident is already closed."""
+    """The decision would have no effect, or is unsafe. The message says why.
 
-    def __init__(self, message: str, *, late: bool = False) -> None:
+    Attributes:
+        late: The incident is already closed.
+        related: The ids of the incidents to decide instead.
+    """
+
+    def __init__(self, message: str, *, late: bool = False, related: tuple[str, ...] = ()) -> None:
         super().__init__(message)
-        self.late = late
+        self.late, self.related = late, related
 
 
 def build_resolutions(

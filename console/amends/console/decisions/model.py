@@ -67,7 +67,7 @@ class ActionRequest:
     arguments: str | None = None  # edit-args: a JSON object
     other_names: bool = False  # edit-args: the names need not be those of the recorded undo
     no_effect: bool = False  # retry: the operator confirms that no earlier attempt took effect
-    accept_risk: bool = False  # retry, redrive: go ahead although the option names a risk
+    accept_risk: bool = False  # Go ahead although the option names a risk. The ledger records this.
     valid_for_ms: int = 3_600_000  # approve
     savepoint: str | None = None  # undo
 
@@ -98,6 +98,7 @@ class ActionOption:
     inputs: tuple[ActionInput, ...] = ()
     risk: str = ""
     unavailable: str = ""  # Why the action cannot be taken now, or "" if it can.
+    related: tuple[str, ...] = ()  # With `unavailable`: the ids of the incidents to decide instead.
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +120,7 @@ class ActionResult:
     events: tuple[Resolution | WorkflowEvent, ...] = ()
     written: tuple[Position, ...] = ()
     version: int | None = None  # Put a dry run's version into the request, so that it applies to what was shown.
+    related: tuple[str, ...] = ()  # refused: the ids of the incidents to decide instead
 
     @property
     def ok(self) -> bool:

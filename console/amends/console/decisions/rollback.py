@@ -30,6 +30,7 @@ class OperatorRequest:
     by: str
     reason: str
     savepoint: str | None = None
+    accept_risk: bool = False
 
 
 @dataclass(frozen=True, slots=True)

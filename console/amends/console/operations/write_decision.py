@@ -12,6 +12,9 @@ from amends.console.cli.exit_codes import USAGE, Stop
 By = Annotated[str | None, typer.Option("--by", help="The operator's name to record. Default: your login name.")]
 Reason = Annotated[str, typer.Option("--reason", help="The reason, which is recorded in the ledger.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would be written without writing it.")]
+AcceptRisk = Annotated[
+    bool, typer.Option("--accept-risk", help="Go ahead despite a warning, such as that a call could be undone twice.")
+]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")]
 
 

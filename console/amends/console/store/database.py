@@ -16,7 +16,7 @@ from typing import Any
 logger = logging.getLogger(__name__)
 
 APPLICATION_ID = 0x616D6E64
-VERSION = 1
+VERSION = 2
 """Increase this when the tables or the meaning of their rows change. A database of another version is rebuilt."""
 
 # `sort` is `sort_key` of a record's time and position, so order and cursors are the same after a rebuild.
@@ -80,7 +80,7 @@ CREATE INDEX dead_letters_by_position ON dead_letters (topic, part, offset);
 CREATE TABLE audit (
     sort BLOB PRIMARY KEY, identity TEXT UNIQUE, part INT, offset INT, at_ms INT, by TEXT, action TEXT, reason TEXT,
     workflow_id TEXT, run INT, step_id TEXT, tool TEXT, lane TEXT, outcome TEXT, note TEXT, key_id TEXT,
-    incident_id TEXT
+    incident_id TEXT, accepted_risk TEXT
 ) WITHOUT ROWID;
 CREATE INDEX audit_by_workflow ON audit (workflow_id, sort);
 CREATE INDEX audit_by_incident ON audit (incident_id, sort) WHERE incident_id != '';

@@ -23,7 +23,7 @@ from amends.processors.state_machine.decode import read_breaker_retry
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Decision, Fact, Resolution, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import digest, incident_id
-from amends.schemas.rules.incident_decisions import BREAKER_RESET_TOOL, UNREADABLE_COMMAND
+from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, BREAKER_RESET_TOOL, UNREADABLE_COMMAND
 from amends.schemas.rules.operator_actions import INCIDENT_ID, LANE, TOOL, Action, action_of, target_of
 from amends.schemas.rules.retries import NO_EFFECT
 from amends.schemas.serialization.codec import UnreadableRecord, decode
@@ -31,6 +31,7 @@ from amends.schemas.signing.decisions import SIGNATURE, deciding_operator, needs
 from amends.schemas.signing.screen import REMEMBERED_MS, Screen
 
 TEXT_MAX = 2_000
+_NO_EFFECT_NOTE = " (no earlier attempt took effect)"
 
 
 class DecisionWriter:
@@ -129,16 +130,18 @@ class DecisionWriter:
         by, reason, note = deciding_operator(event), event.reason, outcome[1]
         if isinstance(event, Resolution):
             reason += f" (evidence: {event.evidence})" if event.evidence else ""
-            reason += " (no earlier attempt took effect)" if NO_EFFECT in event.attributes else ""
+            if NO_EFFECT in event.attributes:
+                reason = reason[: TEXT_MAX - len(_NO_EFFECT_NOTE)] + _NO_EFFECT_NOTE
             note = note or (f"confirms the decision of {event.by}" if event.approved_by else "")
         signature = parse_signature(event.attributes.get(SIGNATURE, "")) if self._keyring else None
         position = (record.appended_at_ms, record.partition, record.offset)
         self._connection.execute(
-            "REPLACE INTO audit VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            "REPLACE INTO audit VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (
                 *(sort_key(*position), identity, record.partition, record.offset, record.appended_at_ms),
                 *(truncate_text(by), action, reason.strip()[:TEXT_MAX], truncate_text(event.workflow_id), *subject),
                 *(outcome[0], truncate_text(note), signature.key_id if signature else "", truncate_text(incident)),
+                event.attributes.get(ACCEPTED_RISK, "")[:TEXT_MAX],
             ),
         )
 

@@ -33,7 +33,7 @@ from amends.schemas.serialization.codec import decode_as
 DECISIONS_MAX = 200
 _AUDIT = (
     "SELECT sort, part || ':' || offset, at_ms, by, action, reason, workflow_id, run, step_id, tool, lane, outcome, "
-    "note, key_id FROM audit t"
+    "note, key_id, accepted_risk FROM audit t"
 )
 IS_UNSETTLED = (
     "(EXISTS (SELECT 1 FROM incidents i WHERE i.id = t.incident_id AND i.is_open) OR t.incident_id = '' AND EXISTS "

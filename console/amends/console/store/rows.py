@@ -177,6 +177,7 @@ class AuditRow:
     outcome: str  # applied, unconfirmed (it needed a second operator), ignored or rejected (no valid signature)
     note: str  # why it was not applied, or whose decision it confirms
     key_id: str  # the key that signed it, or ""
+    accepted_risk: str = ""  # the warning that the operator accepted
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
+from amends.schemas.rules.incident_decisions import ACCEPTED_RISK
 from amends.schemas.rules.lane_reports import UNSERVED, WITHDRAWN
 from amends.schemas.rules.operator_actions import Action, action_of
 
@@ -139,7 +140,7 @@ def _step(event: StepEvent, tools: Mapping[str, str]) -> str:
     said = f"{tools.get(event.step_id, event.tool_name)} {_STEP[event.status]}"
     if event.external_resource_ids:
         said += " (" + ", ".join(f"{name}={value}" for name, value in event.external_resource_ids.items()) + ")"
-    return said + _because(event.error)
+    return said + (", accepting the risk" if ACCEPTED_RISK in event.attributes else "") + _because(event.error)
 
 
 def _undo(event: UndoEvent) -> str:

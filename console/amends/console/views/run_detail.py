@@ -20,11 +20,10 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import call_status, lease_ends_ms, undo_arguments_for
 from amends.processors.model.undo_window import closes_at_ms
-from amends.processors.output.summaries import fate
+from amends.processors.output.summaries import fate, find_sent_key
 from amends.schemas.commands import Phase
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Fact, Failure, Resolution, StepEvent, UndoEvent, UndoStatus
-from amends.schemas.keys import undo_key
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 
 VALUE_BYTES_MAX = 4_000
@@ -77,7 +76,7 @@ class StepDetail:
     undo_attempts: tuple[AttemptDetail, ...]  # the latest
     undo_attempts_max: int
     undo_version: int
-    undo_key: str
+    undo_key: str  # "" unless the undo has sent it
     undo_idempotency: str
     has_verify: bool
     may_be_undone: bool  # an attempt of the undo may have taken effect
@@ -177,7 +176,7 @@ def describe_step(
         ),
         undo_attempts_max=0 if terms is None else terms.attempts_max,
         undo_version=0 if undo is None else undo.version,
-        undo_key="" if undo is None else undo_key(step.step_id, undo.generation),
+        undo_key=find_sent_key(step, contract),
         undo_idempotency="" if terms is None else terms.idempotency.value,
         has_verify=contract is not None and contract.verify is not None,
         may_be_undone=undo is not None and undo.doubt,

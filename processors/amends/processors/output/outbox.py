@@ -42,7 +42,7 @@ from amends.schemas.commands import (
 )
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Carry, Resolution, Timeout
-from amends.schemas.keys import digest, incident_id, undo_key
+from amends.schemas.keys import digest, incident_id
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import OWED
 from amends.schemas.rules.operator_actions import (
@@ -240,7 +240,7 @@ class Outbox:
             generation=undo.generation,
             attempt=undo.attempt,
             attempts_spent=undo.spent,
-            key=undo_key(step.step_id, undo.generation),
+            key=summaries.find_sent_key(step, contract),
             arguments=undo_arguments_for(step) or b"{}",
             original=encode(command),
             last_error=undo.last_error,

@@ -17,6 +17,7 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import call_status, is_marked, outstanding_status
 from amends.schemas.commands import Phase
+from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import Decision
 from amends.schemas.keys import undo_key
 from amends.schemas.rules.incident_decisions import command_for, decisions_for
@@ -29,6 +30,10 @@ _RETRY_CHANGES_KEY = "No attempt took effect, so a retry takes a new key."
 _RETRY_KEEPS_KEY = (
     "An attempt may have taken effect, so a retry keeps this key. If the service shows that none did or still can, "
     "retry with --no-effect to take a new key."
+)
+_NO_KEY_TO_FIND = (
+    "An attempt may have taken effect. Look for it at the service by the undo's arguments and time, because there is "
+    "no key to look up. A retry that could undo the call twice needs --accept-risk."
 )
 
 _OF_CALL = {
@@ -148,6 +153,18 @@ def fate(workflow: Workflow, step: Step) -> str:
     return _OF_UNDO[undo.state]
 
 
+def find_sent_key(step: Step, contract: Contract | None) -> str:
+    """Return the idempotency key that a step's undo has sent, or "" if it sends none or has not run.
+
+    An operator who looked up any other key would find nothing, and conclude that the undo had no effect.
+    """
+    undo, terms = step.undo, None if contract is None else contract.undo
+    if undo is None or terms is None or terms.idempotency is not Idempotency.KEY or not undo.started:
+        return ""
+    was_only_deferred = undo.state in (UndoState.DUE, UndoState.DEAD) and not (undo.spent or undo.doubt)
+    return "" if was_only_deferred else undo_key(step.step_id, undo.generation)
+
+
 def incident_summary(header: Header, step: Step | None, incident: StoredIncident) -> str:
     subject = step.tool_name if step is not None else "workflow"
     return escape_line(f"{subject} of {header.workflow_id}: {incident.kind.replace('_', ' ')}")
@@ -160,12 +177,15 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
     if step is not None:
         parts.append(f"Step {step.step_id} ({step.tool_name}, first seen at offset {step.first_offset}).")
         if step.undo is not None and step.undo.started:
-            key = undo_key(step.step_id, step.undo.generation)
             last = f"; last error: {step.undo.last_error}" if step.undo.last_error else ""
             parts.append(f"Undo attempts used: {step.undo.spent}{last}.")
-            parts.append(f"The undo's idempotency key: {key}.")
+            if key := find_sent_key(step, workflow.contract_of(step)):
+                parts.append(f"The undo's idempotency key: {key}.")
             if incident.closed_at_ms is None and Decision.RETRY in decisions_for(incident.kind):
-                parts.append(_RETRY_KEEPS_KEY if step.undo.doubt else _RETRY_CHANGES_KEY)
+                if key:
+                    parts.append(_RETRY_KEEPS_KEY if step.undo.doubt else _RETRY_CHANGES_KEY)
+                elif step.undo.doubt:
+                    parts.append(_NO_KEY_TO_FIND)
     if header.phase is not Phase.NONE:
         when = "opened" if incident.closed_at_ms is None else "closed"
         parts.append(f"Agent {header.agent_id or '(unnamed)'}, ledger offset {header.started_offset}.")

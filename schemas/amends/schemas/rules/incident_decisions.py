@@ -48,6 +48,9 @@ KIND = "incident_kind"
 IF_OPEN = "if_open"
 """Attribute of a `Resolution`: apply it only if the step has an open incident of this kind and no decision waits."""
 
+ACCEPTED_RISK = "accepted_risk"
+"""Attribute of an operator's event: the warning that the operator was given, and accepted."""
+
 OWED = "owed"
 """Attribute of an `unknown` incident: the call is marked for compensation, although the workflow may continue."""
 

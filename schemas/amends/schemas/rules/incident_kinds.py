@@ -254,8 +254,8 @@ _KINDS = {
         "through.",
         at_stake="Something was done twice, such as a charge.",
         check="Find both effects at the service.",
-        press="Revert one yourself and press `mark-undone`, or keep both with `accept-loss`. Rolling the workflow "
-        "back undoes both, so do not do that after you have reverted one.",
+        press="Revert one of the two calls yourself and press `mark-undone`, or keep both with `accept-loss`. Rolling "
+        "the workflow back undoes both, so do not do that after you have reverted one.",
         decisions=_BY_HAND,
         is_notice=True,
     ),

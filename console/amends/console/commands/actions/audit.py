@@ -52,7 +52,8 @@ def audit(
                 row.workflow_id,
                 row.tool or row.lane,
                 f"{row.outcome}: {row.note}" if row.note else row.outcome,
-                truncate_text(row.reason, 200),
+                truncate_text(row.reason, 200)
+                + (f" (accepted the risk: {truncate_text(row.accepted_risk, 200)})" if row.accepted_risk else ""),
             )
             for row in rows
         ],

@@ -7,11 +7,11 @@ from typing import Annotated
 
 import typer
 
-from amends.console.cli.exit_codes import NEEDS_ATTENTION, USAGE, Stop
+from amends.console.cli.exit_codes import USAGE, Stop
 from amends.console.cli.options import AsJson, Kafka
-from amends.console.cli.output import show_json, show_note, show_text
+from amends.console.cli.output import show_json, show_text
 from amends.console.client.backend import open_backend
-from amends.console.client.decide import confirm, require_accepted
+from amends.console.client.decide import confirm, require_accepted, require_accepted_risk
 from amends.console.client.interface import Backend
 from amends.console.client.messages import NameKind
 from amends.console.decisions.model import Action, ActionRequest, Target
@@ -38,11 +38,7 @@ def act(backend: Backend, request: ActionRequest, by: str, *, dry_run: bool, yes
     consequence = result.message
     if result.ok and not as_json:
         show_text(escape_line(consequence))
-    if result.risk and not (request.accept_risk or dry_run):
-        risk = escape_line(result.risk)
-        raise Stop(f"Nothing was written. {risk} To go ahead anyway, add --accept-risk", NEEDS_ATTENTION)
-    if result.risk:
-        show_note(f"Warning: {result.risk}")
+    require_accepted_risk(request, result, dry_run=dry_run)
     if result.ok and not dry_run:
         confirm("Write this to the ledger?", yes=yes)
         result = backend.actions.perform(replace(request, version=result.version), by)

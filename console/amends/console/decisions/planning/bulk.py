@@ -23,7 +23,6 @@ from amends.console.decisions.planning.control_plans import history_key
 from amends.console.decisions.planning.dispatch import plan_on_incident, plan_request, require_text
 from amends.console.decisions.planning.incident_plans import require_undecided
 from amends.console.decisions.planning.plan import Plan
-from amends.console.decisions.planning.retry_risk import why_not_retried_in_bulk
 from amends.console.decisions.rollback import OperatorRequest, reason_to_skip, select_rollback_targets
 from amends.console.views.money import Money, add_money
 from amends.console.views.read_model import IncidentFilter, WorkflowFilter
@@ -40,6 +39,7 @@ from amends.schemas.rules.incident_decisions import (
     UNREADABLE_COMMAND,
     decision_names,
 )
+from amends.schemas.rules.incident_kinds import find_kind
 
 MEMBERS_MAX = 20_000
 RETRIES = (Action.RETRY, Action.REDRIVE)
@@ -79,15 +79,23 @@ def ledger_keys(action: Action, incidents: Iterable[Incident]) -> set[str]:
 def plan_member(action: Action, member: BulkMember, reason: str, evidence: str, context: Context) -> Plan:
     """Plan the action for one member, in the version that the preview showed. Raises Refused to skip it."""
     request = ActionRequest(action, Target.INCIDENT, member.id, reason, member.version, evidence=evidence)
+    plan = _plan_member(request, context)
+    if plan.risk:  # a risk is accepted only for one subject at a time
+        raise Refused(plan.risk)
+    return plan
+
+
+def _plan_member(request: ActionRequest, context: Context) -> Plan:
+    action = request.action
     if action is Action.UNDO:
         return plan_request(replace(request, target=Target.WORKFLOW), context)
-    incident = context.find_incident(member.id)
+    incident = context.find_incident(request.id)
     if action is Action.ACKNOWLEDGE or not incident.workflow_id:
         return plan_on_incident(request, incident, context)
     decided = Action.RETRY if action in RETRIES else action
     history = context.history_of(incident)
-    waiting = require_undecided(incident, member.version, history, context.now_ms).attributes
-    if action in RETRIES and (why := why_not_retried_in_bulk(incident, history, context.now_ms)):
+    waiting = require_undecided(incident, request.version, history, context.now_ms).attributes
+    if action in RETRIES and (why := find_kind(incident.kind).not_retried_in_bulk):
         raise Refused(why)
     if waiting.get(UNCONFIRMED, decided).replace("_", "-") != decided:
         raise Refused(f"{waiting.get(UNCONFIRMED_BY)} has decided {waiting[UNCONFIRMED]}, which awaits confirmation")

@@ -12,8 +12,10 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.plan import Plan
 from amends.console.decisions.planning.second_person import require_person
 from amends.schemas.commands import Incident
+from amends.schemas.rules.incident_decisions import ACCEPTED_RISK
 
 TEXT_CHARACTERS_MAX = 10_000
+RISK_CHARACTERS_MAX = 1_000
 
 
 def require_text(**texts: str | None) -> None:
@@ -45,7 +47,7 @@ def plan_request(request: ActionRequest, context: Context) -> Plan:
     if planner is None:
         raise Refused(f"{request.action} does not apply to a {request.target}")
     plan = planner(request, context)
-    return _complete(plan, request.action, plan.incident, context)
+    return _complete(plan, request, plan.incident, context)
 
 
 def plan_on_incident(request: ActionRequest, incident: Incident, context: Context) -> Plan:
@@ -53,10 +55,13 @@ def plan_on_incident(request: ActionRequest, incident: Incident, context: Contex
     row = ACTIONS[request.action]
     if row.on_incident is None or (row.kinds and incident.kind not in row.kinds):
         raise Refused(f"{request.action} does not apply to an incident of kind {incident.kind!r}")
-    return _complete(row.on_incident(request, incident, context), request.action, incident, context)
+    return _complete(row.on_incident(request, incident, context), request, incident, context)
 
 
-def _complete(plan: Plan, action: Action, incident: Incident | None, context: Context) -> Plan:
+def _complete(plan: Plan, request: ActionRequest, incident: Incident | None, context: Context) -> Plan:
     if not plan.consequence and incident is not None:
-        plan = replace(plan, consequence=describe_consequence(action, incident))
+        plan = replace(plan, consequence=describe_consequence(request.action, incident))
+    if plan.risk and request.accept_risk:
+        accepted = {ACCEPTED_RISK: plan.risk[:RISK_CHARACTERS_MAX]}
+        plan = replace(plan, events=tuple(replace(e, attributes={**e.attributes, **accepted}) for e in plan.events))
     return require_person(plan, context)

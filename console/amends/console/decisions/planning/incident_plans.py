@@ -12,6 +12,7 @@ from amends.console.decisions.approvals import (
 from amends.console.decisions.incidents import EVIDENCE, IncidentDecision, Refused, build_resolutions
 from amends.console.decisions.model import Action, ActionRequest
 from amends.console.decisions.planning import control_plans
+from amends.console.decisions.planning.child_workflows import require_finished_child
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import Effect, RecordedDecision, RunHistory
 from amends.console.decisions.planning.plan import Conflict, NotFound, Plan, RivalTest, find_rival, lost_to
@@ -19,6 +20,7 @@ from amends.console.decisions.planning.retry_risk import find_retry_risk
 from amends.console.decisions.planning.second_person import require_other_than_requester
 from amends.processors.steps.operator_decisions import can_be_run
 from amends.processors.transitions import two_person_rule
+from amends.processors.transitions.parent_side import CHILD_WAITS
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Decision, Resolution
 from amends.schemas.keys import incident_id
@@ -61,11 +63,11 @@ def _plan_on_workflow(decided: IncidentDecision, version: int | None, incident: 
         now_ms=context.now_ms,
     )
     _require_runnable(decision, incident, history)
+    if incident.kind == CHILD_WAITS and decision is not Decision.RETRY:
+        require_finished_child(incident, context)
     if (decision in EVIDENCE and incident.kind == "unknown") or incident.kind == "window_closing":
         events = [_only_if_open(event, incident) for event in events]
-    # Without a history, an edit is left to the processor, which rejects it if an attempt may have taken effect.
-    runs_again = decision is Decision.RETRY or (decision is Decision.EDIT_ARGS and history.workflow is not None)
-    risk = find_retry_risk(incident, history, context.now_ms) if runs_again else ""
+    risk = find_retry_risk(incident, context) if decision in (Decision.RETRY, Decision.EDIT_ARGS) else ""
     run = incident.workflow_id, incident.workflow_offset
     return Plan(tuple(events), "", _is_rival(incident), *run, incident, incident.version, risk)
 

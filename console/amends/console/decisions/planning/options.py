@@ -15,10 +15,13 @@ from amends.console.decisions.planning.consequences import describe_consequence,
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.control_plans import find_pause_version
 from amends.console.decisions.planning.dispatch import plan_request
+from amends.console.decisions.planning.history import RunHistory
 from amends.console.decisions.planning.plan import Plan
 from amends.console.decisions.planning.second_person import needs_two
 from amends.console.decisions.retry import find_retryable_incidents
+from amends.processors.model.state import Step
 from amends.processors.model.step_queries import undo_arguments_for
+from amends.processors.output.summaries import find_sent_key
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution
 from amends.schemas.rules import operator_actions
@@ -99,7 +102,7 @@ def _offer(request: ActionRequest, context: Context, incident: Incident | None =
     except Refused as refused:
         why = str(refused).removesuffix(" Your action had no effect.").removesuffix(".")
         is_name = why.startswith(getattr(refused, "first_by", "") or context.by or "\n")
-        return replace(option, unavailable=f"{why if is_name else why[0].upper() + why[1:]}.")
+        return replace(option, unavailable=f"{why if is_name else why[0].upper() + why[1:]}.", related=refused.related)
     return replace(
         option,
         version=plan.version,
@@ -110,7 +113,8 @@ def _offer(request: ActionRequest, context: Context, incident: Incident | None =
 
 
 def _undo_inputs(action: Action, plan: Plan, context: Context) -> Iterator[ActionInput]:
-    step = None if plan.incident is None else context.history_of(plan.incident).step(plan.incident.step_id)
+    history = RunHistory((), ()) if plan.incident is None else context.history_of(plan.incident)
+    step = None if plan.incident is None else history.step(plan.incident.step_id)
     if action is Action.EDIT_ARGS:
         arguments = (None if step is None else undo_arguments_for(step)) or b"{}"
         yield ActionInput("arguments", "The undo's arguments", "json", True, _editable(arguments))
@@ -118,8 +122,14 @@ def _undo_inputs(action: Action, plan: Plan, context: Context) -> Iterator[Actio
     if plan.risk:
         yield _ACCEPT_RISK
     is_one_retry = isinstance(plan.events[0], Resolution) and plan.events[0].step_id is not None
-    if action is Action.RETRY and is_one_retry and step is not None and step.undo is not None and step.undo.doubt:
+    if action is Action.RETRY and is_one_retry and step is not None and _may_need_new_key(step, history):
         yield _NO_EFFECT
+
+
+def _may_need_new_key(step: Step, history: RunHistory) -> bool:
+    """Whether a retry would keep a key that an attempt of unknown outcome has sent."""
+    contract = None if history.workflow is None else history.workflow.contract_of(step)
+    return step.undo is not None and step.undo.doubt and bool(find_sent_key(step, contract))
 
 
 def _describe_second_person(plan: Plan, context: Context) -> str:

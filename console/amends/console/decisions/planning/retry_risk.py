@@ -1,15 +1,16 @@
-"""Decides whether retrying an abandoned undo could do harm, above all by undoing a call twice. No I/O."""
+"""Decides whether a retry or a rollback could do harm, above all by undoing a call twice. No I/O."""
 
 from __future__ import annotations
 
-from amends.console.decisions.planning.history import RunHistory
-from amends.processors.model.state import Undo
+from amends.console.decisions.planning.child_workflows import find_deciding_ancestor
+from amends.console.decisions.planning.context import Context
+from amends.console.decisions.planning.history import Effect, RunHistory
+from amends.processors.model.state import CLOSED_UNDO, Undo
 from amends.processors.steps.undo_attempts import UNDO_FAILED, can_be_tried_again
 from amends.schemas.commands import Incident
 from amends.schemas.contract import Contract, Idempotency
-from amends.schemas.facts import UndoEvent, UndoStatus
-from amends.schemas.rules.incident_decisions import BREAKER_OPEN
-from amends.schemas.rules.incident_kinds import find_kind
+from amends.schemas.facts import Decision, Resolution, UndoEvent, UndoStatus
+from amends.schemas.rules.incident_decisions import BREAKER_OPEN, KIND
 
 KEY_MARGIN_MS = 60_000
 """How long a key must still be remembered. A retry that reaches the ledger after the key expires is sent anyway."""
@@ -17,10 +18,11 @@ KEY_MARGIN_MS = 60_000
 _TWICE = "so a retry could undo the call twice. Check the service first."
 
 
-def find_retry_risk(incident: Incident, history: RunHistory, now_ms: int) -> str:
+def find_retry_risk(incident: Incident, context: Context) -> str:
     """Return why a retry could do harm, or "" if it is safe."""
     if incident.kind in (BREAKER_OPEN, "child_waits"):
         return ""
+    history, now_ms = context.history_of(incident), context.now_ms
     workflow, step, stored = history.workflow, history.step(incident.step_id), history.find_open(incident)
     contract = workflow.contract_of(step) if workflow is not None and step is not None else None
     if workflow is None or step is None or step.undo is None or stored is None or contract is None:
@@ -28,6 +30,8 @@ def find_retry_risk(incident: Incident, history: RunHistory, now_ms: int) -> str
     undo = step.undo
     if workflow.header.unread:
         return f"An unreadable record of this workflow may report that the undo succeeded, {_TWICE}"
+    if ancestor := find_deciding_ancestor(workflow.header, context):
+        return f"An operator has closed this rollback in {ancestor!r} and may have reverted the call by hand, {_TWICE}"
     if incident.kind == UNDO_FAILED and _is_held_back(undo, stored.reason):
         return f"amends held this undo back: {stored.reason}. A retry runs it anyway."
     is_untracked = incident.kind == "window_closed" and any(attempt == undo.attempt for attempt, _ in undo.started)
@@ -36,9 +40,25 @@ def find_retry_risk(incident: Incident, history: RunHistory, now_ms: int) -> str
     return _why_repeat_is_unsafe(contract, _first_sent_at_ms(step.step_id, undo, history) or now_ms, now_ms)
 
 
-def why_not_retried_in_bulk(incident: Incident, history: RunHistory, now_ms: int) -> str:
-    """Return why a bulk retry skips an incident, or "" if it does not."""
-    return find_kind(incident.kind).not_retried_in_bulk or find_retry_risk(incident, history, now_ms)
+def find_rollback_risk(history: RunHistory) -> str:
+    """Return why a rollback could undo a call twice, or "" if it is safe.
+
+    On an incident that blocks nothing, `mark-undone` only closes the incident, so a rollback still includes the call.
+    """
+    for decision in history.decisions:
+        event = decision.event
+        if not isinstance(event, Resolution) or event.decision is not Decision.MARK_UNDONE:
+            continue
+        step = history.step(event.step_id)
+        is_closed = step is not None and step.undo is not None and step.undo.state in CLOSED_UNDO
+        counts = decision.effect in (Effect.APPLIED, Effect.UNKNOWN)
+        if KIND in event.attributes and event.step_id is not None and counts and not is_closed:
+            call = "a call" if step is None else step.tool_name
+            return (
+                f"{decision.by} has marked {call} as reverted by hand, and a rollback could undo it again. "
+                "Check the service first."
+            )
+    return ""
 
 
 def _is_held_back(undo: Undo, reason: str) -> bool:

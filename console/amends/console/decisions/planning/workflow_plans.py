@@ -10,7 +10,7 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import Effect, RecordedDecision, RunHistory
 from amends.console.decisions.planning.incident_plans import require_undecided
 from amends.console.decisions.planning.plan import Conflict, NotFound, Plan, find_rival, lost_to
-from amends.console.decisions.planning.retry_risk import find_retry_risk
+from amends.console.decisions.planning.retry_risk import find_retry_risk, find_rollback_risk
 from amends.console.decisions.retry import build_retry_event, find_retryable_incidents
 from amends.console.decisions.rollback import (
     OperatorRequest,
@@ -54,7 +54,8 @@ def plan_rollback(request: ActionRequest, context: Context) -> Plan:
         return event.savepoint is None or (event.savepoint == request.savepoint and other.offset > processed_to)
 
     asked = OperatorRequest(context.by, request.reason, request.savepoint)
-    rival = find_rival(context.history(run.workflow_id, run.workflow_offset).decisions, is_rival, context.now_ms)
+    history = context.history(*run.instance)
+    rival = find_rival(history.decisions, is_rival, context.now_ms)
     if rival is not None:
         raise lost_to(rival)
     if why := reason_to_skip(run, asked):
@@ -67,6 +68,7 @@ def plan_rollback(request: ActionRequest, context: Context) -> Plan:
         run.workflow_id,
         run.workflow_offset,
         version=run.workflow_offset,
+        risk=find_rollback_risk(history),
     )
 
 
@@ -100,7 +102,7 @@ def plan_workflow_retry(request: ActionRequest, context: Context) -> Plan:
         named = {(undo.step_id, undo.version) for undo in rival.shown} if isinstance(rival, Resolution) else set()
         return isinstance(rival, Resolution) and not versions.isdisjoint(named or {(rival.step_id, rival.version)})
 
-    risks = ((each.tool_name, find_retry_risk(each, context.history_of(each), context.now_ms)) for each in shown)
+    risks = ((each.tool_name, find_retry_risk(each, context)) for each in shown)
     return Plan(
         (event,),
         f"Runs {len(shown)} abandoned undo(s) of this workflow again.",
