@@ -53,10 +53,11 @@ def stack():
 
 @pytest.fixture
 def processor(settings, stack, tmp_path):
-    def start(old: Path | None = None, engine=TRANSACTIONS):
+    def start(old: Path | None = None, engine=TRANSACTIONS, **more):
         variables = environment(settings) | {
             "AMENDS_PROCESSOR__INSTANCE_ID": "only",
             "AMENDS_PROCESSOR__ENGINE": engine,
+            **more,
         }
         flags = []
         if old is not None:
@@ -226,7 +227,7 @@ def test_an_agent_works_after_the_topic_is_deleted(settings, processor, agent, m
 def test_agents_work_beside_a_processor_of_the_last_release(settings, processor, agent, caplog, tmp_path):
     create_topics(settings)
     processor(release("0.2.0", tmp_path))
-    prepared, unprepared = agent(3, records_of="0.2.0"), agent(6)
+    prepared, unprepared = agent(3, records_of="0.2.0"), agent(6, records_of="0.3.0")
     succeed("a", prepared)
     assert prepared.ledger.status_shard is None
     succeed("b", unprepared)
@@ -241,9 +242,9 @@ def test_agents_work_beside_a_processor_of_the_last_release(settings, processor,
 @pytest.mark.usefixtures("only_shards")
 def test_an_agent_of_the_last_release_finishes_a_routed_workflow(settings, processor, agent, tmp_path):
     create_topics(settings)
-    processor()
+    processor(AMENDS_KAFKA__RECORDS_OF="0.3.0")
     variables = environment(settings) | {"PYTHONPATH": path_of(release("0.2.0", tmp_path))}
-    with workflow("w", runtime=agent(3)) as wf:
+    with workflow("w", runtime=agent(3, records_of="0.3.0")) as wf:
         eventually(lambda: phase_of(wf))
         subprocess.run([sys.executable, "-S", "-c", OLD_AGENT], env=variables, check=True, timeout=90)
         eventually(lambda: phase_of(wf) is Phase.SUCCEEDED)

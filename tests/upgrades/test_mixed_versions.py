@@ -1,4 +1,4 @@
-"""The real code of 0.2.0 takes over this version's state, undos and workflows, and hands them back."""
+"""The real code of 0.2.0 and 0.3.0 takes over this version's state, undos and workflows, and hands them back."""
 
 import ast
 import subprocess
@@ -21,8 +21,15 @@ FIRST, BOTH = [("charge", 5)], [("charge", 5), ("charge", 7)]
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    place = release("0.2.0", tmp_path_factory.mktemp("releases"))
+    return turn_of(release("0.2.0", tmp_path_factory.mktemp("releases")))
 
+
+@pytest.fixture(scope="module")
+def last(tmp_path_factory):
+    return turn_of(release("0.3.0", tmp_path_factory.mktemp("releases")))
+
+
+def turn_of(place):
     def turn(world, *steps):
         ended = subprocess.run(
             [sys.executable, "-S", turns.__file__],
@@ -38,7 +45,8 @@ def old(tmp_path_factory):
     return turn
 
 
-def new(world, *steps, records_of=None):
+def new(world, *steps, records_of="0.3.0"):
+    """Take a turn with this version. The records of 0.3.0 have the schemas of 0.2.0, without its restrictions."""
     return take_turn(world, steps, records_of)
 
 
@@ -112,7 +120,7 @@ def test_either_release_resumes_the_workflow_of_the_other(old, begins, dies_in_c
     assert (ended["end"], sorted(ended["refunds"])) == (["COMPENSATED"], [5, 7])
 
 
-@pytest.mark.parametrize(("records_of", "keys"), [("0.2.0", 1), (None, 2)])
+@pytest.mark.parametrize(("records_of", "keys"), [("0.2.0", 1), ("0.3.0", 2)])
 def test_agents_that_run_at_once_share_a_new_key_only_with_records_of(old, records_of, keys):
     begun = new(new_world(), ("agent", FIRST, "kill"), records_of=records_of)
     step = ("agent", BOTH, "kill")
@@ -144,3 +152,26 @@ def test_with_records_of_an_older_agent_recognises_a_call_with_a_converted_argum
     begun = new(new_world(), ("agent", calls, "kill"), records_of="0.2.0")
     ended = old(begun, ("agent", calls, "succeed"))
     assert (ended["end"], len(ended["charges"])) == (["SUCCEEDED"], 1)
+
+
+@pytest.mark.parametrize("dies_in_call", [False, True])
+@pytest.mark.parametrize("begins", ["last", "new"])
+def test_the_last_release_and_this_version_resume_each_others_workflows(last, begins, dies_in_call):
+    first, second = (last, new) if begins == "last" else (new, last)
+    setup = [("set", "loses_answers")] if dies_in_call else []
+    resumed = second(first(new_world(), *setup, ("agent", FIRST, "kill")), ("agent", BOTH, "kill"))
+    ended = first(resumed, ("agent", BOTH, "fail"), ("work", 400))
+    assert (len(ended["charges"]), ended["end"], sorted(ended["refunds"])) == (2, ["COMPENSATED"], [5, 7])
+
+
+def test_a_rollback_that_the_last_release_began_is_finished_in_the_new_format(last):
+    begun = last(new_world(), ("set", "asks_to_wait"), ("agent", [*BOTH, ("write", "new")], "fail"), ("work", 5))
+    ended = new(begun, ("work", 700), records_of=None)
+    assert (ended["end"], sorted(ended["refunds"]), ended["file"]) == (["COMPENSATED"], [5, 7], IMAGE)
+
+
+def test_the_last_release_rejects_state_that_was_ever_written_without_records_of(last):
+    begun = new(new_world(), ("agent", FIRST, "kill"), records_of=None)
+    later = new(begun, ("agent", BOTH, "kill"))
+    with pytest.raises(AssertionError, match="layout 3"):
+        last({**later, "ledger": []})

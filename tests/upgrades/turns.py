@@ -1,12 +1,14 @@
 """Lets one release at a time run an in-memory pipeline, from the ledger and the checkpoint that the last one left.
 
-As a script, it takes a turn with the release on the path. It uses only names that 0.2.0 and this version share.
+As a script, it takes a turn with the release on the path. It uses only names that all releases from 0.2.0 share.
 """
 
 import ast
 import sys
 from contextlib import contextmanager, suppress
 from copy import deepcopy
+from dataclasses import replace
+from importlib.util import find_spec
 
 import pytest
 
@@ -14,7 +16,7 @@ from amends.producers import default_runtime, workflow
 from amends.schemas.facts import Decision
 from amends.tools import KEY, NotUndone, compensable, reversible
 
-if __name__ == "__main__":
+if find_spec("amends.schemas.serialization") is None:  # release 0.2.0
     from tests.core.folded import Entry
     from tests.core.whole import whole_pipeline as memory_pipeline
 
@@ -113,17 +115,21 @@ def take_turn(world, steps, records_of=None):
         for offset, (at_ms, data) in enumerate(world["ledger"]):
             pipeline._entries.append(Entry(offset, at_ms, b"w", data))
             pipeline._facts.append(decode(data))
+        if records_of is not None:
+            pipeline.partition = type(pipeline.partition)(0, replace(pipeline.partition._terms, is_upgrading=True))
         for key, value in world["state"].items():
             pipeline.partition.restore(key, value)
         pipeline.partition.restored(len(world["ledger"]) - 1)
         if records_of is not None:
-            default_runtime().beside_older_agents = True
+            default_runtime().beside_older_agents = records_of == "0.2.0"
             add, downgrade = pipeline.add, downgrader(records_of)
             pipeline.add = lambda fact: add(decode(downgrade(encode(fact))))
         turn = Turn(pipeline, deepcopy(world))
         for name, *arguments in steps:
             getattr(turn, name)(*arguments)
         turn.kill()
+        if records_of is not None:  # the pipeline encodes each event again, in this version's format
+            turn.left["ledger"] = [(at_ms, downgrade(data)) for at_ms, data in turn.left["ledger"]]
         return turn.left
 
 

@@ -1,6 +1,6 @@
 """Tell the processors, through the ledger, about a backlog and about unreadable commands.
 
-Nothing is written while `RECORDS_OF` is set, because processors of 0.2.0 would dead-letter these records.
+Nothing is written while `RECORDS_OF` names 0.2.0 or older, whose processors would dead-letter these records.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ async def report_backlog(
 
     Each partition's processor sees only its own events, and its commands may wait behind those of other partitions.
     """
-    while kafka.records_of is None:
+    while not kafka.is_beside_0_2:
         await asyncio.sleep(BUSY_REPORT_MS / 1000)
         if dispatcher.waiting or dispatcher.oldest_age_ms() >= BUSY_REPORT_MS:
             reports = [(build_busy_report(lane.lane, by=instance, now_ms=_now_ms()), lane) for lane in lanes]
@@ -50,7 +50,7 @@ async def report_unreadable(
 ) -> None:
     """Report a dead-lettered record, retrying until the write is acknowledged."""
     report = build_unreadable_report(lane, record.key, reason, by=instance, now_ms=_now_ms())
-    while kafka.records_of is None:
+    while not kafka.is_beside_0_2:
         if await _write(kafka, publisher, report, record.partition):
             return
         await asyncio.sleep(WRITE_AGAIN_MS / 1000)

@@ -149,7 +149,7 @@ def load_keyring(kafka: KafkaSettings) -> Keyring | None:
         if settings.key is not None:
             raise SettingsWrong(f"{KEY_FILE} is set, but {TRUST_FILE} is not: set both, or neither")
         return None
-    if kafka.records_of is not None:
+    if kafka.is_beside_0_2:
         raise SettingsWrong(
             f"{TRUST_FILE} cannot be used with AMENDS_KAFKA__RECORDS_OF, because processes of release "
             f"{kafka.records_of} accept unsigned decisions. Finish the upgrade first, and then turn signing on"

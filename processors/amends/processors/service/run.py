@@ -172,6 +172,7 @@ def state_machine_factory(
         tool_undos_max=settings.tool_undos_max,
         lane_undos_per_minute=settings.lane_undos_per_minute,
         tool_undos_per_minute=settings.tool_undos_per_minute,
+        is_upgrading=kafka.records_of is not None,
     )
 
     def config() -> PartitionConfig:

@@ -73,6 +73,7 @@ class Partition:
         self._proposed_at_ms = 0  # ledger time of the last timeouts() call
         self._lanes_kept: set[tuple[str, str]] = set()  # missing lanes as last written to the changelog
         self._kept_to = -1  # the changelog has the idle gaps up to this offset
+        self._layout = changelog.UPGRADE_LAYOUT if config.is_upgrading else changelog.LAYOUT
         self.folded_to = -1
         self.events_applied = 0
 
@@ -87,6 +88,8 @@ class Partition:
                 kept, self._outbox.lanes_missing = changelog.decode_partition(value)
                 self._silences.last_at_ms, self._silences.gaps = kept.last_at_ms, kept.gaps
                 self._lanes_kept = set(self._outbox.lanes_missing)
+                if self._layout < changelog.LAYOUT:  # fields of a newer layout may be set already
+                    self._layout = max(self._layout, changelog.decode_layout(value))
         elif key.startswith(changelog.BREAKER_PREFIX):
             self._admission.restore(key[len(changelog.BREAKER_PREFIX) :].decode(), value)
         elif key.startswith(changelog.INCIDENT_PREFIX):
@@ -383,7 +386,7 @@ class Partition:
         if workflow.header.phase in CLOSED_PHASES and closed_at_ms(workflow) is not None:
             return []
         self._snapshot_timers.set(slot, now_ms + self._terms.carry_again_ms)  # repeat until it appears in the ledger
-        parts = build_snapshot_events(workflow, self._contracts, self._silences, self.folded_to, now_ms)
+        parts = build_snapshot_events(workflow, self._contracts, self._silences, self.folded_to, now_ms, self._layout)
         return [self._outbox.carry(part) for part in parts]
 
     def next_due_ms(self) -> int | None:
@@ -414,7 +417,7 @@ class Partition:
         if made or self._kept_to < self.folded_to or self._lanes_kept != self._outbox.lanes_missing:
             self._kept_to = self.folded_to
             self._lanes_kept = set(self._outbox.lanes_missing)
-            value = changelog.encode_partition(self._silences, self._outbox.lanes_missing)
+            value = changelog.encode_partition(self._silences, self._outbox.lanes_missing, self._layout)
             made.append((changelog.PARTITION_KEY, value))
         self._dropped.clear()
         self._dirty = {}

@@ -49,6 +49,13 @@ LAYOUT = 3
 A new kind of key that starts with `SEPARATOR` needs no increment, because every release skips and keeps those.
 """
 
+UPGRADE_LAYOUT = 2
+"""The layout number that is written while `RECORDS_OF` is set, so that releases 0.2.0 and 0.3.0 can take over.
+
+Only record fields that those releases lack can set the state fields of layout 3, which therefore keep their defaults
+and are not written.
+"""
+
 SEPARATOR = b"\x00"
 _BETWEEN = SEPARATOR * 2
 CONTRACT_PREFIX = b"\x00contract\x00"
@@ -62,6 +69,7 @@ _decode = json.Decoder().decode
 
 _S = TypeVar("_S", bound=Struct)
 _INCIDENTS = Header.__struct_fields__.index("incidents")
+_UNDO = Step.__struct_fields__.index("undo")
 _UNDO_ARGUMENTS = Step.__struct_fields__.index("undo_arguments")
 
 
@@ -110,7 +118,7 @@ def decode_pending_replay(data: bytes) -> PendingReplay | None:
 
 
 def encode_header(header: Header) -> bytes:
-    return _encode(header)
+    return _encode(_header_row(header))
 
 
 def decode_header(data: bytes) -> Header:
@@ -127,7 +135,9 @@ def decode_header(data: bytes) -> Header:
 def encode_step(step: Step) -> bytes:
     undo = step.undo
     live = has_open_attempt(step) or (undo is not None and undo.state is UNDO_OPEN)
-    row = [1 if live else 0, *astuple(step)]
+    row = [1 if live else 0, *_step_row(step)]
+    if undo is not None:
+        row[1 + _UNDO] = _undo_row(undo)
     if step.undo_arguments is not None:
         row[1 + _UNDO_ARGUMENTS] = step.undo_arguments.decode()
     return _encode(row)
@@ -142,9 +152,15 @@ def is_live(data: bytes) -> bool:
     return data.startswith(_LIVE)
 
 
-def encode_partition(silences: IdleGaps, lanes_missing: set[tuple[str, str]]) -> bytes:
+def encode_partition(silences: IdleGaps, lanes_missing: set[tuple[str, str]], layout: int = LAYOUT) -> bytes:
     """Encode the partition record: idle gaps, missing lanes and the layout number."""
-    return _encode([silences.last_at_ms, silences.gaps, sorted(lanes_missing), LAYOUT])
+    return _encode([silences.last_at_ms, silences.gaps, sorted(lanes_missing), layout])
+
+
+def decode_layout(data: bytes) -> int:
+    """Return the layout number in a partition record."""
+    _, _, *more = _decode(data)
+    return int(more[1]) if len(more) > 1 else 1
 
 
 def decode_partition(data: bytes) -> tuple[IdleGaps, set[tuple[str, str]]]:
@@ -154,7 +170,7 @@ def decode_partition(data: bytes) -> tuple[IdleGaps, set[tuple[str, str]]]:
         ValueError: A release with a newer layout wrote it.
     """
     last_at_ms, gaps, *more = _decode(data)
-    layout = more[1] if len(more) > 1 else 1
+    layout = decode_layout(data)
     if layout > LAYOUT:
         raise ValueError(f"the state has layout {layout}, but this release of amends reads layouts up to {LAYOUT}")
     lanes_missing = {(workflow_id, lane) for workflow_id, lane in (more[0] if more else [])}
@@ -164,6 +180,21 @@ def decode_partition(data: bytes) -> tuple[IdleGaps, set[tuple[str, str]]]:
 def _encode(row: object) -> bytes:
     # msgspec returns its whole buffer, up to half of it unused, and the store keeps these bytes for the grace period.
     return memoryview(_ENCODER.encode(row)).tobytes()
+
+
+def _row_writer(kind: type[_S], first_new: str) -> Callable[[_S], tuple[Any, ...]]:
+    """Return a function that gives a record's row, without the fields from `first_new` on if all have their default.
+
+    Release 0.2.0 cannot read a row with more fields than it knows.
+    """
+    known = kind.__struct_fields__.index(first_new)
+    unset = kind.__struct_defaults__[known - len(kind.__struct_fields__) :]
+
+    def write(record: _S) -> tuple[Any, ...]:
+        row = astuple(record)
+        return row[:known] if row[known:] == unset else row
+
+    return write
 
 
 def _row_reader(kind: type[_S], **converters: Callable[[Any], object]) -> Callable[[list[Any]], _S]:
@@ -203,6 +234,9 @@ def _flow(row: list[Any]) -> DataFlow:
     return DataFlow(*names)
 
 
+_header_row = _row_writer(Header, "destroyed_by")
+_step_row = _row_writer(Step, "origin")
+_undo_row = _row_writer(Undo, "withheld")
 _read_header = _row_reader(
     Header,
     phase=Phase,

@@ -54,7 +54,7 @@ class RunSnapshot:
 
 
 def build_snapshot_events(
-    workflow: Workflow, contracts: PartitionContracts, silences: IdleGaps, folded_to: int, now_ms: int
+    workflow: Workflow, contracts: PartitionContracts, silences: IdleGaps, folded_to: int, now_ms: int, layout: int
 ) -> list[Carry]:
     """Return a workflow's snapshot as one or more events. `folded_to` is the partition's last applied offset."""
     header = workflow.header
@@ -64,7 +64,7 @@ def build_snapshot_events(
         "header": changelog.encode_header(header).decode(),
         "steps": [changelog.encode_step(step).decode() for step in workflow.steps],
         "contracts": [base64.b64encode(data).decode() for data in contracts.data_of(named)],
-        "silences": changelog.encode_partition(counting, set()).decode(),
+        "silences": changelog.encode_partition(counting, set(), layout).decode(),
     }
     packed = zlib.compress(json.dumps(state, separators=(",", ":"), ensure_ascii=False).encode())
     parts = [packed[at : at + PART_BYTES_MAX] for at in range(0, len(packed), PART_BYTES_MAX)]

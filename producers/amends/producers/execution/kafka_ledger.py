@@ -224,7 +224,7 @@ def kafka_runtime(kafka: KafkaSettings, settings: ProducerSettings | None = None
     keyring = None if chosen.mode == "off" else load_keyring(kafka)
     runtime = Runtime(chosen, lambda: KafkaLedger(kafka, write_within_ms=chosen.write_within_ms, keyring=keyring))
     runtime.signed_approvals = keyring is not None
-    runtime.beside_older_agents = kafka.records_of is not None
+    runtime.beside_older_agents = kafka.is_beside_0_2
     return runtime
 
 

@@ -271,7 +271,7 @@ class StatusReader:
                 raise TopicsWrong(
                     [f"topic {topic} has {theirs} partitions, but the settings say {ours}; set partitions to {theirs}"]
                 )
-        if settings.records_of is None and (shards := usable_shards(settings, connection.admin, found, Operation.READ)):
+        if not settings.is_beside_0_2 and (shards := usable_shards(settings, connection.admin, found, Operation.READ)):
             self._shard = TopicPartition(settings.topics.status, self._choice % shards)
             self._followers.has_shard = True
         self._checked = True

@@ -47,7 +47,7 @@ class ScopeConfig(Record):
     confirm_within_ms: int = 10_000
     limits: Limits = field(default_factory=Limits)
     traceparent: str | None = None
-    beside_older_agents: bool = False  # `RECORDS_OF` is set, so an older release may resume the workflow
+    beside_older_agents: bool = False  # release 0.2.0 or an older one may resume the workflow (`RECORDS_OF`)
     requested_by: str = ""  # the user on whose behalf the agent acts, who cannot approve its calls
     approval_within_ms: int = 60_000
     approve_irreversible: bool = False  # require approval for irreversible calls, whatever the tool declares
