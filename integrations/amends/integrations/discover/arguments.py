@@ -7,11 +7,11 @@ import re
 from collections.abc import Mapping
 
 from amends.integrations.discover.model import KEY, FoundTool, HttpOperation, PythonFunction
-from amends.integrations.discover.names import RECORDS, path_shape, verb_and_nouns, words
+from amends.integrations.discover.names import RECORDS, head_nouns, path_shape, verb_and_nouns, words
 from amends.integrations.discover.schemas import Schema
 
-_ID_WORDS = ("id", "uuid", "number", "ref", "reference", "code", "sid")
-_ENVELOPES = ("data", "result")
+_ID_WORDS = ("id", "uuid", "number", "ref", "reference", "code", "sid", "uid", "key", "slug", "name")
+_ENVELOPES = ("data", "result", "metadata")
 _FIELD = r'[A-Za-z_][A-Za-z0-9_]*|"[^"\\{}]+"'
 _PATH = re.compile(rf"(?:input|output)(?:\.(?:{_FIELD}))*")
 
@@ -32,10 +32,20 @@ def map_arguments(tool: FoundTool, undo: FoundTool) -> dict[str, str]:
             if is_required and not isinstance(undo.target, PythonFunction):
                 mapped[name] = KEY
         elif name not in mapped and (is_required or words(name)[-1:] == ["id"]):
-            found = _source(tool, undo, name, schema, may_guess=is_required)
-            if found is not None:
+            forms = _alternatives(name)
+            sources = (
+                _source(tool, undo, each, schema, may_guess=is_required and not forms) for each in (name, *forms)
+            )
+            if found := next(filter(None, sources), None):
                 mapped[name] = found
     return mapped
+
+
+def _alternatives(name: str) -> list[str]:
+    """Return the names that a parameter offers a choice of: `issue_id` and `issue_key` for `issueIdOrKey`."""
+    first, *others = "_".join(words(name)).split("_or_")
+    owner = first.rpartition("_")[0]
+    return [first, *(f"{owner}_{each}".lstrip("_") for each in others)] if others else []
 
 
 def _is_key(name: str) -> bool:
@@ -122,11 +132,20 @@ def check_arguments(tool: FoundTool, undo: FoundTool, arguments: Mapping[str, st
             raise InvalidSuggestion(f"{text} is of type {has}, but {name!r} of {undo.name} takes {needs}")
         elif not fields:
             notes.append(f"The whole result of {tool.name} must be the {name}, with no other text.")
+        elif root == "output" and len(fields) > 1 and not _is_result_object(tool, fields[0]):
+            notes.append(f"{text} may identify another object than the one that {tool.name} makes.")
         elif root == "input" and fields[0] not in tool.input.required:
             notes.append(f"{text} is optional, and the undo needs it.")
     if not any(text.startswith("output") for text in arguments.values()):
-        notes.append(f"The undo uses no id from the result, so it could revert what was there before {tool.name} ran.")
+        notes.append(
+            f"The undo uses no id from the result, so it could revert what was there before {tool.name} ran. "
+            "If the call can find its effect already there, add `existed_when`."
+        )
     return notes
+
+
+def _is_result_object(tool: FoundTool, field: str) -> bool:
+    return field in _ENVELOPES or not head_nouns(tool).isdisjoint(words(field)[-1:])
 
 
 def _schema_at(tool: FoundTool, text: str, schema: Schema, fields: list[str]) -> Schema | None:

@@ -17,6 +17,7 @@ from amends.console.advisor.chat import Endpoint
 from amends.console.cli.exit_codes import FAILED, USAGE
 from amends.console.cli.options import AsJson
 from amends.integrations.discover import files, llm
+from amends.integrations.discover.batches import build_batches
 from amends.integrations.discover.model import DiscoveryError, Findings, FoundTool, Suggestion
 from amends.integrations.discover.openapi import read_openapi_tools
 from amends.integrations.discover.proposals import propose
@@ -143,20 +144,33 @@ def _discover(
         tools = read()
     if not tools:
         raise DiscoveryError("found no tool in this source")
-    suggestions: list[Suggestion] = []
-    malformed: list[str] = []
-    failure = ""
-    if endpoint is not None:
-        try:
-            suggestions, malformed = llm.ask(endpoint, tools)
-        except DiscoveryError as error:
-            failure = str(error)
+    suggestions, malformed, failure = ([], [], "") if endpoint is None else _ask_llm(endpoint, tools)
     findings = propose(tools, suggestions)
     findings.dropped[:0] = malformed
     _write(findings, output, as_json)
     if failure:
-        _say(f"amends discover: {failure}. These proposals come from names and schemas alone.")
+        _say(f"amends discover: {failure}")
         raise typer.Exit(FAILED)
+
+
+def _ask_llm(endpoint: Endpoint, tools: list[FoundTool]) -> tuple[list[Suggestion], list[str], str]:
+    """Return the suggestions, why parts of the answers were dropped, and the failure that ended the asking, if any."""
+    suggestions: list[Suggestion] = []
+    malformed: list[str] = []
+    batches, known = build_batches(tools), {tool.name for tool in tools}
+    for number, batch in enumerate(batches, 1):
+        where = f"request {number} of {len(batches)}"
+        if len(batches) > 1:
+            _say(f"Asking the LLM about {len(batch.asked)} tools ({where}).")
+        try:
+            found, dropped = llm.ask(endpoint, batch)
+        except DiscoveryError as error:
+            left = sum(len(each.asked) for each in batches[number - 1 :])
+            return suggestions, malformed, f"{error}. For {left} tools, only names and schemas were used."
+        # A tool that is listed only as another's undo is asked about in its own batch.
+        suggestions += [each for each in found if each.tool in batch.asked or each.tool not in known]
+        malformed += [f"{where}: {why}" if len(batches) > 1 else why for why in dropped]
+    return suggestions, malformed, ""
 
 
 def _write(findings: Findings, output: Path | None, as_json: bool) -> None:
@@ -171,6 +185,10 @@ def _write(findings: Findings, output: Path | None, as_json: bool) -> None:
         typer.echo(json.dumps(dataclasses.asdict(findings), indent=2))
     elif output is None:
         typer.echo(files.render(findings), nl=False)
+    if output is not None and output.suffix.lower() == ".json" and not as_json:  # JSON has no comments
+        for proposal in findings.proposals:
+            for note in proposal.to_check:
+                _say(f"Check {proposal.name}: {note}")
     for why in findings.dropped:
         _say(f"Dropped from the LLM's answer: {why}")
     total = len(findings.proposals) + len(findings.without_proposal)

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from amends.console.advisor.chat import ChatError, Endpoint, ask_for_json
-from amends.integrations.discover.model import DiscoveryError, FoundTool, Suggestion
+from amends.integrations.discover.batches import Batch
+from amends.integrations.discover.model import DiscoveryError, Suggestion
 
 ANSWER_BYTES_MAX = 4 * 1024 * 1024
-DESCRIPTION_CHARACTERS_MAX = 500
 REASON_CHARACTERS_MAX = 200
 
 INSTRUCTIONS = """\
@@ -22,7 +21,9 @@ Answer with one JSON object and nothing else:
 EFFECT is "read_only" (changes nothing), "reversible" (the undo leaves no trace), "compensable" (the undo leaves a
 trace) or "irreversible". Only reversible and compensable tools have an undo, which is another tool of the list.
 "arguments" has each required parameter of the undo. SOURCE is a field of the original call, such as "input.name" or
-"output.id". Prefer an id that the call returned. Give the reason in one sentence. Leave out a tool if you are unsure.\
+"output.id". Prefer an id that the call returned. Deleting the record of a message, call or payment does not undo it,
+and deleting an object does not undo a call that may have found or changed it.
+Give the reason in one sentence. Leave out a tool if you are unsure.\
 """
 
 
@@ -36,17 +37,9 @@ class _Item(BaseModel):
     reason: str | None = None
 
 
-def ask(endpoint: Endpoint, tools: Sequence[FoundTool]) -> tuple[list[Suggestion], list[str]]:
+def ask(endpoint: Endpoint, batch: Batch) -> tuple[list[Suggestion], list[str]]:
     """Return the well-formed suggestions, and why each other part of the answer was dropped. Raises DiscoveryError."""
-    listed = [
-        {
-            "name": tool.name,
-            "description": tool.description[:DESCRIPTION_CHARACTERS_MAX],
-            "input": tool.input.as_json(),
-            "output": tool.output.as_json(),
-        }
-        for tool in tools
-    ]
+    listed = list(batch.listed.values())
     messages = [{"role": "system", "content": INSTRUCTIONS}, {"role": "user", "content": json.dumps(listed)}]
     try:
         answer = ask_for_json(endpoint, {"model": endpoint.model, "messages": messages}, ANSWER_BYTES_MAX)

@@ -34,12 +34,17 @@ class McpTool:
 
 @dataclass(frozen=True, slots=True)
 class HttpOperation:
-    """`places` says where each argument goes: `path`, `query`, `headers`, `json` or `form`."""
+    """An operation of an OpenAPI document.
+
+    `places` says where each argument goes: `path`, `query`, `headers`, `json` or `form`. `statuses` are those of the
+    documented responses.
+    """
 
     connection: str
     method: str
     path: str
     places: Mapping[str, str]
+    statuses: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from amends.integrations.discover.model import DiscoveryError, FoundTool, HttpOperation
-from amends.integrations.discover.schemas import Schema, dereference, mapping, read_schema, sequence
+from amends.integrations.discover.schemas import SCALARS, Schema, dereference, mapping, read_schema, sequence
 from amends.schemas.inputs.text_files import UnreadableFileError, read_text
 
 DOCUMENT_BYTES_MAX = 64 * 1024 * 1024
@@ -64,18 +64,27 @@ def _operation(document: object, url: str, method: str, item: Mapping[str, Any],
         parameter = dereference(given, document)
         name, where = str(parameter.get("name")), _PLACES.get(str(parameter.get("in")))
         if where is not None and name.lower() != "authorization":  # a connection supplies the credentials
-            properties[name], places[name] = read_schema(parameter.get("schema"), document), where
+            schema = read_schema(parameter.get("schema"), document)
+            # A URL holds only text, so the id "10000" of a response fits a parameter that is declared as a number.
+            properties[name], places[name] = Schema(SCALARS) if schema.is_scalar else schema, where
             if where == "path" or parameter.get("required"):
                 required.add(name)
     responses = sorted(mapping(operation.get("responses")).items(), key=lambda each: str(each[0]))
-    success = next((response for status, response in responses if str(status).startswith("2")), None)
+    successes = [dereference(response, document) for status, response in responses if str(status).startswith("2")]
+    outputs = [_content(each, document)[1] for each in successes]
+    texts = [operation.get("summary"), operation.get("description"), *(each.get("description") for each in successes)]
     return FoundTool(
         str(operation.get("operationId") or "_".join([method, *re.findall(r"\w+", url)])),
-        HttpOperation(connection, method.upper(), url, places),
+        HttpOperation(connection, method.upper(), url, places, frozenset(str(status) for status, _ in responses)),
         Schema(frozenset({"object"}), properties, frozenset(required)),
-        _content(dereference(success, document), document)[1],
-        f"{method.upper()} {url}: {operation.get('summary') or operation.get('description') or ''}",
+        next((each for each in outputs if each != Schema()), Schema()),
+        " ".join(_sentence(text) for text in texts if isinstance(text, str) and text.strip()),
     )
+
+
+def _sentence(text: str) -> str:
+    """Return a text without HTML tags, on one line and with a full stop."""
+    return " ".join(re.sub(r"</?\w[^<>]*>", " ", text).split()).rstrip(".") + "."
 
 
 def _content(message: Mapping[str, Any], document: object) -> tuple[str, Schema]:

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from amends.integrations.discover import names
+from amends.integrations.discover import hazards, names
 from amends.integrations.discover.arguments import InvalidSuggestion, check_arguments, map_arguments
 from amends.integrations.discover.model import (
     EFFECTS,
+    IRREVERSIBLE,
     READ_ONLY,
     UNDOABLE,
     Findings,
     FoundTool,
+    HttpOperation,
     McpTool,
     Proposal,
     PythonFunction,
@@ -25,15 +28,20 @@ from amends.tools.contracts.patterns import is_pattern
 from amends.tools.errors import ContractError
 
 BY_NAMES, BY_LLM = "names", "llm"
+_SEVERAL = "any of"
 
 
 def propose(tools: Sequence[FoundTool], from_llm: Sequence[Suggestion] = ()) -> Findings:
-    """Return at most one proposal for each tool. A valid suggestion of the LLM replaces the one from names."""
+    """Return at most one proposal for each tool. A valid suggestion of the LLM replaces the one from names.
+
+    Both kinds pass `hazards`, so the LLM can neither remove a note nor bring back a rejected undo.
+    """
     findings, known = Findings(), {tool.name: tool for tool in tools}
     chosen = {tool.name: tool.skip or _from_names(tool, known) for tool in tools}
+    counts = Counter(each.tool for each in from_llm)
     for suggestion in from_llm:
         try:
-            if sum(each.tool == suggestion.tool for each in from_llm) > 1:
+            if counts[suggestion.tool] > 1:
                 raise InvalidSuggestion("there are several suggestions for this tool")
             chosen[suggestion.tool] = _over(_validated(suggestion, known, BY_LLM), chosen[suggestion.tool])
         except InvalidSuggestion as invalid:
@@ -47,6 +55,18 @@ def propose(tools: Sequence[FoundTool], from_llm: Sequence[Suggestion] = ()) -> 
 
 
 def _from_names(tool: FoundTool, known: Mapping[str, FoundTool]) -> Proposal | str:
+    best = _best_by_names(tool, known)
+    is_a_write = isinstance(tool.target, HttpOperation) and tool.target.method == "POST"
+    if isinstance(best, Proposal) or not (is_a_write or names.find_verb(tool)) or is_pattern(tool.name):
+        return best
+    effect = hazards.find_outside_effect(tool)
+    if not effect or best.startswith(_SEVERAL):
+        return best
+    reason = best if effect in best else f"it seems to {effect}, and {best}"
+    return _validated(Suggestion(tool.name, IRREVERSIBLE, reason), known, BY_NAMES)
+
+
+def _best_by_names(tool: FoundTool, known: Mapping[str, FoundTool]) -> Proposal | str:
     groups = names.suggest(tool, list(known.values()))
     if isinstance(groups, str):
         return groups
@@ -60,7 +80,7 @@ def _from_names(tool: FoundTool, known: Mapping[str, FoundTool]) -> Proposal | s
             except InvalidSuggestion as invalid:
                 problems.append(str(invalid))
         if len(valid) > 1:
-            return f"any of {', '.join(map(str, valid))} could be its undo"
+            return f"{_SEVERAL} {', '.join(map(str, valid))} could be its undo"
         if valid:
             return next(iter(valid.values()))
     return problems[0]
@@ -90,12 +110,25 @@ def _validated(suggestion: Suggestion, known: Mapping[str, FoundTool], by: str) 
         raise InvalidSuggestion(f"a tool that is {suggestion.effect} {needs} undo")
     contract: dict[str, Any] = {"effect": suggestion.effect}
     notes = ["Calls of a read-only tool are not recorded."] if suggestion.effect == READ_ONLY and by == BY_LLM else []
+    if suggestion.effect == READ_ONLY:
+        if by == BY_LLM and (undos := names.likely_undos(tool, list(known.values()))):
+            raise InvalidSuggestion(f"read_only contradicts the names, which pair it with {undos[0]}")
+        notes += hazards.check_read_only(tool)
+    elif suggestion.effect == IRREVERSIBLE and hazards.find_outside_effect(tool):
+        notes.append(
+            "If it deletes nothing, add `destroys_data: false`, so that it holds up no undo that deletes data."
+        )
     if suggestion.undo is not None:
         undo = known.get(suggestion.undo)
         if undo is None or undo is tool:
             raise InvalidSuggestion(f"the undo {suggestion.undo!r} is not another tool of this source")
+        notes += hazards.check_undo(tool, undo, suggestion.arguments)
         notes += check_arguments(tool, undo, suggestion.arguments)
+        if condition := hazards.find_existed_when(tool):
+            contract["existed_when"] = condition
         contract |= _handlers(undo, suggestion.arguments)
+        if hazards.deletes_data(tool, undo):
+            contract["undo"]["deletes_data"] = True
     try:
         Catalog({"tools": {tool.name: contract}}).resolve(tool.name, tool.input.as_json())
     except ContractError as error:

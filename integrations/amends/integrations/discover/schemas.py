@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
 DEPTH_MAX = 3
 _INDIRECTIONS_MAX = 8
-_SCALARS = frozenset({"string", "integer", "number"})
+SCALARS = frozenset({"string", "integer", "number"})
+_ID_LIKE = re.compile(r"(?i:^|_)(?i:s?id|uu?id|key|name|number)$|[a-z]Id$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +23,7 @@ class Schema:
 
     @property
     def is_scalar(self) -> bool:
-        return bool(self.types) and self.types <= _SCALARS
+        return bool(self.types) and self.types <= SCALARS
 
     @property
     def may_have_any_field(self) -> bool:
@@ -32,12 +34,16 @@ class Schema:
         types = self.types | {"number"} if "integer" in self.types else self.types
         return not types or not wanted.types or not types.isdisjoint(wanted.types)
 
-    def as_json(self) -> dict[str, Any]:
-        """Return this as a JSON schema."""
+    def as_json(self, depth: int = DEPTH_MAX, fields_max: int | None = None) -> dict[str, Any]:
+        """Return this as a JSON schema. If fields are left out, ids and required fields are the last to go."""
+        fields = self.properties or {}
+        kept = list(fields) if depth else []
+        if fields_max is not None and len(kept) > fields_max:
+            kept = sorted(kept, key=lambda name: (not _ID_LIKE.search(name), name not in self.required))[:fields_max]
         parts = {
             "type": sorted(self.types),
-            "properties": {name: each.as_json() for name, each in (self.properties or {}).items()},
-            "required": sorted(self.required),
+            "properties": {name: fields[name].as_json(depth - 1, fields_max) for name in kept},
+            "required": sorted(self.required if len(kept) == len(fields) else self.required.intersection(kept)),
         }
         return {key: value for key, value in parts.items() if value}
 

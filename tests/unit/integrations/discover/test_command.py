@@ -266,3 +266,72 @@ def test_a_failing_llm_leaves_the_proposals_from_names(remote, answer):
 def test_an_unreachable_llm():
     with dead_remote() as url:
         assert "did not answer" in run("python", TRAVEL, "--llm-url", url, "--llm-model", "m", code=1).stderr
+
+
+def large_api(tmp_path, remote):
+    """Return the command for an API of 120 operations, of which one has a huge schema."""
+    wide = {"properties": {f"field_{number}": {"type": "string"} for number in range(5_000)} | {"id": {}}}
+    paths = {}
+    for number in range(60):
+        schema = wide if number == 0 else {"properties": {"id": {"type": "string"}}}
+        made = {"201": {"content": {"application/json": {"schema": schema}}}}
+        paths[f"/things{number}"] = {"post": {"operationId": f"new{number}", "summary": "x" * 900, "responses": made}}
+    paths |= {f"/things{number}/{{id}}": {"delete": {"operationId": f"gone{number}"}} for number in range(60)}
+    (path := tmp_path / "api.json").write_text(json.dumps({"openapi": "3.0.0", "paths": paths}))
+    return "openapi", path, "--connection", "shop", "--llm-url", remote.url, "--llm-model", "scripted"
+
+
+def listed(request):
+    return {each["name"]: each for each in json.loads(json.loads(request.body)["messages"][1]["content"])}
+
+
+def pair_what_is_listed(request):
+    pairs = [(name, name.replace("new", "gone")) for name in listed(request) if name.startswith("new")]
+    items = [
+        {"tool": name, "effect": "reversible", "undo": undo, "arguments": {"id": "output.id"}}
+        for name, undo in pairs
+        if undo in listed(request)
+    ]
+    return reply(200, {"choices": [{"message": {"content": json.dumps(items)}}]})
+
+
+def test_a_large_api_is_sent_in_bounded_batches_that_keep_each_undo_with_its_tool(tmp_path, remote):
+    remote.answer = pair_what_is_listed
+    _, report = found(*large_api(tmp_path, remote))
+    assert len(remote.seen) >= 3
+    assert max(len(request.body) for request in remote.seen) < 32_000
+    assert "id" in listed(remote.seen[0])["new0"]["output"]["properties"]
+    assert (sum(each["by"] == "llm" for each in report["proposals"]), report["dropped"]) == (60, [])
+
+
+def test_a_failing_batch_keeps_the_earlier_answers(tmp_path, remote):
+    remote.answer = lambda request: pair_what_is_listed(request) if len(remote.seen) == 1 else reply(500)
+    proposed, _ = found(*large_api(tmp_path, remote), code=1)
+    assert (proposed["new0"]["effect"], proposed["new9"]["effect"], len(remote.seen)) == (
+        "reversible",
+        "compensable",
+        2,
+    )
+
+
+def test_the_notes_of_a_json_file_are_printed(tmp_path, remote):
+    result = run(*asking(remote, [{"tool": "hire_car", "effect": "read_only"}]), "-o", tmp_path / "proposals.json")
+    assert "Check hire_car: Calls of a read-only tool are not recorded." in result.stderr
+
+
+def test_a_proposed_existed_when_spares_an_object_that_was_there(tmp_path, proposals, contracts):
+    (tmp_path / "tag_tools.py").write_text(
+        "from typing_extensions import TypedDict\nTAGS = {'old'}\n"
+        "class Tag(TypedDict):\n    id: str\n    created: bool\n"
+        "def create_tag(text: str) -> Tag:\n"
+        "    created = text not in TAGS\n    TAGS.add(text)\n    return {'id': text, 'created': created}\n"
+        "def delete_tag(tag_id: str) -> None:\n    TAGS.remove(tag_id)\n"
+    )
+    sys.path.append(str(tmp_path))
+    run("python", "tag_tools", "-o", proposals)
+    run("accept", proposals, "create_tag", "--into", contracts)
+    tags = sys.modules["tag_tools"]
+    with Sandbox(contracts=[contracts]) as box, box.failing_workflow():
+        call(contracts, "create_tag", tags.create_tag, text="old")
+        call(contracts, "create_tag", tags.create_tag, text="new")
+    assert {"old"} == tags.TAGS
