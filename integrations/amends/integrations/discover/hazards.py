@@ -232,7 +232,7 @@ def _why_it_may_find_existing(tool: FoundTool, arguments: Mapping[str, str]) -> 
         return ""
     if kinds := head_nouns(tool) & _ACCOUNTS:
         return f"Some services answer with the {min(kinds)} that they already have"
-    last = next(reversed(arguments.values()), "")
+    last = ["", *arguments.values()][-1]
     if last.startswith("output.") and (field := last.removeprefix("output.")) in tool.input.required:
         return f"The caller chooses the {field}"
     return ""
