@@ -14,6 +14,7 @@ from amends.console.cli.output import (
     format_timestamp,
     show_fields,
     show_json,
+    show_note,
     show_table,
     show_text,
     show_title,
@@ -24,7 +25,7 @@ from amends.console.client.interface import Backend
 from amends.console.client.rollback import find_rollback_target, request_rollbacks
 from amends.console.commands.actions.single import retry_now
 from amends.console.decisions.model import Action, ActionRequest, ActionResult, Target
-from amends.console.decisions.retry import find_retryable_incidents
+from amends.console.decisions.retry import describe_withheld, find_retryable_incidents
 from amends.console.decisions.rollback import OperatorRequest, delegate_to_ancestors
 from amends.console.operations.write_decision import AcceptRisk, By, DryRun, Reason, Yes, require_reason
 from amends.console.views.event_text import CLOSED_AS
@@ -167,7 +168,10 @@ def retry_undos(
     require_reason(reason)
     with open_backend(kafka) as backend:
         person = backend.acting_name(by)
-        found = find_retryable_incidents(_oldest_first(backend, IncidentFilter(workflow=workflow_id)), workflow_id)
+        incidents = _oldest_first(backend, IncidentFilter(workflow=workflow_id))
+        if withheld := describe_withheld(incidents):
+            show_note(withheld)
+        found = find_retryable_incidents(incidents, workflow_id)
         if not found:
             raise Stop(f"workflow {workflow_id!r} has no open incident whose undo can be retried", NEEDS_ATTENTION)
         result = decide(

@@ -24,7 +24,6 @@ from amends.schemas.rules.incident_decisions import (
     confirming,
     decision_cli_name,
     decision_names,
-    decisions_for,
     is_same_person,
     why_invalid_arguments,
 )
@@ -130,14 +129,14 @@ def _check_kind(incident: Incident, resolution: IncidentDecision) -> None:
     if incident.state is IncidentState.CLOSED:
         by = f" by {incident.closed_by}" if incident.closed_by else ""
         raise Refused(f"incident {incident.incident_id} was closed{by}: nothing is left to decide", late=True)
-    possible = decisions_for(incident.kind)
+    possible = decision_names(incident.kind)
     if not possible or (not incident.workflow_id and incident.kind != BREAKER_OPEN):
         raise Refused(
             f"an incident of kind {incident.kind!r} cannot be closed by a decision: "
             "follow its `To do` in `amends incidents show`"
         )
-    if resolution.decision not in possible:
-        message = ", ".join(decision_names(incident.kind))
+    if decision_cli_name(resolution.decision) not in possible:
+        message = ", ".join(possible)
         raise Refused(f"an incident of kind {incident.kind!r} accepts only these decisions: {message}")
 
 

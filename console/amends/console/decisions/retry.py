@@ -7,7 +7,8 @@ from collections.abc import Iterable, Sequence
 from amends.console.decisions.rollback import OperatorRequest
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Decision, Party, Resolution, ShownUndo
-from amends.schemas.rules.incident_decisions import decisions_for
+from amends.schemas.rules.incident_decisions import decision_names
+from amends.schemas.rules.incident_kinds import find_kind
 
 
 def find_retryable_incidents(incidents: Iterable[Incident], workflow_id: str) -> list[Incident]:
@@ -18,10 +19,21 @@ def find_retryable_incidents(incidents: Iterable[Incident], workflow_id: str) ->
         if incident.workflow_id == workflow_id
         and incident.state is IncidentState.OPEN
         and incident.step_id is not None
-        and Decision.RETRY in decisions_for(incident.kind)
+        and Decision.RETRY in decision_names(incident.kind)
     ]
     newest = max((incident.workflow_offset for incident in found), default=-1)
     return sorted((i for i in found if i.workflow_offset == newest), key=lambda incident: incident.opened_at_ms)
+
+
+def describe_withheld(incidents: Iterable[Incident]) -> str:
+    """Return a sentence about the open incidents that a retry of their workflow skips, or "" if there are none."""
+    ids = [i.incident_id[:8] for i in incidents if i.state is IncidentState.OPEN and find_kind(i.kind).needs_force]
+    if not ids:
+        return ""
+    return (
+        f"A retry skips {len(ids)} undo(s) that amends withheld because they could do harm. Decide each on its own, "
+        f"starting with: amends incidents show {ids[0]}"
+    )
 
 
 def build_retry_event(shown: Sequence[Incident], request: OperatorRequest, now_ms: int) -> Resolution:

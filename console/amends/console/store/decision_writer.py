@@ -21,10 +21,10 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import truncate_text
 from amends.processors.state_machine.decode import read_breaker_retry
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import Decision, Fact, Resolution, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import Fact, Resolution, WorkflowEvent
 from amends.schemas.keys import digest, incident_id
 from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, BREAKER_RESET_TOOL, UNREADABLE_COMMAND
-from amends.schemas.rules.operator_actions import INCIDENT_ID, LANE, TOOL, Action, action_of, target_of
+from amends.schemas.rules.operator_actions import INCIDENT_ID, LANE, TOOL, Action, action_name, action_of, target_of
 from amends.schemas.rules.retries import NO_EFFECT
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.signing.decisions import SIGNATURE, deciding_operator, needs_signature, parse_signature
@@ -73,7 +73,7 @@ class DecisionWriter:
         run = event.workflow_offset if after is None else after.header.started_offset
         tool, lane = "" if step is None else step.tool_name, "" if contract is None else lane_of(contract)
         identity = f"{record.partition}:{record.offset}"
-        self._insert(identity, record, event, _name_action(event), (run, step_id, tool, lane), outcome, "")
+        self._insert(identity, record, event, action_name(event), (run, step_id, tool, lane), outcome, "")
 
     def apply_broadcast(self, record: Record) -> bool:
         """Record an action on a tool, lane or incident, and return whether the record is readable.
@@ -144,10 +144,3 @@ class DecisionWriter:
                 event.attributes.get(ACCEPTED_RISK, "")[:TEXT_MAX],
             ),
         )
-
-
-def _name_action(event: Resolution | WorkflowEvent) -> str:
-    if isinstance(event, WorkflowEvent):
-        return "undo" if event.status is WorkflowStatus.ROLLBACK_REQUESTED else event.status.lower()
-    action = action_of(event)
-    return (action or (Decision.RETRY if event.decision is Decision.REPLAY_PLAN else event.decision)).value

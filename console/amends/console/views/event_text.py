@@ -23,7 +23,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
-from amends.schemas.rules.incident_decisions import ACCEPTED_RISK
+from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, decision_word
 from amends.schemas.rules.lane_reports import UNSERVED, WITHDRAWN
 from amends.schemas.rules.operator_actions import Action, action_of
 
@@ -70,7 +70,7 @@ _TIMEOUT = {
     TimeoutKind.LADDER: "outcome still unknown; no probe or re-send is left to try",
     TimeoutKind.WINDOW: "the undo window closes soon or has closed",
 }
-_DECISION = {
+_DECISION: Mapping[str, str] = {
     Decision.PRESENT: "the call took effect",
     Decision.ABSENT: "the call had no effect",
     Decision.UNKNOWN: "outcome still unknown",
@@ -83,7 +83,7 @@ _DECISION = {
     Decision.EDIT_ARGS: "retry the undo with new arguments",
     Decision.REPLAY_PLAN: "retry all listed undos",
 }
-_ACTION = {Action.RETRY_NOW: "retry the undo now", Action.REDRIVE: "redrive the dead letter"}
+_ACTION: Mapping[str, str] = {Action.RETRY_NOW: "retry the undo now", Action.REDRIVE: "redrive the dead letter"}
 
 
 def describe_ledger_event(event: Fact, tools: Mapping[str, str]) -> tuple[str, str]:
@@ -123,7 +123,7 @@ def classify_event(event: Fact | None) -> tuple[str, str]:
         case UndoEvent():
             return "undo", event.status.lower()
         case Resolution():
-            return "decision", (action_of(event) or event.decision).value
+            return "decision", str(action_of(event) or decision_word(event))
         case Timeout():
             return "timeout", next(
                 (name for name in (UNSERVED, WITHDRAWN) if name in event.attributes), event.kind.value
@@ -140,7 +140,7 @@ def _step(event: StepEvent, tools: Mapping[str, str]) -> str:
     said = f"{tools.get(event.step_id, event.tool_name)} {_STEP[event.status]}"
     if event.external_resource_ids:
         said += " (" + ", ".join(f"{name}={value}" for name, value in event.external_resource_ids.items()) + ")"
-    return said + (", accepting the risk" if ACCEPTED_RISK in event.attributes else "") + _because(event.error)
+    return said + _because(event.error)
 
 
 def _undo(event: UndoEvent) -> str:
@@ -172,10 +172,11 @@ def _workflow(event: WorkflowEvent) -> str:
 
 def _resolution(event: Resolution) -> str:
     action = action_of(event)
-    said = _DECISION[event.decision] if action is None else _ACTION.get(action, action.value)
+    name = decision_word(event) if action is None else action
+    said = _DECISION.get(name) or _ACTION.get(name) or name.replace("_", " ")
     for text in (event.evidence, event.reason):
         said += f" ({text})" if text else ""
-    return said + _because(event.error)
+    return said + (", accepting the risk" if ACCEPTED_RISK in event.attributes else "") + _because(event.error)
 
 
 def _because(error: Failure | None) -> str:

@@ -70,10 +70,15 @@ def is_same_person(one: str, other: str) -> bool:
     return bool(one) and one.strip().casefold() == other.strip().casefold()
 
 
+def decision_word(event: Resolution) -> str:
+    """Return the name of the decision that an event records, such as `mark_undone`."""
+    return event.decision.value
+
+
 def decision_label(event: Resolution) -> str:
     """Return the value of `UNCONFIRMED` for a decision. A retry that allows a new key is a decision of its own."""
     allows_new_key = event.decision is Decision.RETRY and NO_EFFECT in event.attributes
-    return "retry --no-effect" if allows_new_key else event.decision.value
+    return "retry --no-effect" if allows_new_key else decision_word(event)
 
 
 def waits_for_another(attributes: Mapping[str, str], decision: Decision, person: str) -> bool:
@@ -113,7 +118,8 @@ def decision_cli_name(decision: Decision) -> str:
 
 def decision_names(kind: str) -> tuple[str, ...]:
     """Return the decisions that an operator is offered on this kind of incident, as the CLI spells them."""
-    return tuple(map(decision_cli_name, decisions_for(kind)))
+    row = find_kind(kind)
+    return tuple(decision_cli_name(each) for each in row.decisions if each is not Decision.RETRY or not row.needs_force)
 
 
 def command_for(incident_id: str, kind: str) -> str:

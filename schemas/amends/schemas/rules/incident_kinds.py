@@ -26,6 +26,8 @@ class IncidentKind:
     """The decisions that the processor accepts. Without any, the incident closes when its cause is removed."""
     is_notice: bool = False
     """The incident blocks nothing, and a decision only closes it."""
+    needs_force: bool = False
+    """The processor ignores a `retry` that is not forced, so none is offered."""
     not_retried_in_bulk: str = ""
     """Why a bulk retry lists such an incident as skipped, if it does."""
 
@@ -137,6 +139,7 @@ _KINDS = {
         press="Press `accept-loss` to leave the effect in place, or revert it yourself and press `mark-undone`. An "
         "undo that was withheld for a later step runs by itself once that step is undone.",
         decisions=(Decision.RETRY, *_BY_HAND),
+        needs_force=True,
         not_retried_in_bulk="amends withheld this undo because it could do harm. Decide this incident on its own.",
     ),
     "irreversible": IncidentKind(

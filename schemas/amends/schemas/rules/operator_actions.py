@@ -11,9 +11,9 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from amends.schemas.commands import DeadLetter, Incident, IncidentState
-from amends.schemas.facts import Decision, Fact, Party, Resolution, WorkflowEvent
+from amends.schemas.facts import Decision, Fact, Party, Resolution, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import breaker_reset_key, incident_id, record_key
-from amends.schemas.rules.incident_decisions import BREAKER_RESET_TOOL, PAUSED_KIND, UNVERIFIED_DECISION
+from amends.schemas.rules.incident_decisions import BREAKER_RESET_TOOL, PAUSED_KIND, UNVERIFIED_DECISION, decision_word
 
 ACTION = "action"
 """Attribute of a `Resolution`: an `Action` value."""
@@ -73,6 +73,14 @@ def action_of(event: Fact | None) -> Action | None:
     if not isinstance(event, Resolution) or event.decision is not Decision.RETRY or event.writer is not Party.PERSON:
         return None
     return _ACTIONS.get(event.attributes.get(ACTION, ""))
+
+
+def action_name(event: Resolution | WorkflowEvent) -> str:
+    """Return the name under which the audit trail lists an operator's event."""
+    if isinstance(event, WorkflowEvent):
+        return "undo" if event.status is WorkflowStatus.ROLLBACK_REQUESTED else event.status.lower()
+    action = action_of(event) or (Decision.RETRY if event.decision is Decision.REPLAY_PLAN else None)
+    return decision_word(event) if action is None else action.value
 
 
 def target_of(record: Fact | Incident) -> Target | None:

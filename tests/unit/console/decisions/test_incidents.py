@@ -16,6 +16,7 @@ from amends.schemas.facts import (
     CHANGED_SINCE,
     Decision,
     Failure,
+    Origin,
     Party,
     StepStatus,
     UndoEvent,
@@ -24,7 +25,13 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.keys import breaker_reset_key
-from amends.schemas.rules.incident_decisions import BREAKER_OPEN, BREAKER_RESET_TOOL, DECISIONS, decision_cli_name
+from amends.schemas.rules.incident_decisions import (
+    BREAKER_OPEN,
+    BREAKER_RESET_TOOL,
+    DECISIONS,
+    decision_cli_name,
+    decision_names,
+)
 from amends.schemas.rules.parent_child import AS_OF, CHILD_STARTED_OFFSET
 from amends.schemas.serialization.codec import encode
 
@@ -35,7 +42,7 @@ CONTRACTS = {
     "window_closed": contract_of("x", window_ms=1),
     "window_closing": contract_of("x", window_ms=12_000),
 }
-CASES = [(kind, decision) for kind, decisions in DECISIONS.items() for decision in decisions]
+CASES = [(k, each) for k in DECISIONS for each in DECISIONS[k] if decision_cli_name(each) in decision_names(k)]
 
 
 def led_to(kind: str) -> Ledger:
@@ -57,7 +64,8 @@ def led_to(kind: str) -> Ledger:
         return ledger
     arguments = None if kind == "arguments_missing" else b"{}"
     ledger.started("x", CONTRACTS.get(kind, contract_of("x")), undo_arguments=arguments)
-    ledger.ended("x", StepStatus.UNKNOWN if kind == "unknown" else StepStatus.SUCCEEDED)
+    origin = Origin.UNCLEAR if kind == "undo_withheld" else Origin.OWN
+    ledger.ended("x", StepStatus.UNKNOWN if kind == "unknown" else StepStatus.SUCCEEDED, origin=origin)
     ledger.said(WorkflowStatus.FAILED)
     if kind in ("undo_failed", "changed_since"):
         ledger.undo("x", UndoStatus.STARTED)
@@ -114,12 +122,12 @@ def test_a_decision_on_an_older_version_changes_nothing(decision: Decision) -> N
     assert ledger.incidents() == {"undo_failed": "OPEN"}
 
 
-@pytest.mark.parametrize(("kind", "decision"), [(k, d) for k in DECISIONS for d in Decision if d not in DECISIONS[k]])
+@pytest.mark.parametrize(("kind", "decision"), [(k, d) for k in DECISIONS for d in Decision if (k, d) not in CASES])
 def test_a_decision_that_the_incident_does_not_take_is_refused_with_those_it_takes(
     kind: str, decision: Decision
 ) -> None:
     ledger = led_to(kind)
-    with pytest.raises(Refused, match=decision_cli_name(DECISIONS[kind][0])):
+    with pytest.raises(Refused, match=", ".join(decision_names(kind))):
         decide(ledger, incident_of(ledger, kind), decision)
 
 

@@ -143,8 +143,10 @@ def _select_incidents(action: Action, wanted: BulkFilter, context: Context) -> l
 
 
 def _takes(incident: Incident, action: Action) -> bool:
-    """Whether an incident is a candidate. A retry also lists the undos whose call or arguments are unknown."""
+    """Whether an incident is a candidate. A retry also lists the undos that are withheld or lack information."""
     if action is Action.ACKNOWLEDGE:
+        return True
+    if action in RETRIES and find_kind(incident.kind).needs_force:
         return True
     if action is Action.REDRIVE:
         return incident.kind in (*ABANDONED_KINDS, UNREADABLE_COMMAND)

@@ -10,8 +10,8 @@ from amends.console.decisions.model import Outcome
 from amends.console.decisions.planning.history import Effect, RecordedDecision, RunHistory
 from amends.console.views.times import format_timestamp
 from amends.schemas.commands import Incident
-from amends.schemas.facts import UNKNOWN_OFFSET, Decision, Resolution, WorkflowEvent
-from amends.schemas.rules.operator_actions import action_of
+from amends.schemas.facts import UNKNOWN_OFFSET, Resolution, WorkflowEvent
+from amends.schemas.rules.operator_actions import action_name
 
 UNKNOWN_COUNTS_FOR_MS = 600_000
 """How long a decision of unknown effect blocks others. The processor may have ignored it, which leaves no trace."""
@@ -64,10 +64,7 @@ def lost_to(rival: RecordedDecision) -> Conflict:
 
 def _describe(rival: RecordedDecision) -> str:
     event = rival.event
-    if isinstance(event, WorkflowEvent):
-        what = "undo"
-    else:
-        what = action_of(event) or (Decision.RETRY if event.decision is Decision.REPLAY_PLAN else event.decision)
+    what = action_name(event)
     reason = f': "{event.reason[:200]}"' if event.reason else ""
     return f"{rival.by} acted first, at {format_timestamp(rival.at_ms)} UTC ({what.replace('_', '-')}{reason})"
 

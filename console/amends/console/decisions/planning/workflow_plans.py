@@ -11,7 +11,7 @@ from amends.console.decisions.planning.history import Effect, RecordedDecision, 
 from amends.console.decisions.planning.incident_plans import require_undecided
 from amends.console.decisions.planning.plan import Conflict, NotFound, Plan, find_rival, lost_to
 from amends.console.decisions.planning.retry_risk import find_retry_risk, find_rollback_risk
-from amends.console.decisions.retry import build_retry_event, find_retryable_incidents
+from amends.console.decisions.retry import build_retry_event, describe_withheld, find_retryable_incidents
 from amends.console.decisions.rollback import (
     OperatorRequest,
     RollbackTarget,
@@ -74,11 +74,12 @@ def plan_rollback(request: ActionRequest, context: Context) -> Plan:
 
 def plan_workflow_retry(request: ActionRequest, context: Context) -> Plan:
     """Plan the retry of a workflow's abandoned undos. Raises Refused."""
-    found = find_retryable_incidents(context.state.open_incidents(request.id), request.id)
+    incidents = context.state.open_incidents(request.id)
+    found, withheld = find_retryable_incidents(incidents, request.id), describe_withheld(incidents)
     version = _checksum((incident.incident_id, incident.version) for incident in found)
     if not found or request.version not in (None, version):
         run = find_run(request.id, context)
-        nothing = f"workflow {request.id!r} has no open incident whose undo can be retried"
+        nothing = f"workflow {request.id!r} has no open incident whose undo can be retried. {withheld}".rstrip(". ")
         raise _changed(context.history(*run.instance), request, "" if found else nothing)
     shown, conflicts = list[Incident](), list[Conflict]()
     for incident in found:
@@ -105,7 +106,7 @@ def plan_workflow_retry(request: ActionRequest, context: Context) -> Plan:
     risks = ((each.tool_name, find_retry_risk(each, context)) for each in shown)
     return Plan(
         (event,),
-        f"Runs {len(shown)} abandoned undo(s) of this workflow again.",
+        f"Runs {len(shown)} abandoned undo(s) of this workflow again. {withheld}".rstrip(),
         is_rival,
         request.id,
         shown[0].workflow_offset,
