@@ -26,7 +26,7 @@ from amends.console.cli import plugins
 from amends.console.commands.config import sections
 from amends.kafka.config.loader import load_settings
 from amends.kafka.settings import KafkaSettings
-from amends.schemas.rules.incident_decisions import ACKNOWLEDGED, DECISIONS, decision_cli_name, decisions_for
+from amends.schemas.rules.incident_decisions import ACKNOWLEDGED, DECISIONS, decision_names
 
 TOP_PAGES = ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "tests/README.md")
 DOCUMENTS = sorted([*(ROOT / name for name in TOP_PAGES), *(ROOT / "docs").rglob("*.md")])
@@ -281,9 +281,7 @@ def test_the_runbook_lists_the_decisions_for_each_kind_of_incident() -> None:
         same = listed["mark-undone"] if kinds == "as `mark-undone`" else set(re.findall(r"`(\w+)`", kinds))
         for decision in re.findall(r"`([\w-]+)`", decisions):
             listed[decision] = listed.get(decision, set()) | same
-    takes = {
-        kind: {decision_cli_name(decision) for decision in decisions_for(kind)} for kind in (*DECISIONS, *ACKNOWLEDGED)
-    }
+    takes = {kind: set(decision_names(kind)) for kind in (*DECISIONS, *ACKNOWLEDGED)}
     assert {kind: {word for word, kinds in listed.items() if kind in kinds} for kind in takes} == takes
 
 

@@ -6,7 +6,7 @@ import pytest
 from tests.docs import runbook
 
 from amends.console.decisions.runbook import RUNBOOK, runbook_section, runbook_url
-from amends.schemas.rules.incident_decisions import DECISIONS, KINDS, decision_cli_name, decisions_for
+from amends.schemas.rules.incident_decisions import DECISION_NAMES, KINDS, decision_names
 
 
 def test_every_kind_has_a_section():
@@ -19,9 +19,8 @@ def test_the_manual_is_up_to_date():
 
 @pytest.mark.parametrize("kind", sorted(set(RUNBOOK) - {"lane_unserved"}))  # that one refers to other incidents
 def test_a_section_recommends_only_decisions_that_its_kind_takes(kind):
-    every = {decision_cli_name(decision) for decisions in DECISIONS.values() for decision in decisions}
-    named = every.intersection(re.findall(r"`(.*?)`", RUNBOOK[kind].press))
-    assert named <= {decision_cli_name(decision) for decision in decisions_for(kind)}
+    named = DECISION_NAMES.intersection(re.findall(r"`(.*?)`", RUNBOOK[kind].press))
+    assert named <= set(decision_names(kind))
 
 
 def test_links_lead_to_the_console_or_the_manual():

@@ -18,6 +18,7 @@ from amends.producers.standalone import use
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.facts import Decision, Fact, Resolution, UndoEvent, UndoStatus
 from amends.schemas.payload.codec import encode_payload
+from amends.schemas.rules.incident_decisions import UNDO_ANYWAY
 from amends.testing._agents import SandboxRuntime
 from amends.testing._clock import SkippingClock
 from amends.testing._compensator import Compensator, SeenTools
@@ -246,8 +247,8 @@ class Sandbox:
         """Decide an incident or an approval request, and settle.
 
         Args:
-            decision: As on the command line: `retry`, `edit-args`, `present`, `mark-absent`, `mark-undone` or
-                `accept-loss`. For an approval request, `approve` or `reject`.
+            decision: As on the command line: `retry`, `edit-args`, `present`, `mark-absent`, `mark-undone`,
+                `accept-loss` or `undo-anyway`. For an approval request, `approve` or `reject`.
             arguments: The undo's new arguments, for `edit-args`.
 
         Raises:
@@ -256,7 +257,9 @@ class Sandbox:
         scheduler, processor = self._scheduler, self._parts.processor
         latest = next((each for each in processor.incidents() if each.incident_id == incident.incident_id), incident)
         edited = None if arguments is None else encode_payload(dict(arguments))
-        said = IncidentDecision(Decision(decision.replace("-", "_")), by, reason, arguments=edited)
+        forced = decision.replace("_", "-") == UNDO_ANYWAY
+        named = Decision.RETRY if forced else Decision(decision.replace("-", "_"))
+        said = IncidentDecision(named, by, reason, arguments=edited, forced=forced)
         for event in self._resolutions(latest, said):
             processor.append(event)
         scheduler.settle()

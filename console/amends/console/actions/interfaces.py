@@ -40,7 +40,7 @@ class Ledger(Protocol):
     """Writes operators' events."""
 
     def check(self, events: Sequence[OperatorEvent]) -> None:
-        """Raise SettingsWrong if this process could not sign the events."""
+        """Raise SettingsWrong if this process could not sign or encode the events."""
 
     def write(self, events: Sequence[OperatorEvent]) -> list[Delivery]:
         """Write the events and return one result for each. Raises KafkaFault only if nothing was written."""

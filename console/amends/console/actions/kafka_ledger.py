@@ -13,14 +13,16 @@ from amends.console.cli.output import show_note
 from amends.console.decisions.model import Position
 from amends.kafka.access.acls import decision_acl
 from amends.kafka.admin.topics import connect_with_acls
-from amends.kafka.errors import MaybeWritten, WriteError
+from amends.kafka.errors import MaybeWritten, SettingsWrong, WriteError
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Ack
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.keyring import load_keyring
+from amends.schemas.facts import Resolution
 from amends.schemas.rules.operator_actions import destinations
-from amends.schemas.serialization.codec import encode_value
+from amends.schemas.serialization.codec import encode, encode_value
+from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
 from amends.schemas.serialization.headers import headers_of
 
 SOURCE = "/amends/console"
@@ -35,6 +37,17 @@ class KafkaLedger:
         self._partitions = 0
 
     def check(self, events: Sequence[OperatorEvent]) -> None:
+        older = self._settings.records_of
+        if older is not None and any(isinstance(event, Resolution) and event.forced for event in events):
+            try:
+                for event in events:
+                    downgrader(older)(encode(event))
+            except NewerThanRelease:
+                raise SettingsWrong(
+                    f"Nothing was written. undo-anyway cannot be used while AMENDS_KAFKA__RECORDS_OF is {older}, "
+                    "because processors of that release do not know it. Finish the upgrade and unset that setting, or "
+                    "revert the call yourself and use mark-undone"
+                ) from None
         if self._keyring is not None:
             self._keyring.require_signer(events)
 

@@ -164,10 +164,11 @@ def resolve(
 
     Use `retry` to run the undo again, or `edit-args` to run it with other arguments. Use `mark-undone` if you reverted
     the effect yourself. If the outcome of the call is unknown, use `present` (it took effect) or `mark-absent` (it had
-    no effect). Use `accept-loss` to leave the effect in place.
+    no effect). Use `accept-loss` to leave the effect in place. Use `undo-anyway` to run an undo that amends withheld,
+    or to restore data that has changed since the call.
 
-    The decision applies only to the version of the incident that is shown. If it could undo a call twice, it needs
-    --accept-risk.
+    The decision applies only to the version of the incident that is shown. `undo-anyway`, and any decision that could
+    undo a call twice, needs --accept-risk.
     """
     require_reason(reason)
     with open_backend(kafka) as backend:

@@ -21,6 +21,7 @@ from amends.schemas.rules.incident_decisions import (
     KIND,
     OWED,
     UNCONFIRMED,
+    UNDO_ANYWAY,
     confirming,
     decision_cli_name,
     decision_names,
@@ -43,6 +44,7 @@ class IncidentDecision:
     arguments: bytes | None = None  # edit_args: a JSON object
     no_effect: bool = False  # retry: the operator confirms that no earlier attempt took effect
     other_names: bool = False  # edit_args: the names need not be those of the recorded undo
+    forced: bool = False  # retry: run the undo although it was withheld, or others have changed its target
 
 
 class Refused(Exception):  # noqa: N818 - named after the condition
@@ -79,7 +81,7 @@ def build_resolutions(
     """
     _check_kind(incident, resolution)
     _check_arguments(resolution)
-    if resolution.no_effect and resolution.decision is not Decision.RETRY:
+    if resolution.no_effect and (resolution.decision is not Decision.RETRY or resolution.forced):
         raise Refused("only retry takes --no-effect")
     if resolution.no_effect and incident.kind in (BREAKER_OPEN, "child_waits"):
         raise Refused(f"an incident of kind {incident.kind!r} has no idempotency key: retry without --no-effect")
@@ -135,7 +137,7 @@ def _check_kind(incident: Incident, resolution: IncidentDecision) -> None:
             f"an incident of kind {incident.kind!r} cannot be closed by a decision: "
             "follow its `To do` in `amends incidents show`"
         )
-    if decision_cli_name(resolution.decision) not in possible:
+    if (UNDO_ANYWAY if resolution.forced else decision_cli_name(resolution.decision)) not in possible:
         message = ", ".join(possible)
         raise Refused(f"an incident of kind {incident.kind!r} accepts only these decisions: {message}")
 
@@ -237,6 +239,7 @@ def _resolution(
         undo_arguments=resolution.arguments,
         unread_offset=unread_offset,
         timestamp_ms=now_ms,
+        forced=resolution.forced,
         attributes=_attributes(incident) | ({NO_EFFECT: "true"} if resolution.no_effect else {}),
     )
 

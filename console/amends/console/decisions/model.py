@@ -17,6 +17,7 @@ class Action(StrEnum):
     MARK_ABSENT = "mark-absent"
     PRESENT = "present"
     ACCEPT_LOSS = "accept-loss"
+    UNDO_ANYWAY = "undo-anyway"
     ACKNOWLEDGE = "acknowledge"
     APPROVE = "approve"
     REJECT = "reject"

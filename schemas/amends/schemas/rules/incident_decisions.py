@@ -29,6 +29,9 @@ UNVERIFIED_DECISION = "unverified_decision"
 UNDO_WITHHELD = "undo_withheld"
 """The kind of the incident for an undo that was not run because it could do harm. Only a forced `retry` runs it."""
 
+UNDO_ANYWAY = "undo-anyway"
+"""The command-line name of a forced `retry`."""
+
 SHARED_KINDS = frozenset({BREAKER_OPEN, PAUSED_KIND, LANE_UNSERVED, UNREADABLE_COMMAND})
 """The kinds that every partition reports under one incident id. Such an incident is open while any report is."""
 
@@ -72,13 +75,13 @@ def is_same_person(one: str, other: str) -> bool:
 
 def decision_word(event: Resolution) -> str:
     """Return the name of the decision that an event records, such as `mark_undone`."""
-    return event.decision.value
+    return "undo_anyway" if event.forced else event.decision.value
 
 
 def decision_label(event: Resolution) -> str:
-    """Return the value of `UNCONFIRMED` for a decision. A retry that allows a new key is a decision of its own."""
+    """Return the value of `UNCONFIRMED`. A retry that is forced, or allows a new key, is a decision of its own."""
     allows_new_key = event.decision is Decision.RETRY and NO_EFFECT in event.attributes
-    return "retry --no-effect" if allows_new_key else decision_word(event)
+    return f"{decision_word(event)} --no-effect" if allows_new_key else decision_word(event)
 
 
 def waits_for_another(attributes: Mapping[str, str], decision: Decision, person: str) -> bool:
@@ -119,7 +122,8 @@ def decision_cli_name(decision: Decision) -> str:
 def decision_names(kind: str) -> tuple[str, ...]:
     """Return the decisions that an operator is offered on this kind of incident, as the CLI spells them."""
     row = find_kind(kind)
-    return tuple(decision_cli_name(each) for each in row.decisions if each is not Decision.RETRY or not row.needs_force)
+    names = [decision_cli_name(each) for each in row.decisions if each is not Decision.RETRY or not row.needs_force]
+    return (*names, UNDO_ANYWAY) if row.risk_if_forced else tuple(names)
 
 
 def command_for(incident_id: str, kind: str) -> str:

@@ -26,6 +26,8 @@ class IncidentKind:
     """The decisions that the processor accepts. Without any, the incident closes when its cause is removed."""
     is_notice: bool = False
     """The incident blocks nothing, and a decision only closes it."""
+    risk_if_forced: str = ""
+    """What `undo-anyway`, a forced `retry`, may destroy. Without this warning, that decision is not offered."""
     needs_force: bool = False
     """The processor ignores a `retry` that is not forced, so none is offered."""
     not_retried_in_bulk: str = ""
@@ -122,10 +124,11 @@ _KINDS = {
         happened="The undo would restore an old value or remove an object, but something else has changed or used it "
         "since the call, so amends left it alone.",
         at_stake="Running the undo could destroy that newer work.",
-        check="Look at the current value, and find out who wrote it.",
-        press="Press `accept-loss` to keep the current value, or restore the old one yourself and press "
-        "`mark-undone`. `retry` works only once the value is again what the call wrote.",
+        check="Compare the old, the expected and the current value, and find out who changed or used the data.",
+        press="Press `accept-loss` to keep the current value, or `undo-anyway` to overwrite it. If you repair the data "
+        "yourself, press `mark-undone`. `retry` only checks again.",
         decisions=(Decision.RETRY, *_BY_HAND),
+        risk_if_forced="The undo may overwrite or remove someone else's work, which amends cannot bring back.",
         not_retried_in_bulk="The data changed after the call. Check who changed it, and decide this incident on its "
         "own.",
     ),
@@ -136,9 +139,11 @@ _KINDS = {
         at_stake="The call is still in effect. Its undo could destroy data, or revert what another caller did.",
         check="Read why the undo was withheld. Then find out at the service whether the data has another copy, or who "
         "made the effect.",
-        press="Press `accept-loss` to leave the effect in place, or revert it yourself and press `mark-undone`. An "
-        "undo that was withheld for a later step runs by itself once that step is undone.",
+        press="Press `undo-anyway` if the undo is safe. Press `mark-undone` if the effect is not this call's, or you "
+        "have reverted it yourself. Press `accept-loss` to leave it in place. An undo that was withheld for another "
+        "step runs by itself once that step is undone.",
         decisions=(Decision.RETRY, *_BY_HAND),
+        risk_if_forced="The undo may delete the last copy of data, or revert what another call did.",
         needs_force=True,
         not_retried_in_bulk="amends withheld this undo because it could do harm. Decide this incident on its own.",
     ),

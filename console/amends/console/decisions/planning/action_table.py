@@ -161,6 +161,19 @@ _ROWS = {
         is_destructive=True,
         on_incident=incident_plans.plan_decision,
     ),
+    Action.UNDO_ANYWAY: ActionRow(
+        label="Undo anyway",
+        consequence="Runs the undo of {call}, although amends withheld it. This cannot be taken back.",
+        for_kind={
+            "changed_since": Wording(
+                "Runs the undo of {call}, despite the change. A restore overwrites only the value that was last read: "
+                "if the data has changed again, this incident reopens.",
+                "Restore anyway",
+            )
+        },
+        is_destructive=True,
+        on_incident=incident_plans.plan_forced_undo,
+    ),
     Action.PAUSE: ActionRow(label="Pause undos", on=_ON_TOOL_OR_LANE),
     Action.RESUME: ActionRow(
         label="Resume undos", on_incident=control_plans.plan_resume, on=_ON_TOOL_OR_LANE, kinds=(PAUSED_KIND,)

@@ -33,20 +33,31 @@ from amends.schemas.rules.incident_decisions import (
     UNCONFIRMED_BY,
     UNREADABLE_COMMAND,
 )
+from amends.schemas.rules.incident_kinds import find_kind
 
 APPROVAL_MAX_MS = 100 * 365 * 86_400_000
 
 
 def plan_decision(request: ActionRequest, incident: Incident, context: Context) -> Plan:
     """Plan an action that has the name of the `Decision` that it records. Raises Refused."""
-    decision = Decision(request.action.replace("-", "_"))
-    arguments = None if request.arguments is None else request.arguments.strip().encode()
-    decided = IncidentDecision(
-        decision, context.by, request.reason, request.evidence, arguments, request.no_effect, request.other_names
-    )
+    decided = _read_decision(request, Decision(request.action.replace("-", "_")), context)
     if not incident.workflow_id:
         return control_plans.plan_breaker_reset(decided, incident, context)
     return _plan_on_workflow(decided, request.version, incident, context)
+
+
+def plan_forced_undo(request: ActionRequest, incident: Incident, context: Context) -> Plan:
+    """Plan a forced retry, which always has a risk to accept. Raises Refused."""
+    decided = replace(_read_decision(request, Decision.RETRY, context), forced=True)
+    plan = _plan_on_workflow(decided, request.version, incident, context)
+    return replace(plan, risk=f"{find_kind(incident.kind).risk_if_forced} {plan.risk}".strip())
+
+
+def _read_decision(request: ActionRequest, decision: Decision, context: Context) -> IncidentDecision:
+    arguments = None if request.arguments is None else request.arguments.strip().encode()
+    return IncidentDecision(
+        decision, context.by, request.reason, request.evidence, arguments, request.no_effect, request.other_names
+    )
 
 
 def _plan_on_workflow(decided: IncidentDecision, version: int | None, incident: Incident, context: Context) -> Plan:
