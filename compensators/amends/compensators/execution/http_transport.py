@@ -10,7 +10,6 @@ import contextlib
 import http.client
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any, cast
 from urllib.parse import urlsplit
 
 from amends.compensators.clock import lease_clock_ms
@@ -24,17 +23,10 @@ from amends.compensators.execution.transport import (
     parse_response_body,
     seconds_until,
 )
+from amends.kafka.client.http_requests import FinalResponse
 from amends.tools.definition.retry_after import header_delay_ms
 
 _HEADERS = {"accept": "application/json", "user-agent": "amends"}
-
-
-class _FinalResponse(http.client.HTTPResponse):
-    """Skips every interim response, such as 103 Early Hints. `http.client` itself skips only 100 Continue."""
-
-    def _read_status(self) -> tuple[str, int, str]:
-        version, status, reason = cast("Any", super())._read_status()
-        return version, http.client.CONTINUE if status < 200 else status, reason
 
 
 def send_http_request(connection: Connection, message: HttpMessage, send_by_ms: int, end_by_ms: int) -> Exchange:
@@ -49,7 +41,7 @@ def send_http_request(connection: Connection, message: HttpMessage, send_by_ms: 
         if tls is None
         else http.client.HTTPSConnection(base.netloc, timeout=timeout, context=tls)
     )
-    link.response_class = _FinalResponse
+    link.response_class = FinalResponse
     target = base.path.rstrip("/") + message.target
     with contextlib.closing(link):
         try:

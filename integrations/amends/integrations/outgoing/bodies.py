@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+import zlib
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import parse_qsl, quote, unquote_plus
@@ -17,6 +18,7 @@ PARSED_BYTES_MAX = 8 * 1024 * 1024
 RECORDED_BYTES_MAX = 128 * 1024
 """The limit for a request's body. The producer itself truncates a large response, after it has resolved the undo."""
 
+_ANY_HEADER = zlib.MAX_WBITS | 32
 _BRACKETED = re.compile(r"([^\[\]]+)((?:\[[^\[\]]*\]){1,32})")
 _FORM_START = re.compile(rb"[\w%.+~\[\]-]+=")
 _BOUNDARY = re.compile(r'boundary="?([^";]+)')
@@ -26,6 +28,28 @@ _PLAIN_WORDS = re.compile(rb"(?:[\w.,:!'-]{1,15}(?:\s+|$)){1,50}")  # too short 
 def media_type(headers: Mapping[str, str]) -> str:
     """Return the content type in lowercase, without its parameters."""
     return headers.get("content-type", "").partition(";")[0].strip().lower()
+
+
+def is_worth_buffering(status: int, headers: Mapping[str, str]) -> bool:
+    """Return whether to read a response whose caller may want a stream: it is short, or it is JSON or a page."""
+    if (length := _content_length(headers)) is not None:
+        return length <= PARSED_BYTES_MAX
+    return status == 204 or media_type(headers).endswith(("/json", "+json", "/html"))
+
+
+def decompress(headers: Mapping[str, str], body: bytes) -> bytes:
+    """Return a body without its gzip or zlib encoding, for a client that leaves that to its caller."""
+    if headers.get("content-encoding", "").lower() not in ("gzip", "deflate"):
+        return body
+    try:
+        return zlib.decompressobj(_ANY_HEADER).decompress(body, PARSED_BYTES_MAX + 1)
+    except zlib.error:
+        return body
+
+
+def describe_request_body(headers: Mapping[str, str], body: bytes | None) -> Cut:
+    """Return only a body's size and digest. None stands for a stream."""
+    return _unread(headers) if body is None else _cut(body, len(body))
 
 
 def parse_request_body(headers: Mapping[str, str], body: bytes | None) -> Any:
@@ -69,8 +93,12 @@ def _cut(content: bytes, size: int) -> Cut:
 
 
 def _unread(headers: Mapping[str, str]) -> Cut:
+    return Cut(_content_length(headers) or 0, "")
+
+
+def _content_length(headers: Mapping[str, str]) -> int | None:
     length = headers.get("content-length", "")
-    return Cut(int(length) if re.fullmatch(r"[0-9]{1,18}", length) else 0, "")
+    return int(length) if re.fullmatch(r"[0-9]{1,18}", length) else None
 
 
 def parse_form(text: str) -> dict[str, Any]:

@@ -6,12 +6,12 @@ import importlib
 import importlib.util
 import logging
 import os
-import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal, Self
 
 from amends.integrations._unclassified import Unclassified
+from amends.integrations.outgoing.clients.unsupported import warn_of_loaded_clients
 from amends.integrations.outgoing.registry import Propagator, Rules, set_active
 from amends.integrations.outgoing.routing import Router
 from amends.tools.contracts.catalog import Catalog
@@ -25,8 +25,14 @@ _INSTALLERS = {  # by library: the module whose `install` patches it, and its ar
     "httpx2": ("clients.httpx_client", "httpx2"),
     "requests": ("clients.requests_client",),
     "urllib": ("clients.urllib_client",),
+    "urllib3": ("clients.urllib3_client",),
+    "aiohttp": ("clients.aiohttp_client",),
     "botocore": ("boto",),
+    "aiobotocore": ("boto.async_clients",),
+    "http": ("clients.unsupported",),
 }
+_OFTEN_UNUSED = ("urllib3", "aiohttp", "aiobotocore")
+"""Other packages bring these along, so a release that cannot be patched must not stop the program."""
 
 _lock = threading.RLock()
 _interceptions: list[Interception] = []  # oldest first
@@ -73,7 +79,9 @@ def intercept(
     propagate_to: Iterable[str] = (),
     secrets: Sequence[str] | None = None,
 ) -> Interception:
-    """Record the writes that this process sends with httpx, requests, urllib or boto3 as steps of their workflows.
+    """Record the writes that this process sends with HTTP clients and AWS SDKs as steps of their workflows.
+
+    The clients are httpx, requests, urllib, urllib3, aiohttp, boto3 and aiobotocore. amends warns of some others.
 
     It applies to all threads, and to clients that already exist. A second call with equal arguments returns the same
     interception. If several are on, the newest that has a contract for a request records it.
@@ -83,7 +91,8 @@ def intercept(
             `request` options are intercepted.
         hosts: Further base URLs for a contract's host, such as `{"api.github.com": "https://git.example/api/v3"}`.
         unclassified: What happens to a write to an intercepted host that matches no contract. `record` leaves it to an
-            operator in a rollback, `block` raises `Rejected`, and `allow` sends it unrecorded.
+            operator in a rollback, `block` raises `Rejected`, and `allow` sends it unrecorded. If any contract is for
+            AWS, this also applies to every other AWS write in a workflow.
         propagate_to: The services that receive the workflow's reference, such as `["http://billing:8000"]`.
         secrets: The secrets that sign the reference. Defaults to `AMENDS_SERVICES__SECRETS`.
 
@@ -106,10 +115,10 @@ def intercept(
         found = next((each for each in _interceptions if each._arguments == arguments), None)
         if found is None:
             _install()
-            _warn_of_aiohttp(router)
             found = Interception(rules, arguments)
             _interceptions.append(found)
             _apply()
+            warn_of_loaded_clients()
         found._holders += 1
         return found
 
@@ -125,19 +134,19 @@ def _build_propagator(services: list[str], secrets: Sequence[str] | None) -> Pro
 def _install() -> None:
     for library, (module, *arguments) in _INSTALLERS.items():
         if library not in _uninstallers and importlib.util.find_spec(library) is not None:
-            _uninstallers[library] = importlib.import_module(f"{__package__}.{module}").install(*arguments)
+            try:
+                _uninstallers[library] = importlib.import_module(f"{__package__}.{module}").install(*arguments)
+            except Exception as error:
+                if library not in _OFTEN_UNUSED:
+                    raise
+                logger.warning(
+                    "amends cannot intercept the installed release of %s (%s: %s). Requests that it sends are neither "
+                    "recorded nor undone; upgrade it, or send them from a declared tool.",
+                    *(library, type(error).__name__, error),
+                )
 
 
 def _apply() -> None:
     set_active(tuple(each._rules for each in reversed(_interceptions)))
     while _uninstallers and not _interceptions:
         _uninstallers.popitem()[1]()
-
-
-def _warn_of_aiohttp(router: Router) -> None:
-    if router.hosts and "aiohttp" in sys.modules:
-        logger.warning(
-            "aiohttp is loaded, but amends does not intercept it. Requests that it sends to %s are neither recorded "
-            "nor undone; send them with httpx, or from a declared tool.",
-            ", ".join(sorted(router.hosts)),
-        )

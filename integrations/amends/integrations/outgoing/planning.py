@@ -6,10 +6,14 @@ import logging
 import sys
 from typing import Any
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing import bodies
+from amends.integrations.outgoing.boto.coverage import find_policy_for_write, find_unclassified_policy
+from amends.integrations.outgoing.boto.signed_requests import find_service, is_part_of_signature, is_write
+from amends.integrations.outgoing.clients.layers import is_handled_above
 from amends.integrations.outgoing.exchange import Exchange, keep_out_of_errors
 from amends.integrations.outgoing.redaction import Redactor, find_credentials
-from amends.integrations.outgoing.registry import Rules, active, find_propagator
+from amends.integrations.outgoing.registry import active, find_propagator
 from amends.integrations.outgoing.routing import Target, build_input, parse_target, select_route
 from amends.integrations.outgoing.steps import OutgoingCall, is_exempt, unclassified_tool
 from amends.integrations.outgoing.transfer import Transfer
@@ -19,8 +23,8 @@ from amends.tools.errors import Rejected
 
 logger = logging.getLogger(__name__)
 
-_READS = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "QUERY"})
-_LIBRARIES = ("httpx", "requests", "urllib", "amends.integrations.outgoing")
+READS = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "QUERY"})
+_LIBRARIES = ("aiohttp", "http.client", "httpx", "requests", "urllib", "amends.integrations.outgoing")
 _OWN_CALLERS = (
     "amends.compensators.",
     "amends.console.",
@@ -44,14 +48,16 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
     if target is None:
         return None
     if not (naming := [each for each in active() if target.host in each.router.hosts]):
-        if method not in _READS and target.host not in _warned and len(_warned) < _WARNED_MAX:
+        if _is_aws_write(transfer, method, target):
+            return _plan_aws_write(transfer, method, target, asynchronous)
+        if method not in READS and target.host not in _warned and len(_warned) < _WARNED_MAX:
             _warn_of_lookalike(method, target, transfer.url)
         return None
     headers, names = transfer.headers(), naming[0].router.secret_names(target.host)
     credentials = list(find_credentials(target.parts, headers, names))
     keep_out_of_errors(credentials)  # also for a read, whose exception may fail the workflow
     matching = [routes for rules in naming if (routes := rules.router.candidates(method, target))]
-    if (not matching and method in _READS) or is_exempt() or _is_own_request():
+    if (not matching and method in READS) or is_exempt() or is_own_request():
         return None
     body = bodies.parse_request_body(headers, transfer.body())
     route = next(filter(None, (select_route(routes, target, headers, body) for routes in matching)), None)
@@ -64,13 +70,37 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
         )
         exchange = Exchange(transfer, target, route, request.key_header, redactor)
         return exchange.call(route.tool, build_input(route, target, headers, body), asynchronous)
-    if method in _READS or find_propagator(transfer.url) is not None:
+    if method in READS or find_propagator(transfer.url) is not None:
         return None
     key_header = naming[0].router.key_header(target.host)
     exchange = Exchange(transfer, target, None, key_header, Redactor(names, (), credentials))
-    tool = _unclassified_tool(naming[0], method, target, has_key=bool(exchange.own_key))
+    tool = _unclassified_tool(naming[0].unclassified, method, target, has_key=bool(exchange.own_key))
     given = {"method": method, "path": list(target.path), "query": target.query, "body": body}
     return None if tool is None else exchange.call(tool, given, asynchronous)
+
+
+def _is_aws_write(transfer: Transfer, method: str, target: Target) -> bool:
+    """Return whether a request writes to AWS without botocore, while AWS is protected."""
+    if find_unclassified_policy() is None or is_handled_above() or is_exempt():
+        return False
+    service = find_service(target, transfer.headers())
+    return service is not None and is_write(service, method, target, transfer.headers(), transfer.body())
+
+
+def _plan_aws_write(transfer: Transfer, method: str, target: Target, asynchronous: bool) -> OutgoingCall | None:
+    if is_own_request() or find_propagator(transfer.url) is not None:
+        return None
+    policy = find_policy_for_write(f"{method} {target.host}")
+    tool = None if policy is None else _unclassified_tool(policy, method, target, has_key=False)
+    if tool is None:
+        return None
+    headers = transfer.headers()
+    credentials = list(find_credentials(target.parts, headers, ()))
+    keep_out_of_errors(credentials)
+    query = {name: value for name, value in target.query.items() if not is_part_of_signature(name)}
+    body = bodies.describe_request_body(headers, transfer.body())  # like an object that boto3 sends
+    given = {"method": method, "path": list(target.path), "query": query, "body": body}
+    return Exchange(transfer, target, None, "", Redactor((), (), credentials)).call(tool, given, asynchronous)
 
 
 def _warn_of_lookalike(method: str, target: Target, url: str) -> None:
@@ -88,17 +118,18 @@ def _warn_of_lookalike(method: str, target: Target, url: str) -> None:
         )
 
 
-def _unclassified_tool(rules: Rules, method: str, target: Target, *, has_key: bool) -> Tool | None:
+def _unclassified_tool(policy: Unclassified, method: str, target: Target, *, has_key: bool) -> Tool | None:
     host = target.host.replace("[", "").replace("]", "")[:150]  # brackets would make the name a pattern
     try:
-        return unclassified_tool(f"http.{method.lower()}.{host}", rules.unclassified, has_key=has_key)
+        return unclassified_tool(f"http.{method.lower()}.{host}", policy, has_key=has_key)
     except Rejected:
         path = "/".join(map(str, Redactor().redact(target.path)))
         message = f"{method} {f'{host}/{path}'!r} was not sent, because it matches no contract and is blocked."
         raise Rejected(message, which="unclassified") from None
 
 
-def _is_own_request() -> bool:
+def is_own_request() -> bool:
+    """Return whether the code that called the HTTP library is a part of amends, or a telemetry exporter."""
     frame: Any = sys._getframe()
     while frame is not None and frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
         frame = frame.f_back

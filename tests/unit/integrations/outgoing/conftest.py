@@ -1,13 +1,16 @@
 import asyncio
 import importlib
+import io
 import json
 import urllib.error
 import urllib.request
 from contextlib import ExitStack
 from dataclasses import dataclass
 
+import aiohttp
 import pytest
 import requests
+import urllib3
 from tests.support.order_service import HOST, order_contracts, order_service
 
 from amends.integrations import intercept
@@ -41,6 +44,21 @@ def with_urllib(method, url, body, headers):
         return Answer(response.status, response.headers, response.read())
 
 
+def with_urllib3(method, url, body, headers):
+    with urllib3.PoolManager(retries=urllib3.Retry(None, connect=0, read=False, redirect=5, other=0)) as manager:
+        response = manager.request(method, url, body=body, headers=headers, timeout=30)
+    return Answer(response.status, response.headers, response.data)
+
+
+def with_aiohttp(method, url, body, headers):
+    async def send():
+        data = io.BytesIO(body) if body and len(body) > 2**20 else body  # aiohttp warns of large bytes
+        async with aiohttp.request(method, url, data=data, headers=headers) as response:
+            return Answer(response.status, response.headers, await response.read())
+
+    return asyncio.run(send())
+
+
 def with_httpx(library, asynchronous):
     def send(method, url, body, headers):
         httpx = importlib.import_module(library)
@@ -62,6 +80,8 @@ def with_httpx(library, asynchronous):
 CLIENTS = {
     "requests": with_requests,
     "urllib": with_urllib,
+    "urllib3": with_urllib3,
+    "aiohttp": with_aiohttp,
     "httpx": with_httpx("httpx", False),
     "httpx-async": with_httpx("httpx", True),
     "httpx2": with_httpx("httpx2", False),

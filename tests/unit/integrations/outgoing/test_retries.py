@@ -16,7 +16,7 @@ from amends.producers import workflow
 from amends.testing import AgentKilled
 from amends.tools.errors import AlreadyDone, Rejected
 
-NO_RESPONSE = "RemoteProtocolError|ConnectionError|RemoteDisconnected"
+NO_RESPONSE = "RemoteProtocolError|ConnectionError|RemoteDisconnected|ProtocolError|ServerDisconnectedError"
 
 
 def keys(rig):
@@ -140,7 +140,7 @@ def test_the_last_of_several_lost_tries_is_undone_if_the_service_ignores_keys(ri
 
 def test_a_refused_connection_did_not_happen(each, closed_url):
     each.intercept(hosts={HOST: closed_url})
-    with each.sandbox.failing_workflow(), pytest.raises(Exception, match=r"refused|connection attempts"):
+    with each.sandbox.failing_workflow(), pytest.raises(Exception, match=r"refused|connection attempts|Cannot connect"):
         each.send(path=f"{closed_url}/orders")
     assert each.steps() == [["FAILED"]]
 
@@ -205,6 +205,8 @@ def test_an_event_hook_that_raises_is_judged_by_its_response(rig):
     ],
 )
 def test_a_redirect_after_the_effect_is_one_step_that_is_undone(each, closed_url, status, location, outcome):
+    if (each.client, status) == ("urllib3", 301):  # it keeps the method, so the write is made at the new place
+        outcome = "SUCCEEDED"
     each.service.faults.append(Fault(status, None, {"Location": location.format(closed=closed_url)}, applies=True))
     with each.sandbox.failing_workflow(), suppress(Exception):
         each.send()
@@ -213,7 +215,8 @@ def test_a_redirect_after_the_effect_is_one_step_that_is_undone(each, closed_url
 
 @pytest.mark.parametrize("status", [307, 308])
 @pytest.mark.parametrize("is_named", [True, False])
-@pytest.mark.parametrize("each", ["requests", "httpx", "httpx-async"], indirect=True)  # urllib does not follow these
+# urllib does not follow these.
+@pytest.mark.parametrize("each", ["requests", "httpx", "httpx-async", "urllib3", "aiohttp"], indirect=True)
 def test_a_redirect_from_any_host_to_an_intercepted_one_is_one_step(each, status, is_named):
     with order_service() as front:
         each.intercept(hosts={HOST: [each.service.url, *([front.url] if is_named else [])]})

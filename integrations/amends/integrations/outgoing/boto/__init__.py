@@ -1,4 +1,4 @@
-"""Record the calls of boto3 and botocore clients as steps. Importing this package does not import botocore."""
+"""Record the calls of botocore and aiobotocore clients as steps. Importing this package does not import botocore."""
 
 from amends.integrations.outgoing.boto.hooks import install
 

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import fnmatch
 import functools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from amends.integrations.outgoing.boto.locations import Sender, current_sender, find_account, find_endpoint
+from amends.integrations.outgoing.boto.coverage import find_interceptions, find_policy_for_write
+from amends.integrations.outgoing.boto.locations import Sender, find_account, find_endpoint, sending_with
 from amends.integrations.outgoing.boto.operations import build_token, is_read, replace_token
 from amends.integrations.outgoing.boto.outcomes import read_error_code, read_status
 from amends.integrations.outgoing.boto.records import record_input, record_output
-from amends.integrations.outgoing.registry import Rules, active
 from amends.integrations.outgoing.steps import Outcome, OutgoingCall, Verdict, is_exempt, make_call, unclassified_tool
 from amends.schemas.contract import Effect
 from amends.tools.contracts.catalog import Catalog, ToolEntry
@@ -39,71 +38,73 @@ class Exchange:
     open_tries: int = 0
 
 
-def find_interception(service: str) -> Rules | None:
-    """Return the newest interception whose contracts name a service."""
-    return next((each for each in active() if _names_service(each.catalog, service)), None)
-
-
 def send_as_step(client: Any, exchange: Exchange, request: dict[str, Any], send: Callable[[], Response]) -> Response:
     """Send a serialized request with all its retries, and record it unless it only reads.
 
     Raises:
         AmendsError: Nothing was sent. botocore's own exceptions pass through.
     """
-    operation, parameters = exchange.operation, exchange.parameters
-    tool = None if parameters.get("DryRun") or is_exempt() else _find_tool(exchange)
+    tool = find_tool(exchange)
     if tool is None:
         return send()
-    service = operation.service_model.service_name
-    needs_account = service != "s3" and (tool.contract.undo is not None or tool.contract.probe is not None)
-    given = {name: value for name, value in parameters.items() if name not in exchange.generated_tokens}
-    arguments = record_input(operation.input_shape, given)
-    arguments["aws"] = {
-        "region": client.meta.region_name,
-        "endpoint": find_endpoint(client),
-        "account": find_account(client) if needs_account else None,
-    }
+    call = build_call(tool, locate(client, tool), exchange, request, send)
+    with sending_with(Sender(client, call.own_key)):
+        response: Response = make_call(call)
+    return response
 
-    def send_with_key(key: str) -> Response:
+
+def find_tool(exchange: Exchange) -> Tool | None:
+    """Return the tool under which to record a call, or None to let it pass.
+
+    Raises:
+        AmendsError: The call is blocked.
+    """
+    from botocore import xform_name
+
+    if exchange.parameters.get("DryRun") or is_exempt():
+        return None
+    service = exchange.operation.service_model.service_name
+    name = f"aws.{service}.{xform_name(exchange.operation.name)}"
+    naming, reads = find_interceptions(service), is_read(exchange.operation, exchange.parameters)
+    if reads:  # only a contract under its exact name says otherwise
+        naming = [each for each in naming if name in each.catalog.locations]
+    for interception in naming:
+        if (entry := _resolve(interception.catalog, name)).has_contract:
+            return None if entry.effect is Effect.NONE else entry.tool
+    if naming:
+        return unclassified_tool(name, naming[0].unclassified)
+    policy = None if reads else find_policy_for_write(name)
+    return None if policy is None else unclassified_tool(name, policy)
+
+
+def locate(client: Any, tool: Tool) -> dict[str, Any]:
+    """Return where a client's call goes, which is recorded as `input.aws`. It may ask STS for the account."""
+    has_handlers = tool.contract.undo is not None or tool.contract.probe is not None
+    needs_account = has_handlers and client.meta.service_model.service_name != "s3"
+    account = find_account(client) if needs_account else None
+    return {"region": client.meta.region_name, "endpoint": find_endpoint(client), "account": account}
+
+
+def build_call(
+    tool: Tool, location: dict[str, Any], exchange: Exchange, request: dict[str, Any], send: Callable[[], Any]
+) -> OutgoingCall:
+    """Return the call that records a serialized request. For an async client, `send` returns an awaitable."""
+    operation, parameters = exchange.operation, exchange.parameters
+    given = {name: value for name, value in parameters.items() if name not in exchange.generated_tokens}
+
+    def send_with_key(key: str) -> Any:
         for name in exchange.generated_tokens if key else ():
             replace_token(request, parameters[name], build_token(operation, name, key))
         return send()
 
-    call = OutgoingCall(
+    return OutgoingCall(
         tool=tool,
-        arguments=arguments,
+        arguments={**record_input(operation.input_shape, given), "aws": location},
         send=send_with_key,
         judge=functools.partial(_judge, exchange),
         replay=functools.partial(_replay, request["url"]),
         own_key=next((given[name] for name in operation.idempotent_members if name in given), ""),
     )
-    outer = current_sender.set(Sender(client, call.own_key))
-    try:
-        response: Response = make_call(call)
-    finally:
-        current_sender.reset(outer)
-    return response
-
-
-def _find_tool(exchange: Exchange) -> Tool | None:
-    """Return the tool under which to record a call, or None to let it pass."""
-    from botocore import xform_name
-
-    service = exchange.operation.service_model.service_name
-    name = f"aws.{service}.{xform_name(exchange.operation.name)}"
-    naming = [each for each in active() if _names_service(each.catalog, service)]
-    if is_read(exchange.operation, exchange.parameters):  # only a contract under its exact name says otherwise
-        naming = [each for each in naming if name in each.catalog.locations]
-    for interception in naming:
-        if (entry := _resolve(interception.catalog, name)).has_contract:
-            return None if entry.effect is Effect.NONE else entry.tool
-    return unclassified_tool(name, naming[0].unclassified) if naming else None
-
-
-@functools.lru_cache(maxsize=1024)
-def _names_service(catalog: Catalog, service: str) -> bool:
-    named = (name.split(".")[1] for name in catalog.locations if name.startswith("aws."))
-    return any(fnmatch.fnmatchcase(service, each) for each in named)
 
 
 @functools.lru_cache(maxsize=1024)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -29,6 +31,16 @@ _AWS_DOMAINS = (".amazonaws.com", ".amazonaws.com.cn", ".api.aws")
 _ACCOUNTS_MAX = 256
 _ASK_AGAIN_AFTER_S = 30
 _accounts: dict[tuple[str, str | None], tuple[str | None, float]] = {}
+
+
+@contextmanager
+def sending_with(sender: Sender | None) -> Iterator[None]:
+    """Make `sender` the current one."""
+    outer = current_sender.set(sender)
+    try:
+        yield
+    finally:
+        current_sender.reset(outer)
 
 
 def find_endpoint(client: Any) -> str | None:

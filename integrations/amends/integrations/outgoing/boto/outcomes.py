@@ -8,6 +8,7 @@ from typing import Any
 from amends.tools.definition.handlers import is_one_of
 
 _NOT_SENT = ("botocore.exceptions.EndpointConnectionError", "botocore.exceptions.ConnectTimeoutError")
+_ASYNC_CONNECT_ERRORS = ("ClientConnectorError", "ConnectionTimeoutError", "ConnectError", "ConnectTimeout")
 _INCONCLUSIVE_CODES = frozenset({"RequestTimeout", "RequestTimeoutException", "TransactionInProgressException"})
 _PARTIAL_FAILURES = frozenset({("TerminateInstances", "OperationNotPermitted")})  # other zones are still terminated
 
@@ -22,10 +23,19 @@ def read_error_code(response: Mapping[str, Any]) -> str:
     return str(response.get("Error", {}).get("Code") or read_status(response))
 
 
+def _is_unsent(error: BaseException) -> bool:
+    if not is_one_of(error, _NOT_SENT):
+        return False
+    cause = type(getattr(error, "kwargs", {}).get("error"))
+    if cause.__module__.startswith(("aiohttp", "httpx")):  # aiobotocore uses the same error for a broken connection
+        return any(kind.__name__ in _ASYNC_CONNECT_ERRORS for kind in cause.__mro__)
+    return True
+
+
 def had_no_effect(operation: str, response: Mapping[str, Any] | None, error: BaseException | None) -> bool:
     """Return whether a try certainly changed nothing: it was never sent, or AWS redirected or rejected it."""
     if response is None:
-        return error is not None and is_one_of(error, _NOT_SENT)
+        return error is not None and _is_unsent(error)
     status, code = read_status(response), read_error_code(response)
     if status in (301, 307) or (status == 503 and code == "RequestLimitExceeded"):
         return True

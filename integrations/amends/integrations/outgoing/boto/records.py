@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import inspect
 import re
 from collections.abc import Mapping
 from decimal import Context, Decimal, InvalidOperation
@@ -76,6 +77,8 @@ def _describe_body(body: Any) -> Cut:
         body = body.encode()
     if isinstance(body, bytes | bytearray):
         return Cut(len(body), hashlib.md5(body, usedforsecurity=False).hexdigest())
+    if inspect.iscoroutinefunction(getattr(body, "read", None)):  # an async file, which aiobotocore accepts
+        return Cut(0, "")
     try:
         start = body.tell()
         body.seek(0, 2)

@@ -146,7 +146,7 @@ def _send_hop(httpx: Any, original: Any, client: Any, request: Any) -> Any:
             response.read()
         return response
 
-    call = None if request is _passed.get()[0] else plan_call(_Transfer(httpx, client, request, send_and_read))
+    call = None if _is_decided(request) else plan_call(_Transfer(httpx, client, request, send_and_read))
     return send(request) if call is None else make_call(call)
 
 
@@ -170,9 +170,14 @@ async def _send_hop_async(httpx: Any, original: Any, client: Any, request: Any) 
             await response.aread()
         return response
 
-    is_decided = request is _passed.get()[0]
+    is_decided = _is_decided(request)
     call = None if is_decided else plan_call(_Transfer(httpx, client, request, send_and_read), asynchronous=True)
     return await (send(request) if call is None else make_call_async(call))
+
+
+def _is_decided(request: Any) -> bool:
+    """Return whether `send` has planned a request as it is now. An authentication flow may have signed it for AWS."""
+    return request is _passed.get()[0] and "x-amz-date" not in request.headers
 
 
 def _count_try(original: Any, *arguments: Any, **keywords: Any) -> Any:

@@ -11,8 +11,8 @@ Wrapper = Callable[..., Any]
 """Receives the original method, and then its arguments."""
 
 
-def patch(*targets: tuple[type, str, Wrapper]) -> Callable[[], None]:
-    """Wrap each named method of its class, and return the function that removes the wrappers."""
+def patch(*targets: tuple[Any, str, Wrapper]) -> Callable[[], None]:
+    """Wrap each named method of a class or function of a module, and return the function that removes the wrappers."""
     is_on = True
 
     def wrap(original: Any, wrapper: Wrapper) -> Any:

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import io
 from collections.abc import Callable, Mapping
-from http.client import responses as reasons
 from typing import Any
 from urllib.parse import urlsplit
 
 import requests
-import urllib3
 from requests.adapters import HTTPAdapter
 from requests.structures import CaseInsensitiveDict
-from urllib3.exceptions import ConnectTimeoutError, MaxRetryError
+from urllib3.exceptions import MaxRetryError
 
+from amends.integrations.outgoing.clients.layers import handled_above
 from amends.integrations.outgoing.clients.patching import patch
+from amends.integrations.outgoing.clients.urllib3_client import build_response, is_connect_error
 from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response, is_refusal
 from amends.integrations.outgoing.steps import make_call
@@ -62,17 +61,10 @@ class _Transfer:
 
     def is_unsent(self, error: Exception) -> bool:
         cause = error.args[0] if isinstance(error, requests.ConnectionError) and error.args else None
-        return isinstance(cause, MaxRetryError) and _is_connect_error(cause.reason)
+        return isinstance(cause, MaxRetryError) and is_connect_error(cause.reason)
 
     def rebuild(self, response: Response) -> requests.Response:
-        raw = urllib3.HTTPResponse(
-            io.BytesIO(response.body or b""),
-            dict(response.headers),
-            response.status,
-            reason=reasons.get(response.status, ""),
-            preload_content=False,
-        )
-        return HTTPAdapter().build_response(self._request, raw)
+        return HTTPAdapter().build_response(self._request, build_response(response, preload_content=False))
 
 
 def _describe(response: Any, *, is_read: bool) -> Response:
@@ -86,10 +78,6 @@ def _describe(response: Any, *, is_read: bool) -> Response:
         urlsplit(getattr(last, "url", "")).path,
         lowercase(getattr(last, "headers", {})),
     )
-
-
-def _is_connect_error(error: object) -> bool:
-    return isinstance(error, ConnectTimeoutError)  # includes refused connections and unknown names
 
 
 def _send(original: Any, session: requests.Session, request: Any, **options: Any) -> Any:
@@ -108,13 +96,14 @@ def _send_hop(original: Any, adapter: HTTPAdapter, request: Any, *arguments: Any
         trace = current_trace()
         trace.tries += 1
         try:
-            response = original(adapter, request, *arguments, **options)
+            with handled_above():
+                response = original(adapter, request, *arguments, **options)
         except Exception:  # urllib3 reports only the last of its tries
             trace.has_hidden_try |= adapter.max_retries.total not in (0, False)
             raise
         trace.statuses.append(response.status_code)
         history = getattr(getattr(response.raw, "retries", None), "history", ())
-        trace.has_hidden_try |= not all(_is_connect_error(e.error) or is_refusal(e.status or 0) for e in history)
+        trace.has_hidden_try |= not all(is_connect_error(e.error) or is_refusal(e.status or 0) for e in history)
         return response
 
     transfer = _Transfer(request, send)

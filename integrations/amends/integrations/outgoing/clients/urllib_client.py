@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import io
 import socket
-import zlib
 from collections.abc import Callable, Mapping
 from http.client import HTTPResponse
 from http.client import responses as reasons
@@ -15,14 +14,13 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import urlsplit
 from urllib.request import AbstractHTTPHandler, OpenerDirector, Request
 
-from amends.integrations.outgoing.bodies import FORM, PARSED_BYTES_MAX, media_type
+from amends.integrations.outgoing.bodies import FORM, PARSED_BYTES_MAX, decompress, is_worth_buffering
+from amends.integrations.outgoing.clients.layers import handled_above
 from amends.integrations.outgoing.clients.patching import patch
 from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
-
-_ANY_HEADER = zlib.MAX_WBITS | 32
 
 
 def install() -> Callable[[], None]:
@@ -69,7 +67,7 @@ class _Transfer:
         except HTTPError as error:
             response = error
         with response:
-            body = _decompress(response, response.read(PARSED_BYTES_MAX + 1))
+            body = decompress(lowercase(response.headers), response.read(PARSED_BYTES_MAX + 1))
             return Response(response.status, lowercase(response.headers), body)
 
     def describe(self, result: Any, trace: Trace) -> Response | None:
@@ -98,23 +96,12 @@ def _buffer(response: Any) -> bytes | None:
     """Return a JSON or short body and leave it readable. urllib does not say whether its caller wants a stream."""
     if not isinstance(response, HTTPResponse):
         return None
-    is_json = media_type(lowercase(response.headers)).endswith("/json")
-    if not (is_json if response.length is None else response.length <= PARSED_BYTES_MAX):
+    if not is_worth_buffering(response.status, lowercase(response.headers)):
         return None
     body = response.read()
     if body:
         response.fp, response.chunked, response.length = cast("Any", io.BytesIO(body)), False, len(body)
-    return _decompress(response, body)
-
-
-def _decompress(response: Any, body: bytes) -> bytes:
-    """Return a body without its gzip or zlib encoding, which urllib leaves to its caller."""
-    if response.headers.get("content-encoding", "").lower() not in ("gzip", "deflate"):
-        return body
-    try:
-        return zlib.decompressobj(_ANY_HEADER).decompress(body, PARSED_BYTES_MAX + 1)
-    except zlib.error:
-        return body
+    return decompress(lowercase(response.headers), body)
 
 
 def _open(
@@ -134,7 +121,8 @@ def _open_hop(original: Any, handler: Any, http_class: Any, request: Request, **
     def send(request: Request) -> Any:
         trace = current_trace()
         trace.hops, trace.tries = trace.hops + 1, trace.tries + 1
-        response = original(handler, http_class, request, **options)
+        with handled_above():
+            response = original(handler, http_class, request, **options)
         trace.statuses.append(response.status)
         return response
 
