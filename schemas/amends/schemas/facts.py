@@ -206,6 +206,8 @@ class StepEvent(Record):
     shared_key: bool = False  # STARTED: the program chose the idempotency key, so another call may have used it.
     may_repeat: bool = False  # The client's last try succeeded, and an earlier one may have had an effect of its own.
     looks_successful: bool = False  # UNKNOWN: the caller got a response that it may take for a success.
+    finds_existing: bool = False  # STARTED: the request's response would show if its effect was already there.
+    image_digest: str | None = None  # STARTED of a call with a probe: the digest of its before-image, or "".
 
 
 class WorkflowEvent(Record):

@@ -6,6 +6,7 @@ import threading
 
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import PAUSED
+from amends.schemas.rules.abandoned_calls import Finding
 from amends.testing._agents import SandboxRuntime
 from amends.testing._clock import SkippingClock
 from amends.testing._compensator import Compensator
@@ -74,6 +75,8 @@ class Scheduler:
         name = status.workflow_id
         if status.open_undos or status.phase is Phase.FINISHING:
             return True
+        if status.phase is Phase.SUCCEEDED:
+            return Finding.PENDING in status.attributes  # a request whose error was handled is being probed
         if status.phase is Phase.TURNED:
             return not status.incidents_open
         if (

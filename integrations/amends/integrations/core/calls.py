@@ -282,6 +282,8 @@ class Calls:
         if route is Route.BLOCKED:
             passing.is_blocked = True
         passing.finish()
+        if handled := passing.handle_errors():
+            self._workflow._session.scope.handle_errors(handled)
         return passing
 
 

@@ -37,6 +37,8 @@ class CallRecord:
     _turn: str | None = field(default=None, repr=False)
     _call_id: str = field(default="", repr=False)
     _overwrites: bool = field(default=False, repr=False)  # it has a before-image
+    _is_request: bool = field(default=False, repr=False)
+    _is_handled: bool = field(default=False, repr=False)  # a failed request, whose tool returned a result all the same
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,14 +62,16 @@ def find_unrecovered(
     """Return the failures of tools with declared side effects that have no later success of their own.
 
     Equal failures count once. A success recovers one failure: an equal one if there is any, or else one of the same
-    tool or of a tool that has it as an alternative. The failure of an alternative that amends tried does not count.
+    tool or of a tool that has it as an alternative. The failure of an alternative that amends tried does not count,
+    and neither does that of a request whose error its tool has handled.
     """
     failures: dict[str, CallRecord] = {}
     spare: dict[str, CallRecord] = {}
     counted: set[str] = set()
     for call in sorted(calls, key=lambda call: call._ended):
         if not call.succeeded:
-            if call._effect in _DECLARED and call.tool not in optional and INSTEAD not in call._call_id:
+            is_excused = call.tool in optional or INSTEAD in call._call_id or call._is_handled
+            if call._effect in _DECLARED and not is_excused:
                 failures.setdefault(call._digest, call)
             continue
         if failures.pop(call._digest, None) is None and call._step_id not in counted:

@@ -110,6 +110,15 @@ class Invocation:
         for attempt in tuple(self.running):
             self.journal.give_up(attempt)
 
+    def handle_errors(self) -> list[str]:
+        """Excuse the failed requests of a tool that has returned a result all the same, and return their steps."""
+        if self.verdict is not Verdict.OK or self.result is NO_RESULT:
+            return []
+        failed = [each for each in self.records if each._is_request and not each.succeeded]
+        for record in failed:
+            record._is_handled = True
+        return [record._step_id for record in failed]
+
     def finish(self) -> None:
         """Count the call as failed if the model gets an error for it although all its steps succeeded."""
         if self.verdict is not Verdict.ERROR:
@@ -163,6 +172,7 @@ class Invocation:
         effect = declared_effect(call.contract)
         record = CallRecord(call.contract.tool_name, is_done, took_effect, why, effect, digest, step_id)
         record._turn, record._call_id = self.call.turn, self.call.id or ""
+        record._is_request = call.own_key is not None and not scope.terms.is_upgrading
         self.records.append(self.journal.add(record))
 
 

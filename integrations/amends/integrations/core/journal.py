@@ -47,6 +47,10 @@ class Journal:
                 kept, abandoned = steps_in(event.attributes, KEPT), steps_in(event.attributes, ABANDONED)
                 for call in self.calls() if kept or abandoned else ():
                     call.succeeded = call._step_id in kept or (call.succeeded and call._step_id not in abandoned)
+                    call._is_handled = call._is_handled and call._step_id not in abandoned
+                for step_id in event.handled:
+                    for call in [call for call in self.calls() if call._step_id == step_id][-1:]:
+                        call._is_handled = True
         self.inherited = {call._step_id for call in self.calls()}
 
     def begin(self, event: StepEvent, effect: Effect, turn: str | None) -> None:
@@ -54,6 +58,7 @@ class Journal:
         now = next(self._clock)
         record = CallRecord(event.tool_name, False, None, "", effect, event.call_digest, event.step_id, now, now, turn)
         record._call_id, record._overwrites = event.call_id, event.captured is not None
+        record._is_request = event.is_request
         self._attempts.setdefault(event.attempt, record)
 
     def end(self, event: StepEvent) -> CallRecord | None:
@@ -67,6 +72,7 @@ class Journal:
         record.took_effect = None if status is StepStatus.UNKNOWN else status is StepStatus.SUCCEEDED
         if LATE not in event.attributes and event.attempt not in self._given_up:  # or else nobody received it
             record._ended = next(self._clock)
+            error = None if event.may_repeat else error  # the caller got the result of the client's last try
             record.succeeded = error is None or (error.type == ACCEPTED and event.output_payload is not None)
             record.error = "" if error is None else error.message or error.type.rpartition(".")[2]
         return record
@@ -121,6 +127,7 @@ class Journal:
         """Return whether the outcome of a call with a contract is unknown."""
         calls = self.calls()
         settled = {call._step_id for call in calls if call.took_effect}
+        calls = tuple(call for call in calls if not call._is_handled)
         return any(
             call.took_effect is None and call._effect is not Effect.UNCLASSIFIED and call._step_id not in settled
             for call in calls
@@ -130,7 +137,8 @@ class Journal:
         """Return the steps that the ledger could take for part of the success, although they count as failed."""
         calls = self.calls()
         reported = {call._step_id for call in calls if call.succeeded}
-        return ({call._step_id for call in calls if call.took_effect is not False} | self._dropped) - reported - {""}
+        failed = {call._step_id for call in calls if call.took_effect is not False and not call._is_handled}
+        return (failed | self._dropped) - reported - {""}
 
 
 def _effect_of(started: StepEvent) -> Effect:

@@ -41,7 +41,8 @@ def find_failures(invocation: Invocation) -> list[CallRecord]:
     if invocation.verdict not in (Verdict.OK, Verdict.ERROR):
         return []
     done = {each._digest for each in invocation.records if each.succeeded}
-    return [each for each in invocation.records if each._digest not in done and each._effect is not Effect.UNCLASSIFIED]
+    failures = (each for each in invocation.records if each._digest not in done and not each._is_handled)
+    return [each for each in failures if each._effect is not Effect.UNCLASSIFIED]
 
 
 def recovery_flow(first: Invocation, retries: int, delay_ms: int, alternatives: Iterable[ToolCall]) -> RecoveryFlow:

@@ -20,6 +20,7 @@ from amends.integrations.core.identity import join_id, task_workflow_id
 from amends.integrations.core.options import Settings
 from amends.integrations.core.toolbox import Toolbox
 from amends.producers import Outcome, Story, look_up, workflow
+from amends.producers.model.call_results import Tracking
 from amends.producers.model.ledger import filter_by_run
 from amends.schemas.commands import Phase
 from amends.tools.calling.blocks import Binding
@@ -83,6 +84,7 @@ class Run:
         self.workflow_id = workflow_id or own_id
         self._previous_id = None if previous is None else task_workflow_id(chosen, thread, previous, "")
         self._workflow = workflow(self.workflow_id, undo_abandoned=True, gate=toolbox.build_gate(), **options)
+        self._workflow._session.tracking = Tracking.UNLESS_ABANDONED
 
     def __repr__(self) -> str:
         return f"<Run {self.workflow_id!r}: {self.outcome or 'not ended'}>"

@@ -171,6 +171,8 @@ class Attempt:
         Raises:
             LedgerUnavailable: Some events could not be written in time.
         """
+        if self._is_enforced:
+            self.scope.handle_errors()  # the attempt has returned, so it has caught them
         if self._is_enforced and not (yield AwaitPendingWrites()):
             error = LedgerUnavailable(
                 f"{self._activity.name} in workflow {self._activity.workflow_id!r} has run, but its outcome could not "

@@ -17,7 +17,7 @@ from amends.producers.execution.drivers import drive
 from amends.producers.execution.session import recording_runtime
 from amends.producers.flows.intent import ScopeConfig, workflow_event
 from amends.producers.model import error_messages
-from amends.producers.model.call_results import CallResults
+from amends.producers.model.call_results import CallResults, Tracking
 from amends.producers.model.effects import Acknowledged, Effect, ReadHistory, StatusView
 from amends.producers.model.ledger import History, filter_by_run
 from amends.schemas.commands import Phase, WorkflowEcho
@@ -32,9 +32,9 @@ def build_failure(config: ScopeConfig, status: StatusView, reason: str, wall_ms:
     return workflow_event(config, status, WorkflowStatus.FAILED, wall_ms, reason=reason[:REASON_MAX])
 
 
-def find_abandoned(history: History, status: StatusView, received: Mapping[str, bool]) -> list[str]:
-    """Return the steps that a completed workflow does not rely on, because it never received their results."""
-    results = CallResults()
+def find_results(history: History, status: StatusView, received: Mapping[str, bool]) -> CallResults:
+    """Return which calls a completed workflow relies on. `received` says which activities' results it got."""
+    results = CallResults(Tracking.IF_REPORTED)
     results.remember(filter_by_run(history, status.workflow_offset))
     for call in results.results(status):
         got = received.get(call_group(call.call_id)) if is_own_call(call.call_id) else None
@@ -42,7 +42,7 @@ def find_abandoned(history: History, status: StatusView, received: Mapping[str, 
             results.keep(call.step_id)
         elif got is not None and call.took_effect is not False:
             results.abandon(call.step_id)
-    return results.abandoned(status)
+    return results
 
 
 class Reporter:
@@ -78,7 +78,9 @@ class Reporter:
             claim = self._build(WorkflowStatus.SUCCEEDED)
             if self._runtime.settings.mode == "enforce":
                 history = drive(read_flow(self._status.workflow_offset, self.renew(None)), self._read)
-                if abandoned := find_abandoned(history, self._status, execution.received):
+                results = find_results(history, self._status, execution.received)
+                claim = replace(claim, handled=results.handled(self._status))
+                if abandoned := results.abandoned(self._status):
                     claim = replace(claim, attributes={ABANDONED: " ".join(abandoned)})
             self._write(claim)
 

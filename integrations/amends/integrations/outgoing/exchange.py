@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import json
-import logging
 from collections.abc import Iterable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -20,10 +19,12 @@ from amends.integrations.outgoing.responses import (
     Verdict,
     build_output,
     classify,
+    looks_successful,
     rebuild_response,
     was_turned_into_read,
 )
 from amends.integrations.outgoing.routing import Target
+from amends.integrations.outgoing.step_support import read_patiently, read_patiently_async
 from amends.integrations.outgoing.steps import NotRead, Outcome, OutgoingCall, find_step
 from amends.integrations.outgoing.transfer import Trace, Transfer, tracing
 from amends.schemas.contract import Idempotency
@@ -37,8 +38,6 @@ from amends.tools.definition.tool import Tool
 from amends.tools.errors import AlreadyDone, AmendsError
 from amends.tools.overrides.request_spec import RequestSpec
 from amends.tools.runner import secrets_here
-
-logger = logging.getLogger(__name__)
 
 _SECRETS_MAX = 10_000  # per workflow
 _SECRET_LENGTH_MIN = 4
@@ -61,6 +60,7 @@ class Exchange:
         self._transfer, self._target, self._route, self._redactor = transfer, target, route, redactor
         self._key_header = key_header
         self._trace = Trace()
+        self._is_sent = False
         self._input: Mapping[str, Any] = {}
         self._is_key_shared = bool(route and route.request.replay_header) and is_chosen_by_caller(self.own_key)
 
@@ -93,6 +93,7 @@ class Exchange:
             authorization="" if self._route is None else self._transfer.headers().get("authorization", ""),
             is_key_shared=self._is_key_shared,
             is_undone=(self._is_undone_async if asynchronous else self._is_undone) if checks_replays else None,
+            finds_existing=self._route is not None and bool(self._route.request.existed_when),
         )
 
     def _redact(self, value: Any) -> Any:
@@ -103,10 +104,12 @@ class Exchange:
     # --- the request ------------------------------------------------------------------------------------------------
 
     def _send(self, key: str) -> Any:
+        self._is_sent = True
         with tracing(self._trace):
             return self._transfer.send(*self._with_key(key))
 
     async def _send_async(self, key: str) -> Any:
+        self._is_sent = True
         with tracing(self._trace):
             return await self._transfer.send(*self._with_key(key))
 
@@ -135,24 +138,24 @@ class Exchange:
         body = bodies.parse_response_body(response.headers, response.body)
         cases = {} if self._route is None else self._route.request.cases
         verdict, reason = classify(cases, response, body, self._input)
+        is_ok = error is None and looks_successful(cases, response, body, self._input)
         is_read = was_turned_into_read(transfer.method.upper(), self._target.parts.path, response)
         if not is_read and (found := self._judge_existing(response, body, verdict, error)) is not None:
             return found
         if verdict is Verdict.REFUSED and (trace.has_earlier_try or response.redirects):
             return Outcome(Verdict.UNKNOWN, reason=f"{reason}, but an earlier try or a redirect may have taken effect")
         if is_read:
-            return Outcome(Verdict.UNKNOWN, reason="a redirect turned the request into a GET")
+            return Outcome(Verdict.UNKNOWN, reason="a redirect turned the request into a GET", looks_successful=is_ok)
         if error is not None and verdict is not Verdict.REFUSED:  # the caller has no result, so it may retry
             return Outcome(Verdict.UNKNOWN, reason=f"{reason}, and the client raised {type(error).__name__}")
-        if trace.was_retried and self._tool.contract.call.idempotency is Idempotency.NEITHER:
-            if self._tool.contract.probe is not None:  # it can tell one effect from two
-                return Outcome(Verdict.UNKNOWN, reason=f"{reason}, but an earlier try may have taken effect too")
-            logger.warning(
-                "the HTTP client retried %s, which has no idempotency key. An earlier try may have had an effect that "
-                "amends cannot undo. Turn off the client's retries for this request.",
-                self._tool.name,
-            )
-        return Outcome(verdict, self._redact(build_output(response, body)), reason, response.status == 429)
+        output, contract = self._redact(build_output(response, body)), self._tool.contract
+        may_repeat = trace.was_retried and contract.call.idempotency is Idempotency.NEITHER
+        if may_repeat and verdict in (Verdict.SUCCEEDED, Verdict.ACCEPTED):
+            if contract.probe is None:
+                return Outcome(verdict, output, reason, may_repeat=True)
+            reason += ", but an earlier try may have taken effect too"  # the probe can tell one effect from two
+            return Outcome(Verdict.UNKNOWN, output, reason, may_repeat=True)
+        return Outcome(verdict, output, reason, response.status == 429, looks_successful=is_ok)
 
     def _judge_existing(self, response: Response, body: Any, verdict: Verdict, error: object) -> Outcome | None:
         """Return the outcome of a request that found its effect already there, or None for any other request."""
@@ -161,7 +164,9 @@ class Exchange:
         request, root, seen = self._route.request, {"input": self._input}, f"the service answered {response.status}"
         existed = matches(request.existed_when, response, body, root)
         if existed is None and verdict is not Verdict.REFUSED:
-            return Outcome(Verdict.UNKNOWN, reason=f"{seen}, with a body that existed_when could not read")
+            return Outcome(
+                Verdict.UNKNOWN, reason=f"{seen}, with a body that existed_when could not read", looks_successful=True
+            )
         if existed and matches(request.cases.get(Verdict.UNKNOWN.value, ()), response, body, root):
             return None
         is_saved = self._is_key_shared and is_replay(request.replay_header, response)
@@ -187,10 +192,11 @@ class Exchange:
     # --- reads with the caller's client -----------------------------------------------------------------------------
 
     def _is_undone(self, output: Any) -> bool:
-        return self._shows_undone(self._transfer.get(*self._live_request(output)), output)
+        return self._shows_undone(read_patiently(partial(self._transfer.get, *self._live_request(output))), output)
 
     async def _is_undone_async(self, output: Any) -> bool:
-        return self._shows_undone(await self._transfer.get(*self._live_request(output)), output)
+        get = partial(self._transfer.get, *self._live_request(output))
+        return self._shows_undone(await read_patiently_async(get), output)
 
     def _live_request(self, output: Any) -> tuple[str, dict[str, str]]:
         assert self._route is not None
@@ -212,10 +218,13 @@ class Exchange:
         return is_undone
 
     def _capture(self) -> Any:
-        return self._image(self._transfer.get(*self._capture_request()))
+        """Read an image. An after-image is never delayed, because it could then show another writer's change."""
+        get = partial(self._transfer.get, *self._capture_request())
+        return self._image(get() if self._is_sent else read_patiently(get))
 
     async def _capture_async(self) -> Any:
-        return self._image(await self._transfer.get(*self._capture_request()))
+        get = partial(self._transfer.get, *self._capture_request())
+        return self._image(await (get() if self._is_sent else read_patiently_async(get)))
 
     def _capture_request(self) -> tuple[str, dict[str, str]]:
         assert self._route is not None

@@ -4,6 +4,7 @@
     a replay of a key that amends or an SDK made   own         own
     a replay of a key that the caller chose        existed     unclear
     matches `existed_when`                         existed     unclear
+    equals an earlier response to the same key     existed if it names a new object, and otherwise unclear
 
 This module sees the retries inside the client. The processor applies the last column to earlier attempts of the step.
 """
@@ -15,13 +16,17 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.compensators.declarative.conditions import holds
-from amends.integrations.outgoing.responses import Response
-from amends.schemas.payload.codec import Cut
+from amends.integrations.outgoing.responses import RESPONSE, Response
+from amends.schemas.facts import Origin
+from amends.schemas.keys import digest
+from amends.schemas.payload.codec import Cut, canonical
+from amends.schemas.rules.data_flow import id_fields
 from amends.tools.overrides.request_spec import BODY, ResponseCase
 
 _GENERATING_SDKS = ("stripe",)  # these make a key for each call that has none, and it looks like any UUID
 _GENERATED_PREFIXES = ("stainless-python-retry-",)
 _NESTING_MAX = 3
+_RESPONSES_MAX = 10_000
 
 
 def matches(cases: tuple[ResponseCase, ...], response: Response, body: Any, root: Mapping[str, Any]) -> bool | None:
@@ -38,6 +43,34 @@ def matches(cases: tuple[ResponseCase, ...], response: Response, body: Any, root
 def is_replay(header: str, response: Response) -> bool:
     """Return whether a response has the header with which its service marks the replay of an idempotency key."""
     return bool(header) and response.headers.get(header, "").strip().lower() not in ("", "false", "0")
+
+
+class KeyedResponses:
+    """The responses to a workflow's requests with the caller's keys. A repeat of one shows an unmarked replay."""
+
+    def __init__(self) -> None:
+        self._steps: dict[str, str] = {}  # the digest of a key and a response -> the first step that received it
+
+    def note(self, key: str, step_id: str, input: Mapping[str, Any], output: Any) -> Origin:
+        """Note a step's response, and return which call made the effect that it reports."""
+        if len(self._steps) >= _RESPONSES_MAX:
+            self._steps.pop(next(iter(self._steps)), None)
+        if self._steps.setdefault(digest(canonical([key, _without_status(output)])), step_id) == step_id:
+            return Origin.OWN
+        return Origin.EXISTED if _names_new_object(output, input) else Origin.UNCLEAR
+
+
+def _without_status(output: Any) -> Any:
+    """Drop the status from an output, because some services answer a replay with 200 instead of 201."""
+    if not isinstance(output, dict) or not isinstance(output.get(RESPONSE), dict):
+        return output
+    return {**output, RESPONSE: {**output[RESPONSE], "status": None}}
+
+
+def _names_new_object(output: Any, input: Mapping[str, Any]) -> bool:
+    """Return whether a response has an id that does not occur in its request."""
+    sent = canonical(dict(input)).decode()
+    return any(str(value) not in sent for value in id_fields(output).values())
 
 
 def is_chosen_by_caller(key: str) -> bool:

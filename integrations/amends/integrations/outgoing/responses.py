@@ -101,6 +101,17 @@ def classify(
     return Verdict.SUCCEEDED, seen
 
 
+def looks_successful(
+    cases: Mapping[str, tuple[ResponseCase, ...]], response: Response, body: Any, input: Mapping[str, Any]
+) -> bool:
+    """Return whether a caller may take a response for a success, because neither its status nor its body objects."""
+    if response.status >= 400 or reported_error(body, Source.WRITE_RESPONSE):
+        return False
+    errors = (*cases.get(Verdict.UNKNOWN.value, ()), *cases.get(Verdict.REFUSED.value, ()))
+    root = {"input": input, BODY: body}
+    return not any(_applies(case, response) and case.condition and holds(case.condition, root) for case in errors)
+
+
 def _applies(case: ResponseCase, response: Response) -> bool:
     return response.status // 100 == 2 if case.status is None else response.status == case.status
 

@@ -1,24 +1,35 @@
-"""What `steps.py` needs beyond an ordinary tool call: a capture by the caller's client, and waiting for a probe."""
+"""What `steps.py` needs beyond an ordinary tool call: reads with the caller's client, and waiting for a probe."""
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import inspect
-from collections.abc import Callable, Generator, Iterator
+import time
+from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any
 
+from amends.integrations.outgoing.responses import Response
 from amends.producers.execution.drivers import drive, drive_async
 from amends.producers.execution.scope import Scope
 from amends.producers.flows.verdict import resolve_flow
 from amends.producers.model.effects import Effect, ListResults, ListUnknown
+from amends.schemas.rules.retries import doubled_ms
 from amends.tools.definition.handlers import Handler, Role
+from amends.tools.definition.retry_after import header_delay_ms
 from amends.tools.definition.signature import inspect_callable
 from amends.tools.definition.tool import Tool
 
 PROBE_WAIT_MS = 60_000
+READ_WAIT_MAX_MS = 60_000
+"""How long a request may be delayed in all, because the service limits the reads that amends makes for it."""
+
+_READ_RETRIES_MAX = 4
+_READ_BACKOFF_MS = 500
 
 _capture: ContextVar[Callable[[], Any] | None] = ContextVar("amends_request_capture", default=None)
 
@@ -52,23 +63,55 @@ def with_callers_capture(tool: Tool, asynchronous: bool) -> Tool:
 
     _ = tool.contract  # freeze the contract with the declared capture
     copied = copy.copy(tool)
-    copied.capture = Handler(tool.name, Role.CAPTURE, inspect_callable(read_async if asynchronous else read))
+    shape = inspect_callable(read_async if asynchronous else read)
+    copied.capture = Handler(tool.name, Role.CAPTURE, shape, predicts=tool.capture and tool.capture.predicts)
     return copied
 
 
-def await_probe(scope: Scope, step_id: str) -> None:
-    """Have a step with an unknown outcome probed, and wait a limited time for the answer."""
-    drive(_probe_flow(scope, step_id), scope.perform)
+def read_delay_ms(response: Response, waited_ms: Sequence[int], now: datetime) -> int | None:
+    """Return how long to wait before a read that hit a rate limit is repeated, or None if it is not repeated."""
+    asked = response.headers.get("retry-after")
+    is_limited = response.status == 429 or (response.status in (403, 503) and asked is not None)
+    if not is_limited or len(waited_ms) >= _READ_RETRIES_MAX:
+        return None
+    if asked is None:
+        delay_ms = doubled_ms(_READ_BACKOFF_MS, len(waited_ms), READ_WAIT_MAX_MS)
+    else:
+        delay_ms = header_delay_ms([asked], response.headers.get("date"), now)
+    return delay_ms if sum(waited_ms) + delay_ms <= READ_WAIT_MAX_MS else None
 
 
-async def await_probe_async(scope: Scope, step_id: str) -> None:
+def read_patiently(get: Callable[[], Response]) -> Response:
+    """Make a read, and repeat it while the service asks for a delay that fits into `READ_WAIT_MAX_MS`."""
+    waited_ms: list[int] = []
+    while (delay_ms := read_delay_ms(response := get(), waited_ms, datetime.now(UTC))) is not None:
+        waited_ms.append(delay_ms)
+        time.sleep(delay_ms / 1000)
+    return response
+
+
+async def read_patiently_async(get: Callable[[], Awaitable[Response]]) -> Response:
+    """Async version of `read_patiently`."""
+    waited_ms: list[int] = []
+    while (delay_ms := read_delay_ms(response := await get(), waited_ms, datetime.now(UTC))) is not None:
+        waited_ms.append(delay_ms)
+        await asyncio.sleep(delay_ms / 1000)
+    return response
+
+
+def await_probe(scope: Scope, step_id: str, settle_ms: int) -> None:
+    """Have a step with an unknown outcome probed, and wait a limited time beyond its visibility delay."""
+    drive(_probe_flow(scope, step_id, settle_ms), scope.perform)
+
+
+async def await_probe_async(scope: Scope, step_id: str, settle_ms: int) -> None:
     """Async version of `await_probe`."""
-    await drive_async(_probe_flow(scope, step_id), scope.perform_async, scope.at_once_or_later)
+    await drive_async(_probe_flow(scope, step_id, settle_ms), scope.perform_async, scope.at_once_or_later)
 
 
-def _probe_flow(scope: Scope, step_id: str) -> Generator[Effect, Any, None]:
+def _probe_flow(scope: Scope, step_id: str, settle_ms: int) -> Generator[Effect, Any, None]:
     """Run `resolve_flow` for one step, whether or not the scope keeps a list of its calls."""
-    flow, answer = resolve_flow(scope.terms, PROBE_WAIT_MS), None
+    flow, answer = resolve_flow(scope.terms, settle_ms + PROBE_WAIT_MS), None
     while not isinstance(effect := flow.send(answer), ListResults):
         if isinstance(effect, ListUnknown):
             assert scope.standing is not None

@@ -7,6 +7,7 @@ client's exceptions quote URLs and responses.
 from __future__ import annotations
 
 import hashlib
+import logging
 import re
 import weakref
 from collections.abc import Callable, Mapping
@@ -15,6 +16,7 @@ from functools import lru_cache
 from typing import Any
 
 from amends.integrations._unclassified import Unclassified
+from amends.integrations.outgoing.origins import KeyedResponses
 from amends.integrations.outgoing.responses import Verdict as Verdict
 from amends.integrations.outgoing.step_support import (
     await_probe,
@@ -24,10 +26,11 @@ from amends.integrations.outgoing.step_support import (
 )
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import BareRunner, ObservingRunner, ScopeRunner
-from amends.producers.model.outcome import NotDone, Reported
+from amends.producers.model.outcome import Inconclusive, NotDone, Reported, failure
 from amends.schemas.contract import Effect, Idempotency
 from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import canonical
+from amends.tools.arguments.expressions import needs_outcome
 from amends.tools.calling.blocks import find_owner
 from amends.tools.calling.call import RequestOptions, Unrecorded
 from amends.tools.calling.caller import calling_as
@@ -40,6 +43,8 @@ from amends.tools.definition.tool import BoundCall, Tool
 from amends.tools.errors import OutcomeUnknown, OutsideWorkflow, Rejected
 from amends.tools.runner import RunningStep, current_step, mode
 
+logger = logging.getLogger(__name__)
+
 # A UUID, a long random word or a timestamp. Such a key differs when the program runs again.
 _GENERATED_KEY = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-|(?=[a-z]*[0-9])[a-z0-9]{16}|[0-9]{10}", re.IGNORECASE)
 
@@ -47,6 +52,9 @@ _UNDONE = "has since been undone"
 
 _turned_away: weakref.WeakKeyDictionary[ScopeRunner, dict[str, str]] = weakref.WeakKeyDictionary()
 """For each runner, the keys of the calls that were refused for the moment, by their digest."""
+_unanswered: weakref.WeakKeyDictionary[ScopeRunner, set[str]] = weakref.WeakKeyDictionary()
+"""For each runner, the digests of the calls that it sent with an unknown outcome."""
+_responses: weakref.WeakKeyDictionary[Scope, KeyedResponses] = weakref.WeakKeyDictionary()
 
 
 class RequestRefused(NotDone):
@@ -55,7 +63,7 @@ class RequestRefused(NotDone):
     __module__ = "amends.integrations"  # the ledger records exception types by this path
 
 
-class RequestInconclusive(Exception):  # noqa: N818 - the name is recorded in the ledger
+class RequestInconclusive(Inconclusive):
     """Recorded for a request that may have taken effect."""
 
     __module__ = "amends.integrations"
@@ -73,6 +81,9 @@ class Outcome:
         is_transient: The call was refused for the moment, so the caller is expected to retry.
         origin: Which call made the effect of a success.
         is_replay: The success is the service's saved response to a request that may be another call's.
+        looks_successful: The outcome is unknown, but the caller got a response that it may take for a success.
+        may_repeat: The client's last try succeeded, and an earlier one may have had an effect of its own. If the
+            verdict is UNKNOWN, the contract's probe decides.
     """
 
     verdict: Verdict
@@ -81,6 +92,8 @@ class Outcome:
     is_transient: bool = False
     origin: Origin = Origin.OWN
     is_replay: bool = False
+    looks_successful: bool = False
+    may_repeat: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +111,7 @@ class OutgoingCall:
         base_url: The service's URL. A pre-flight gate checks `authorization`, the request's header, against it.
         is_key_shared: The program chose `own_key` and the service replays keys, so another call may have used it.
         is_undone: Reads the object that an output describes, and returns whether it has been undone since.
+        finds_existing: Its response would show if the effect was already there, so it is not undone on a guess.
     """
 
     tool: Tool
@@ -112,6 +126,7 @@ class OutgoingCall:
     authorization: str = field(default="", repr=False)
     is_key_shared: bool = False
     is_undone: Callable[[Any], Any] | None = None
+    finds_existing: bool = False
 
 
 def is_exempt() -> bool:
@@ -170,7 +185,7 @@ def make_call(call: OutgoingCall) -> Any:
             except OutcomeUnknown as unknown:
                 if not attempt.can_ask_probe():
                     raise
-                await_probe(attempt.scope, unknown.step)
+                await_probe(attempt.scope, unknown.step, call.tool.contract.call.settle_ms)
                 recorded = runner.call(bound)
                 attempt.check_probed(recorded)
     except (RequestRefused, RequestInconclusive):
@@ -193,7 +208,7 @@ async def make_call_async(call: OutgoingCall) -> Any:
             except OutcomeUnknown as unknown:
                 if not attempt.can_ask_probe():
                     raise
-                await await_probe_async(attempt.scope, unknown.step)
+                await await_probe_async(attempt.scope, unknown.step, call.tool.contract.call.settle_ms)
                 recorded = await runner.call_async(bound)
                 await attempt.check_probed_async(recorded)
     except (RequestRefused, RequestInconclusive):
@@ -237,7 +252,10 @@ class _Attempt:
         is_chosen = call.own_key and not _GENERATED_KEY.search(call.own_key)
         refused_key = "" if self._runner is None else _turned_away.get(self._runner, {}).pop(self._digest, "")
         options = RequestOptions(
-            call_id=f"key-{self._digest}" if is_chosen else None, own_key=call.own_key or refused_key
+            call_id=f"key-{self._digest}" if is_chosen else None,
+            own_key=call.own_key or refused_key,
+            is_key_shared=call.is_key_shared,
+            finds_existing=call.finds_existing,
         )
         entry = ToolEntry(tool.name, tool, has_contract=True)
         return replace(
@@ -247,9 +265,13 @@ class _Attempt:
         )
 
     def can_ask_probe(self) -> bool:
-        """Return whether the call retries one that the service would not recognise, but that a probe can find."""
-        has_probe = self._call.tool.contract.probe is not None
-        return self._runner is not None and not self._is_sent and bool(self._call.own_key) and has_probe
+        """Return whether the call retries one that the service would not recognise, but that a probe can find.
+
+        It does if it has that call's key, or if the same tool call or block has already sent an equal request.
+        """
+        if self._runner is None or self._is_sent or self._call.tool.contract.probe is None:
+            return False
+        return bool(self._call.own_key) or self._digest in _unanswered.get(self._runner, ())
 
     def _invoke(self, key: str) -> Reported:
         try:
@@ -327,14 +349,44 @@ class _Attempt:
                 _turned_away.setdefault(self._runner, {})[self._digest] = key
             raise RequestRefused(outcome.reason)
         if outcome.verdict is Verdict.UNKNOWN:
-            raise RequestInconclusive(outcome.reason)
+            doubt = RequestInconclusive(outcome.reason, looks_successful=outcome.looks_successful)
+            if not outcome.may_repeat:
+                if self._runner is not None:
+                    _unanswered.setdefault(self._runner, set()).add(self._digest)
+                raise doubt
+            return Reported(outcome.output, {}, may_repeat=True, doubt=failure(doubt))
         if outcome.verdict is Verdict.ACCEPTED and (step := find_step()) is not None:
             step.accepted(outcome.reason)
-        return Reported(outcome.output, {}, origin=outcome.origin)
+        origin = outcome.origin if outcome.origin is not Origin.OWN else self._compare_with_same_key(outcome.output)
+        return Reported(outcome.output, {}, origin=origin, may_repeat=outcome.may_repeat and self._warn_of_repeat())
+
+    def _warn_of_repeat(self) -> bool:
+        """Warn if an earlier try of the client may have left an effect that the undo misses, and return whether so."""
+        contract = self._call.tool.contract
+        if contract.undo is not None:
+            is_natural = contract.undo.idempotency is Idempotency.NATURAL and not needs_outcome(contract)
+            if contract.captures or (is_natural and contract.undo.arguments):  # the undo reverts every try
+                return False
+        logger.warning(
+            "the client retried %s, which has no idempotency key. An earlier try may have had an effect that amends "
+            "cannot undo. Turn off the client's retries for this request.",
+            contract.tool_name,
+        )
+        return True
+
+    def _compare_with_same_key(self, output: Any) -> Origin:
+        """Return who made the effect, for a service that may replay the caller's key without saying so."""
+        call = self._call
+        if self._runner is None or not call.own_key or call.is_key_shared or call.tool.contract.undo is None:
+            return Origin.OWN
+        step = find_step()
+        responses = _responses.setdefault(self.scope, KeyedResponses())
+        return responses.note(call.own_key, "" if step is None else step.step_id, call.arguments, output)
 
     def finish(self, recorded: Any) -> Any:
         """Return or raise what the caller gets. `recorded` is the runner's result."""
         if not self._is_sent:
+            self._compare_with_same_key(recorded)
             return self._call.replay(recorded)
         if self._error is not None:
             raise self._error

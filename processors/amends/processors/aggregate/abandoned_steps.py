@@ -11,6 +11,7 @@ it costs an operator's attention: two calls that merely name the same trip or cu
 from __future__ import annotations
 
 from amends.processors.aggregate.repeated_calls import undo_target_key
+from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, DataFlow, Step, truncate_text
@@ -18,6 +19,7 @@ from amends.processors.model.step_notes import LEFT_IN_PLACE, UNDONE_ALONE, find
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.steps.call_attempts import with_incident, without_incident
 from amends.schemas.contract import COMPARE, Contract, Effect
+from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, ids_in
@@ -42,9 +44,14 @@ def review(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     if not has_note(step, LEFT_IN_PLACE) or workflow.is_marked_step(step):
         return step
     status = call_status(step)
-    if status is ABSENT:
-        return without_incident(step, ABANDONED_CALL, at_ms, _NO_EFFECT)
+    if status is ABSENT or (status is PRESENT and step.origin is Origin.EXISTED):
+        return without_report(step, at_ms)
     return reported(step, offset, at_ms) if status is PRESENT else step
+
+
+def without_report(step: Step, at_ms: int) -> Step:
+    """Close the incident of a step that proved to have had no effect."""
+    return without_incident(step, ABANDONED_CALL, at_ms, _NO_EFFECT)
 
 
 def reported(step: Step, offset: int, at_ms: int) -> Step:
@@ -53,7 +60,8 @@ def reported(step: Step, offset: int, at_ms: int) -> Step:
         return step
     effect = "took effect" if call_status(step) is PRESENT else "may have taken effect"
     reason = f"the agent got no result from {step.tool_name} and went on without it, but the call {effect}"
-    reason += f". It was not undone, because {find_note(step, LEFT_IN_PLACE)}"
+    why = "the program caught its error and may rely on it" if step.handled else find_note(step, LEFT_IN_PLACE)
+    reason += f". It was not undone, because {why}"
     return with_incident(step, ABANDONED_CALL, truncate_text(reason), offset, at_ms)
 
 
@@ -66,6 +74,10 @@ def why_left_in_place(workflow: Workflow, step: Step, at_ms: int) -> str:
         return "it has no undo"
     if undo_window.is_closed(step, contract, at_ms):
         return "its undo window has closed"
+    if step.origin is Origin.UNCLEAR:
+        return "another caller may have made its effect"
+    if contract.undo.deletes_data and (destroyer := find_destroyer(workflow, step)):
+        return f"its undo may delete the last copy of what {destroyer} destroyed"
     target = _undo_target(step)
     for other in workflow.steps:
         if other.number == step.number or call_status(other) is ABSENT or workflow.is_marked_step(other):

@@ -55,6 +55,7 @@ from amends.processors.model.step_queries import (
 from amends.processors.model.undo_window import Timetable, closes_at_ms, next_at_ms
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Around, Contract, Effect, Idempotency
+from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 
 _SETS = (
     "live",
@@ -170,10 +171,12 @@ class Workflow(Struct):
         """Whether a step must be reconciled although it is not marked for compensation.
 
         That is so if success was reported, if the agent has asked, or if the agent that is to finish the workflow
-        cannot safely send the call again.
+        cannot safely send the call again. A handled request is reconciled after the success too, until it is reported.
         """
         if step.incidents and self.is_probed_for_agent(step):
             return True
+        if step.handled and self.header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
+            return step.awaits_review and all(each.kind != ABANDONED_CALL for each in step.incidents)
         if not self.header.is_vacant:
             return self.header.phase is Phase.FINISHING
         contract = self.contract_of(step)

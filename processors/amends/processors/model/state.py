@@ -212,6 +212,18 @@ class Step(Record, array_like=True, gc=False):
     origin: Origin = Origin.OWN  # which call made its effect
     destroys: bool | None = None  # whether it destroys data; None if its contract does not say
     generated_id: str = ""  # a digest of the undo's target, if that is an id that the service generated
+    optional: bool = False  # it is a request whose contract is `optional`
+    handled: bool = False  # the reported success says that the program handled its error (`handled_requests`)
+    shared_key: bool = False  # another call may have used its idempotency key
+    finds_existing: bool = False  # only its response would show whether its effect was already there
+    may_repeat: bool = False  # its client retried, so an earlier try may have left a second effect
+    image_digest: str | None = None  # of its first before-image, or ""; None unless `retried_calls` may compare it
+    output_ids: tuple[tuple[str, str], ...] = ()  # (field, digest); kept only where `retried_calls` may compare them
+
+    @property
+    def awaits_review(self) -> bool:
+        """Whether an operator must hear of it if it took effect although the program handled its error."""
+        return self.handled and not self.optional
 
 
 class Savepoint(NamedTuple):
@@ -316,6 +328,7 @@ class Header(Record, array_like=True, gc=False):
     resumptions: tuple[tuple[str, int], ...] = ()  # (agent, when it last resumed the workflow), oldest first
     superseded_offset: int = NOWHERE  # the STARTED of the next run
     destroyed_by: str = ""  # as its parent last reported: a call outside it that destroyed data and is not undone
+    is_reviewing: bool = False  # it has succeeded, and the outcome of a handled request is still being found out
 
     @property
     def is_interrupted(self) -> bool:

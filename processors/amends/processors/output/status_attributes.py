@@ -25,6 +25,9 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         for step in workflow.steps_with_incidents():
             if name := _listed_under(workflow, step):
                 found[name] = f"{found.get(name, '')} {step.step_id}".lstrip()
+    if header.is_reviewing:
+        pending = (workflow.steps[number] for number in sorted(workflow.expected()))
+        found[Finding.PENDING.value] = " ".join(step.step_id for step in pending if workflow.needs_outcome(step))
     return found
 
 

@@ -274,7 +274,7 @@ class Partition:
     def _plan_commands(self, slot: Slot, workflow: Workflow, sent: SentRecords, now_ms: int) -> Plan | None:
         """Return the workflow's plan, with only the commands that the pauses and limits admit."""
         made, admission = None, self._admission
-        may_be_asked = workflow.with_incidents and workflow.probes.known  # see `is_probed_for_agent`
+        may_be_asked = workflow.probes.known and (workflow.with_incidents or workflow.header.is_reviewing)
         if workflow.outstanding or workflow.header.phase is _FINISHING or workflow.header.is_vacant or may_be_asked:
             made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands)
         admission.look(slot, workflow)

@@ -53,7 +53,7 @@ def closed_at_ms(workflow: Workflow) -> int | None:
         return None
     if header.phase is Phase.NONE:
         return max((t.closed_at_ms or 0 for t in header.incidents), default=0)
-    if header.phase not in CLOSED_PHASES or workflow.is_compensating:
+    if header.phase not in CLOSED_PHASES or workflow.is_compensating or header.is_reviewing:
         return None
     return header.closed_at_ms
 

@@ -162,7 +162,7 @@ def apply_evidence(step: Step, event: Resolution, offset: int, at_ms: int) -> St
                 outcome_offset=offset if holds_output else step.outcome_offset,
                 undo_arguments=arguments,
                 generated_id=event.generated_id if arguments is event.undo_arguments else step.generated_id,
-                origin=event.origin if step.origin is Origin.OWN else step.origin,
+                origin=_found_origin(step, event),
             )
         attempts = tuple(_seen(a, step.undo) if a.name in named else a for a in step.attempts)
         step = replace(step, present=True, attempts=attempts, flow=_with_makes(step.flow, event))
@@ -193,6 +193,20 @@ def unless_known_absent(before: Step, after: Step, event: Resolution, offset: in
         return after
     reason = f"{event.by} reports an effect for a call that was known not to have happened"
     return with_incident(after, "contradiction", reason, offset, at_ms)
+
+
+def _found_origin(step: Step, present: Resolution) -> Origin:
+    """Return the origin of an effect that evidence reports.
+
+    What a probe finds under a key that the program chose may be another caller's, unless the service has answered a
+    request of this step without marking it as a replay.
+    """
+    if step.origin is not Origin.OWN:
+        return step.origin
+    if present.origin is not Origin.OWN or not step.shared_key or present.writer is Party.PERSON:
+        return present.origin
+    was_answered = step.present or step.may_repeat or step.outcome_offset != NOWHERE
+    return Origin.OWN if was_answered else Origin.UNCLEAR
 
 
 def _is_known_better(step: Step, present: Resolution) -> bool:
@@ -275,11 +289,19 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
                 "call_digest": event.call_digest[:DIGEST_KEPT],
                 "destroys": event.destroys,
             }
+            if event.is_request or event.shared_key:
+                changes.update(
+                    optional=event.optional, shared_key=event.shared_key, finds_existing=event.finds_existing
+                )
+            if event.image_digest is not None:
+                changes["image_digest"] = event.image_digest[:DIGEST_KEPT]
             if not step.attempts:
                 changes["origin"] = event.origin
         elif event.writer is not _COMPENSATOR and _had_no_effect(step, event.attempt):  # it read a new before-image
             changes = {"destroys": event.destroys, "origin": event.origin}
-    elif succeeded or _is_accepted(event):
+    elif succeeded or _is_accepted(event) or event.may_repeat:
+        if event.may_repeat:
+            changes["may_repeat"] = True
         if succeeded:
             holds_output = output is not None or undo_arguments is not None
         else:

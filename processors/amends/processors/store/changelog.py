@@ -258,6 +258,7 @@ _read_step = _row_reader(
     undo=_row_reader(Undo, state=UndoState, started=_pairs, overruled=tuple),
     incidents=_rows(StoredIncident),
     flow=_flow,
+    output_ids=_pairs,
     approval=lambda row: Approval(ApprovalState(row[0]), *row[1:]),
     child=lambda row: Child(*row),
 )

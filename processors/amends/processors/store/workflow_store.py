@@ -172,11 +172,16 @@ class WorkflowStore:
 
 
 def may_unwind(header: Header) -> bool:
-    """Whether a successful workflow may still need undos, because a call from an ended epoch can land late."""
-    return header.phase is Phase.SUCCEEDED and bool(header.rollbacks)
+    """Whether a successful workflow may still need undos, because a call from an ended epoch can land late.
+
+    One whose handled requests are being probed must be watched too.
+    """
+    return header.phase is Phase.SUCCEEDED and (bool(header.rollbacks) or header.is_reviewing)
 
 
 def is_settled(workflow: Workflow) -> bool:
-    """Whether the workflow is closed or never began, and has no rollback in progress."""
+    """Whether the workflow is closed or never began, and has no rollback or probe in progress."""
     settled = workflow.header.phase in CLOSED_PHASES or workflow.header.phase is NOT_STARTED
-    return settled and not (may_unwind(workflow.header) and workflow.is_compensating)
+    return (
+        settled and not workflow.header.is_reviewing and not (may_unwind(workflow.header) and workflow.is_compensating)
+    )

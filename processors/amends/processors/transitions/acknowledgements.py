@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Step, StoredIncident, replace, truncate_text
+from amends.processors.model.state import CLOSED_UNDO, Step, StoredIncident, replace, truncate_text
 from amends.processors.model.step_queries import find_open_incident
 from amends.processors.steps.call_attempts import without_incident
 from amends.schemas.commands import Phase
@@ -71,7 +71,8 @@ def close_obsolete_incidents(workflow: Workflow, at_ms: int, why: str) -> None:
     if not workflow.with_incidents and not workflow.header.incidents:
         return
     for step in workflow.steps_with_incidents() if workflow.is_rolled_back else ():
-        closed = without_incident(step, "duplicate_effect", at_ms, why)
+        is_left_over = step.undo is not None and step.undo.state in CLOSED_UNDO  # its undo has missed the duplicate
+        closed = step if is_left_over else without_incident(step, "duplicate_effect", at_ms, why)
         workflow.put(without_incident(closed, ABANDONED_CALL, at_ms, why))
     for kind in _MOOT if workflow.header.phase is Phase.RUNNING else (*_MOOT, "unfinished"):
         if find_open_incident(workflow.header.incidents, kind) is not None:

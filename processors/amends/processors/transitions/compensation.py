@@ -165,6 +165,9 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         workflow.put(parent_side.advance_child(step, what, at_ms))
         return
     if what is ABSENT:
+        if step.may_repeat:
+            step = _report_client_retry(step, offset, at_ms)
+            workflow.put(step)
         if step.incidents or (undo is not None and undo.state in (UNDO_DUE, UNDO_DEAD)):
             workflow.put(_without_warning(_cancel_abandoned_undo(_cancel_due_undo(step), at_ms), at_ms))
         return
@@ -189,6 +192,18 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
     workflow.put(step)
     if workflow.coverage.is_used:
         covered_steps.let_settle_first(workflow, step)
+
+
+def _report_client_retry(step: Step, offset: int, at_ms: int) -> Step:
+    """Once a call's known effect is undone, report that its client's retry may have left another, unless probed."""
+    undo = step.undo
+    if undo is None or undo.state not in (UndoState.UNDONE, UndoState.NOTHING) or not undo.started or step.present:
+        return step
+    reason = (
+        f"the client retried {step.tool_name} without an idempotency key. The effect of its last try has been undone, "
+        "but an earlier try may have left another one"
+    )
+    return call_attempts.with_incident(replace(step, may_repeat=False), "duplicate_effect", reason, offset, at_ms)
 
 
 def _without_warning(step: Step, at_ms: int) -> Step:

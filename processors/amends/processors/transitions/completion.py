@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps
+from amends.processors.aggregate import abandoned_steps, handled_requests
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, TURNED_PHASES, AttemptState, CallStatus, Step, UndoState, replace
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps import call_attempts
 from amends.processors.transitions import acknowledgements, child_side, failure_policy
 from amends.schemas.commands import Phase
+from amends.schemas.facts import Origin
 from amends.schemas.keys import retried_step
 
 _FINISHING: Final = Phase.FINISHING
 _LOSS: Final = UndoState.LOSS
+_SUCCEEDED: Final = Phase.SUCCEEDED
 _TURNED: Final = Phase.TURNED
 
 DUPLICATE_EFFECT = "duplicate_effect"
@@ -24,6 +26,11 @@ def close(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Close the workflow if nothing is outstanding, or reopen it if something is. A RUNNING one never closes here."""
     if workflow.header.phase is _FINISHING:
         _finish(workflow, offset, at_ms)
+    elif workflow.header.phase is _SUCCEEDED and any(step.handled for step in workflow.steps):
+        _set_reviewing(workflow, handled_requests.review(workflow, offset, at_ms))
+        _report_duplicates(workflow, offset, at_ms)
+    elif workflow.header.is_reviewing:  # a rollback has taken over
+        _set_reviewing(workflow, False)
     if workflow.header.phase not in TURNED_PHASES:
         return
     phase = _closing_phase(workflow)
@@ -32,6 +39,11 @@ def close(workflow: Workflow, offset: int, at_ms: int) -> None:
         workflow.put_header(replace(workflow.header, phase=phase, closed_at_ms=closed_at_ms))
     if workflow.header.family is not None:
         child_side.answer(workflow)
+
+
+def _set_reviewing(workflow: Workflow, is_reviewing: bool) -> None:
+    if workflow.header.is_reviewing != is_reviewing:
+        workflow.put_header(replace(workflow.header, is_reviewing=is_reviewing))
 
 
 def _closing_phase(workflow: Workflow) -> Phase:
@@ -55,6 +67,7 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Evaluate a reported success, once no step is open or unknown and earlier rollbacks are complete."""
     header = workflow.header
     unsure = workflow.unsure if header.observe else workflow.expected()
+    unsure = {number for number in unsure if not workflow.steps[number].handled}
     if header.unread or (workflow.is_compensating and not header.observe):
         return
     if unsure and not all(abandoned_steps.is_given_up(workflow.steps[number]) for number in unsure):
@@ -67,12 +80,13 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     for number in sorted(unsure):
         step = call_attempts.without_incident(workflow.steps[number], "unknown", at_ms, "the call was abandoned")
         workflow.put(abandoned_steps.reported(step, offset, at_ms))
+    is_reviewing = handled_requests.review(workflow, offset, at_ms)
     for step in workflow.steps_with_incidents():
         if step.number not in workflow.marked:
             workflow.put(call_attempts.without_incident(step, "unknown", at_ms, "the outcome became known"))
     _report_duplicates(workflow, offset, at_ms)
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it succeeded")
-    workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms))
+    workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing))
 
 
 def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
@@ -87,7 +101,7 @@ def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
             continue
         first = workflow.find(first_id)
         earlier = took_effect.setdefault(first_id, first if first and _is_kept(first, workflow) else step)
-        if earlier is not step:
+        if earlier is not step and all(each.kind != DUPLICATE_EFFECT for each in step.incidents):
             reason = f"{step.tool_name} was retried after an unknown outcome, and both calls took effect"
             reason += f" (the earlier one is step {earlier.step_id})"
             workflow.put(call_attempts.with_incident(step, DUPLICATE_EFFECT, reason, offset, at_ms))
@@ -103,7 +117,8 @@ def _find_first_try(step: Step) -> str:
 
 def _is_kept(step: Step, workflow: Workflow) -> bool:
     is_abandoned = abandoned_steps.is_abandoned(step)  # it has an incident of its own
-    return step.number not in workflow.marked and call_status(step) is CallStatus.PRESENT and not is_abandoned
+    took_effect = call_status(step) is CallStatus.PRESENT and step.origin is not Origin.EXISTED
+    return step.number not in workflow.marked and took_effect and not is_abandoned
 
 
 def _is_denied(step: Step, workflow: Workflow) -> bool:
@@ -117,7 +132,7 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
     """
     if step.number in workflow.marked or call_status(step) is not ABSENT:
         return False
-    if abandoned_steps.is_abandoned(step):  # the success does not rely on it
+    if step.handled or abandoned_steps.is_abandoned(step):  # the success does not rely on it
         return False
     absent = {a.state for a in step.attempts if a.absent}
     is_late_refusal = absent == {AttemptState.FAILED}  # harmless if the agent tried again and saw that call fail

@@ -17,6 +17,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Final
 
+from amends.processors.aggregate import retried_calls
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state import (
@@ -66,6 +67,7 @@ from amends.schemas.rules.operator_actions import Action, action_of
 _STARTED: Final = StepStatus.STARTED
 _HEARTBEAT: Final = StepStatus.HEARTBEAT
 _FAILED: Final = StepStatus.FAILED
+_STEP_SUCCEEDED: Final = StepStatus.SUCCEEDED
 _SUCCEEDED: Final = Phase.SUCCEEDED
 _WORKFLOW_STARTED: Final = WorkflowStatus.STARTED
 _OF_AGENTS: Final = (StepEvent, WorkflowEvent)
@@ -239,11 +241,21 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     if status is _STARTED and FENCE in event.attributes:
         workflow.put_header(replace(workflow.header, fenced_offset=offset))
     failed = status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
+    may_be_retry = status is _STEP_SUCCEEDED and retried_calls.may_be_retry(workflow, event.attempt)
+    if may_be_retry:
+        after = retried_calls.with_output_ids(after, event.output_payload)
     put(workflow, after, offset, at_ms)
+    if may_be_retry:
+        _correct_first_tries(workflow, after, offset, at_ms)
     if failed:
         failure_policy.count_failed_call(workflow, after, event, offset, at_ms)
     elif event.error is not None and is_permanent_refusal(event):
         end_resending(workflow, after.number, event.error, offset, at_ms)
+
+
+def _correct_first_tries(workflow: Workflow, retry: Step, offset: int, at_ms: int) -> None:
+    for step in retried_calls.find_miscredited(workflow, retry):
+        put(workflow, step, offset, at_ms)
 
 
 def _after_success(before: Step, after: Step, offset: int, at_ms: int) -> Step:
@@ -296,6 +308,9 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         return
     if event.decision in (Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN, Decision.MARK_ABSENT):
         after = _unless_absent(call_attempts.apply_evidence(step, event, offset, at_ms), at_ms)
+        if event.decision is Decision.PRESENT and event.probe_number is not None:
+            after = retried_calls.with_output_ids(after, event.output_payload)
+            after = retried_calls.unless_made_by_retry(workflow, after)
         if event.error is not None and event.error.type == REQUEST_NOT_ALLOWED:
             after = with_note(after, PROBE_REFUSED, offset, at_ms, truncate_text(event.error.message))
         if step.number not in workflow.marked:  # a marked step is simply undone
@@ -311,6 +326,8 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
     else:
         after = operator_decisions.apply_undo_decision(step, event, workflow.contract_of(step), offset, at_ms)
     put(workflow, after, offset, at_ms)
+    if event.decision is Decision.PRESENT:
+        _correct_first_tries(workflow, after, offset, at_ms)
 
 
 def is_last_part(carry: Carry) -> bool:

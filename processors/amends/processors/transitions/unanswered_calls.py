@@ -20,9 +20,15 @@ def want_outcomes(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: 
 
 
 def abandon(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
-    """Take the steps that a report of success lists out of that success (see `aggregate.abandoned_steps`)."""
+    """Take the steps that a report of success lists out of that success.
+
+    See `aggregate.abandoned_steps` and `aggregate.handled_requests`.
+    """
     for step in workflow.steps_with_incidents():  # an earlier report, from which the workflow went on, no longer counts
         workflow.put(without_note(step, LEFT_IN_PLACE))
+    handled = set(event.handled)
+    for step in [each for each in workflow.steps if each.handled or (handled and each.step_id in handled)]:
+        workflow.put(replace(step, handled=step.step_id in handled and step.child is None))
     steps = _listed(workflow, event, ABANDONED)
     if not steps:
         return

@@ -162,6 +162,8 @@ def _reaches_caller(outcome: StepEvent) -> bool:
     """Return whether the caller gets a result with this outcome. A 202 response is one."""
     if LATE in outcome.attributes:
         return False
+    if outcome.may_repeat:
+        return True
     if outcome.status is SUCCEEDED or outcome.error is None:
         return outcome.status is SUCCEEDED
     has_output = outcome.output_payload is not None or outcome.payload_digest is not None

@@ -57,6 +57,7 @@ class Runtime:
             else ContractSources(read_overlay(overlay_file), str(overlay_file))
         )
         self.beside_older_agents = False
+        self.is_upgrading = False
         self.signed_approvals = False
         self._undo_connections: Mapping[str, object] | None = None  # set if the compensator runs in this process
         self._given = ledger

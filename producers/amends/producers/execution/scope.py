@@ -7,7 +7,7 @@ import inspect
 import logging
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from msgspec import Struct
@@ -30,7 +30,7 @@ from amends.producers.flows.lifecycle import (
     unanswered_heartbeat,
 )
 from amends.producers.model import error_messages
-from amends.producers.model.call_results import CallResults
+from amends.producers.model.call_results import CallResults, Tracking
 from amends.producers.model.effects import (
     Acknowledged,
     Admission,
@@ -57,6 +57,7 @@ from amends.producers.model.effects import (
     ListUnknown,
     LoadHistory,
     MatchSavepoint,
+    Pending,
     QueueEvent,
     Raised,
     ReadClock,
@@ -152,7 +153,7 @@ class Scope:
         self._ledger = process.ledger
         self._lock = threading.RLock()
         self._call_log = CallLog(opening.terms.workflow_id, opening.call_id_prefix)
-        self._results = CallResults() if opening.undo_abandoned and not opening.observe else None
+        self._results = CallResults(opening.tracking) if opening.undo_abandoned and not opening.observe else None
         self._outbox: Outbox | None = None  # created on first use: it is rarely needed, and forms a reference cycle
         self._open: dict[str, OpenAttempt] = {}
         self._sent_at_ms = 0
@@ -206,7 +207,28 @@ class Scope:
         """Keep the step of a call that is answered from the record, because the agent now relies on it."""
         if isinstance(admission, Recorded | Repeated):
             self.decide_on(admission.step_id, keep=True)
+        elif isinstance(admission, Pending) and self._results is not None:
+            with self._lock:
+                self._results.meet(admission.step_id)
         return admission
+
+    def _track_requests(self) -> None:
+        """Begin to track requests in a scope that tracks no other calls. Most scopes never make one."""
+        if self._results is None and not self.opening.observe:
+            self._results = CallResults(Tracking.REQUESTS)
+
+    def handle_errors(self, step_ids: Iterable[str] | None = None) -> None:
+        """Note that the errors of these requests, or else of all in this scope, are handled, and tell later scopes."""
+        with self._lock:
+            status = self.standing
+            handled = () if self._results is None else self._results.handle(step_ids)
+        if handled and status is not None:
+            self.queue(replace(heartbeat(self.terms, status, self.opening.instance, clock.wall_ms()), handled=handled))
+
+    def handled(self) -> tuple[str, ...]:
+        """Return the requests that a success does not depend on, because the program has handled their errors."""
+        with self._lock:
+            return () if self._results is None or self.standing is None else self._results.handled(self.standing)
 
     def decide_on(self, step_id: str, *, keep: bool) -> bool:
         """Keep or abandon a call, and queue an event that tells later scopes. Return False if the step is unknown."""
@@ -224,6 +246,8 @@ class Scope:
         if isinstance(effect, LoadHistory):
             status = self.standing
             history = effect.history if status is None else filter_by_run(effect.history, status.workflow_offset)
+            if any(isinstance(event, StepEvent) and event.is_request for _, event in history):
+                self._track_requests()
             if self._results is not None:
                 self._results.remember(history)
             return self._call_log.remember(history)
@@ -430,6 +454,8 @@ class Scope:
                 return replace(event, attributes={**event.attributes, BEHIND: str(self._acknowledged_to)})
             return event
         with self._lock:
+            if event.is_request:
+                self._track_requests()
             if self._results is not None:
                 self._results.note(event, here=True)
             if event.status is STARTED:

@@ -49,6 +49,7 @@ from amends.producers.flows.savepoints import (
 )
 from amends.producers.flows.verdict import FailFlow, ResolveFlow, fail_and_wait_flow, resolve_flow
 from amends.producers.model import error_messages
+from amends.producers.model.call_results import Tracking
 from amends.producers.model.outcome import failure, redacted
 from amends.schemas._record import Record, replace
 from amends.schemas.commands import Phase
@@ -131,6 +132,7 @@ class Session:
         self.live: _Live | None = None
         self.span: Span | None = None
         self.joining: Joining | None = None
+        self.tracking = Tracking.NEVER_HANDLED  # an adapter that sets `undo_abandoned` for its user changes this
         self._options = options
         self._begun = False
         self.pause_reason: str | None = None
@@ -212,6 +214,7 @@ class Session:
             policy=policy,
             mark=mark,
             undo_abandoned=options.undo_abandoned,
+            tracking=self.tracking,
             must_be_open=options.must_be_open,
         )
         if (joining := self.joining) is not None:
@@ -256,6 +259,7 @@ class Session:
             lease_ms=settings.lease_ms if options.lease is None else duration_ms(options.lease),
             call_max_ms=settings.call_max_ms,
             beside_older_agents=runtime.beside_older_agents,
+            is_upgrading=runtime.is_upgrading,
             standing_within_ms=settings.standing_within_ms,
             owed_within_ms=settings.owed_within_ms,
             confirm_within_ms=settings.confirm_within_ms if confirm_within is None else duration_ms(confirm_within),
@@ -423,7 +427,7 @@ class Session:
             reason = "left open" if self.pause_reason is None else f"paused: {self.pause_reason}"
             return leave_flow(scope.terms, self.leave_lease_ms, reason, self.pause_reason)
         if error is None:
-            ending = succeed_flow(scope.terms, undo_abandoned=self._options.undo_abandoned)
+            ending = succeed_flow(scope.terms, undo_abandoned=self._options.undo_abandoned, handled=scope.handled())
         else:
             ending = fail_flow(scope.terms, error, scope.secrets)
         return await_rollback_flow(scope.terms, ending) if scope.has_natural_undo() else ending

@@ -48,6 +48,7 @@ class ScopeConfig(Record):
     limits: Limits = field(default_factory=Limits)
     traceparent: str | None = None
     beside_older_agents: bool = False  # release 0.2.0 or an older one may resume the workflow (`RECORDS_OF`)
+    is_upgrading: bool = False  # records are written in an older release's format, which has no handled requests
     requested_by: str = ""  # the user on whose behalf the agent acts, who cannot approve its calls
     approval_within_ms: int = 60_000
     approve_irreversible: bool = False  # require approval for irreversible calls, whatever the tool declares
@@ -99,7 +100,7 @@ def build_started(
 ) -> StepEvent:
     """Build the STARTED event, which records the intent to make a call."""
     contract, uses = call.contract, ids_in(call.arguments)
-    is_request = call.own_key is not None and not config.beside_older_agents  # an older processor keeps no handled call
+    is_request = call.own_key is not None and not config.is_upgrading
     return StepEvent(
         config.workflow_id,
         admission.step_id,
@@ -127,6 +128,7 @@ def build_started(
         is_request=is_request,
         optional=is_request and call.is_optional,
         shared_key=call.is_key_shared,
+        finds_existing=call.finds_existing,
     )
 
 

@@ -27,6 +27,7 @@ from amends.producers.flows.child_workflows import (
 )
 from amends.producers.flows.intent import ScopeConfig, workflow_event
 from amends.producers.model import error_messages
+from amends.producers.model.call_results import Tracking
 from amends.producers.model.effects import (
     Acknowledged,
     AwaitEnd,
@@ -134,6 +135,7 @@ class Opening(Record):
     policy: bytes | None = None  # an encoded policy
     mark: str = ""  # unique to this scope, so that it recognises its STARTED even if the client wrote it twice
     undo_abandoned: bool = False
+    tracking: Tracking = Tracking.NEVER_HANDLED  # applies with `undo_abandoned`
     must_be_open: bool = False  # it only resumes, and never begins a run
     call_id_prefix: str = ""  # separates its counted calls from the equal calls of scopes that run beside it
     skips_history: bool = False  # it resumes without reading the history, and loads what it needs itself
@@ -204,8 +206,8 @@ def _require_open(workflow_id: str) -> Generator[Effect, Any, None]:
         raise error_messages.workflow_rolled_back(workflow_id, status, "it cannot be resumed.")
 
 
-def succeed_flow(config: ScopeConfig, *, undo_abandoned: bool = False) -> EndFlow:
-    """Report success and wait for the processor's decision.
+def succeed_flow(config: ScopeConfig, *, undo_abandoned: bool = False, handled: tuple[str, ...] = ()) -> EndFlow:
+    """Report success and wait for the processor's decision. `handled` lists the requests with a handled error.
 
     Returns `Succeeded`, `Turned` or `Unconfirmed`. The caller decides whether to raise.
     """
@@ -220,6 +222,8 @@ def succeed_flow(config: ScopeConfig, *, undo_abandoned: bool = False) -> EndFlo
         return Succeeded()  # resumed after it had finished; every call returned its recorded result
     now: Instant = yield ReadClock()
     claim = workflow_event(config, status, WorkflowStatus.SUCCEEDED, now.wall_ms, instance=config.instance)
+    if handled:
+        claim = replace(claim, handled=handled)
     if undo_abandoned and (abandoned := (yield ListAbandoned(status))):
         claim = replace(claim, attributes={ABANDONED: " ".join(abandoned)})
     events = [build_child_finished(config, status, now.wall_ms), claim] if status.parent_id else [claim]

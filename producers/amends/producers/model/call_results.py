@@ -1,12 +1,16 @@
 """Tracks which calls of a workflow gave their caller a result, so that the others can be abandoned.
 
 Only the agent knows this: a repeated call that is answered from the record leaves no step event in the ledger.
+
+An intercepted request is not abandoned if the program handled its error, which means that the block, tool or activity
+that made it returned normally. Whatever became of such a request, the success stands and nothing is undone.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from enum import Enum
 
 from amends.producers.model.effects import StatusView
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
@@ -53,6 +57,15 @@ class CallResult:
     took_effect: bool | None
 
 
+class Tracking(Enum):
+    """Which calls are tracked, and which errors of requests count as handled."""
+
+    REQUESTS = "requests"  # only requests, and all their errors are handled: an ordinary block
+    UNLESS_ABANDONED = "unless_abandoned"  # handled, unless the call is abandoned: a protected agent
+    IF_REPORTED = "if_reported"  # handled, if the code that made the call has reported that: an activity
+    NEVER_HANDLED = "never_handled"  # a block with `undo_abandoned=True`
+
+
 @dataclass(slots=True)
 class _Call:
     tool_name: str
@@ -67,6 +80,12 @@ class _Call:
     absent: set[str] = field(default_factory=set[str])
     is_present: bool = False
     is_kept: bool = False
+    is_request: bool = False
+    looks_successful: bool = False  # its caller got a response that it may rely on, although the outcome is unknown
+    is_handled: bool = False  # some scope has reported that it handled the request's error
+    is_abandoned: bool = False
+    is_met: bool = False  # this scope has sent the request, or was told that it is pending
+    is_dismissed: bool = False  # this scope has since handled its error, so it does not wait for the outcome
 
     @property
     def is_answered(self) -> bool:
@@ -75,6 +94,15 @@ class _Call:
     @property
     def is_awaited(self) -> bool:
         return bool(self.awaited - self.unheard)
+
+    @property
+    def was_refused(self) -> bool:
+        """Whether the agent saw every attempt fail without effect."""
+        return not (self.is_present or self.unheard or any(s not in _WITHOUT_EFFECT for s in self.attempts.values()))
+
+    @property
+    def is_unanswered(self) -> bool:
+        return not self.is_answered and not self.is_awaited and not self.was_refused
 
     @property
     def took_effect(self) -> bool | None:
@@ -86,7 +114,8 @@ class _Call:
 class CallResults:
     """The results of one workflow's calls. Not thread-safe: the caller holds the scope's lock."""
 
-    def __init__(self) -> None:
+    def __init__(self, tracking: Tracking = Tracking.NEVER_HANDLED) -> None:
+        self._tracking = tracking
         self._calls: dict[str, _Call] = {}
 
     def note(self, event: StepEvent, *, here: bool) -> None:
@@ -94,11 +123,15 @@ class CallResults:
         call, attempt = self._calls.get(event.step_id), event.attempt
         if event.status is StepStatus.STARTED:
             if call is None:
+                if self._tracking is Tracking.REQUESTS and not event.is_request:
+                    return
                 call = _Call(event.tool_name, event.call_id, event.call_digest, event.side_effect_classification)
+                call.is_request = event.is_request
                 self._calls[event.step_id] = call
             call.attempts.setdefault(attempt, event.status)
             if here:
                 call.awaited.add(attempt)
+                self.meet(event.step_id)
         elif call is not None and event.status not in (StepStatus.HEARTBEAT, StepStatus.REQUESTED):
             call.awaited.discard(attempt)
             call.is_present |= event.status is StepStatus.SUCCEEDED
@@ -108,6 +141,15 @@ class CallResults:
                 call.unheard.add(attempt)
             elif event.writer is Party.AGENT and _is_result(event):
                 call.answers.add(attempt)
+            elif event.writer is Party.AGENT:
+                call.looks_successful = event.looks_successful
+            if self._tracking is Tracking.REQUESTS and (call.is_answered or call.was_refused):
+                del self._calls[event.step_id]  # to limit memory in long runs
+
+    def meet(self, step_id: str) -> None:
+        """Note that this scope makes a call, or is told that an earlier attempt of it is pending."""
+        if (call := self._calls.get(step_id)) is not None:
+            call.is_met, call.is_dismissed = True, False
 
     def placed(self, event: StepEvent, offset: int) -> None:
         """Record the offset of an attempt's STARTED."""
@@ -130,6 +172,9 @@ class CallResults:
                     self.keep(step_id)
                 for step_id in steps_in(event.attributes, ABANDONED):
                     self.abandon(step_id)
+                for step_id in event.handled:
+                    if (call := self._calls.get(step_id)) is not None:
+                        call.is_handled = True
 
     def knows(self, step_id: str) -> bool:
         return step_id in self._calls
@@ -145,28 +190,51 @@ class CallResults:
     def abandon(self, step_id: str) -> bool:
         """Disregard the results of a call's attempts so far, and return whether that changes anything."""
         call = self._calls.get(step_id)
-        if call is None or not (call.is_kept or call.attempts.keys() - call.unheard):
+        if call is None:
             return False
-        call.is_kept = False
+        if not (call.is_kept or call.attempts.keys() - call.unheard or (call.is_request and not call.is_abandoned)):
+            return False
+        call.is_kept, call.is_abandoned = False, True
         call.unheard.update(call.attempts)
         return True
 
+    def handle(self, step_ids: Iterable[str] | None = None) -> tuple[str, ...]:
+        """Note that the errors of these requests are handled, and return those that are known.
+
+        The default is every request from which this scope got no result.
+        """
+        if step_ids is None:
+            step_ids = [step_id for step_id, call in self._calls.items() if call.is_met and call.is_unanswered]
+        calls = {each: call for each in step_ids if (call := self._calls.get(each)) is not None and call.is_request}
+        for call in calls.values():
+            call.is_handled, call.is_dismissed = True, not call.looks_successful
+        return tuple(calls)
+
     def abandoned(self, status: StatusView) -> list[str]:
-        """Return the steps that gave no caller a result, except those that the agent saw fail without effect."""
-        return [
+        """Return the steps that gave no caller a result, except refused calls and requests with a handled error."""
+        return [step_id for step_id, call in self._current(status) if call.is_unanswered and not self._is_spared(call)]
+
+    def handled(self, status: StatusView) -> tuple[str, ...]:
+        """Return the requests that may have taken effect, and from whose error the program went on."""
+        return tuple(
             step_id
             for step_id, call in self._current(status)
-            if not call.is_answered
-            and not call.is_awaited
-            and (call.is_present or call.unheard or any(s not in _WITHOUT_EFFECT for s in call.attempts.values()))
-        ]
+            if call.is_unanswered and self._is_spared(call) and not call.looks_successful
+        )
+
+    def _is_spared(self, call: _Call) -> bool:
+        if not call.is_request or self._tracking is Tracking.NEVER_HANDLED:
+            return False
+        if self._tracking is Tracking.REQUESTS:
+            return True
+        return not call.is_abandoned and (call.is_handled or self._tracking is Tracking.UNLESS_ABANDONED)
 
     def unknown(self, status: StatusView) -> dict[str, int]:
         """Return the steps whose outcome is unknown and that no caller waits for, each with its first offset."""
         return {
             step_id: min((place.offset for place in call.places.values()), default=status.workflow_offset)
             for step_id, call in self._current(status)
-            if call.took_effect is None and not call.is_awaited
+            if call.took_effect is None and not call.is_awaited and not call.is_dismissed
         }
 
     def results(self, status: StatusView, asked: Iterable[str] = ()) -> tuple[CallResult, ...]:
@@ -200,4 +268,6 @@ def _is_result(event: StepEvent) -> bool:
     """Whether the caller received a value that it relies on. The value may only promise the effect."""
     if event.status is not StepStatus.UNKNOWN or event.error is None:
         return event.status is StepStatus.SUCCEEDED
+    if event.may_repeat:
+        return True
     return event.error.type == NOT_AWAITED or (event.error.type == ACCEPTED and event.output_payload is not None)

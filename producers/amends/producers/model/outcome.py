@@ -16,6 +16,7 @@ from amends.producers.model.effects import Result, Returned
 from amends.schemas._record import Record, replace
 from amends.schemas.contract import Contract
 from amends.schemas.facts import ACCEPTED, NOT_AWAITED, UNDO_UNRESOLVED, Failure, Origin, StepEvent, StepStatus
+from amends.schemas.keys import digest
 from amends.schemas.payload.codec import RESULT_BYTES_MAX, Bounded, decode_payload, encode_bounded, encode_payload
 from amends.schemas.payload.encrypted import encrypted_among
 from amends.schemas.rules.data_flow import RULES, ids_made
@@ -140,6 +141,7 @@ class Call(SelectiveRecord):
     has_run: bool = False
     own_key: str | None = None  # see `RequestOptions`; None for other calls
     is_key_shared: bool = False
+    finds_existing: bool = False
     is_optional: bool = False
 
     _NOT_SHOWN = ("secrets", "to_encrypt", "given", "searchable")
@@ -264,6 +266,8 @@ def _follow_up(
 def with_conditions(started: StepEvent, call: Call) -> StepEvent:
     """Return a STARTED event with what the contract's conditions say about the input and the before-image."""
     contract = call.contract
+    if contract.probe is not None:  # the processor compares it with that of a retry
+        started = replace(started, image_digest="" if started.captured is None else digest(started.captured)[:16])
     if not contract.destroys_data and not contract.existed_when:
         return started
     captured = None if started.captured is None else decode_payload(started.captured)

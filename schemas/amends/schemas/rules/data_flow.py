@@ -51,6 +51,9 @@ UNKNOWN_ID = "*"
 VALUE = "="
 """The prefix of a digest of a named argument (see `values_in`). Such digests do not affect the undo order."""
 
+OWN_ID_NAMES = frozenset({"id", "uuid", "pk", "number", "sid", "arn", "ts"})
+"""The fields that hold an object's own id, rather than that of a related one."""
+
 _DIGITS, _CALL_DIGITS = 12, 16
 _TEXT_MAX = 200
 _NUMBER_MIN, _NUMBER_END = 100_000, 10**40
@@ -90,6 +93,14 @@ def is_id(text: str) -> bool:
 def is_id_name(name: str) -> bool:
     """Return whether the name of a parameter or field, or a dotted path, says that its value is an id."""
     return _ID_NAME.search(name) is not None
+
+
+def id_fields(output: object) -> dict[str, str | int]:
+    """Return the ids by which a decoded output names objects: its top-level id fields, or itself if it is one value."""
+    fields = output if isinstance(output, dict) else {"id": output} if is_id(str(output)) else {}
+    named = ((name, value) for name, value in fields.items() if isinstance(name, str) and is_id_name(name))
+    found = [(name[:_TEXT_MAX], value) for name, value in named if type(value) in (str, int) and value != ""]
+    return dict(found[:IDS_MAX])
 
 
 def id_digest(text: str) -> str:

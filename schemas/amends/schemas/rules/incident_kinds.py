@@ -247,8 +247,8 @@ _KINDS = {
     ),
     "abandoned_call": IncidentKind(
         title="A workflow succeeded without a call's result",
-        happened="The agent got no result from a call and went on. The call has no undo, or a later call depends on "
-        "it.",
+        happened="The agent got no result from a call and went on. The call has no undo, a later call depends on it, "
+        "or it is a request whose error the program caught.",
         at_stake="The call took effect or may have, and the agent does not know.",
         check="Look the call up at the service.",
         press="Revert the effect yourself and press `mark-undone`, or press `accept-loss` to leave it in place. "
@@ -259,11 +259,12 @@ _KINDS = {
     "duplicate_effect": IncidentKind(
         title="A call took effect twice",
         happened="A call was repeated after an unknown outcome, without a shared idempotency key, and both went "
-        "through.",
+        "through. Or a client retried a request by itself, and the rollback could undo only its last try.",
         at_stake="Something was done twice, such as a charge.",
         check="Find both effects at the service.",
         press="Revert one of the two calls yourself and press `mark-undone`, or keep both with `accept-loss`. Rolling "
-        "the workflow back undoes both, so do not do that after you have reverted one.",
+        "the workflow back undoes both, so do not do that after you have reverted one. After a client's retry, revert "
+        "only an effect that you still find.",
         decisions=_BY_HAND,
         is_notice=True,
     ),

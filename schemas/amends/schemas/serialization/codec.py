@@ -51,7 +51,7 @@ ON_TOPICS: tuple[type[Record], ...] = tuple(record for record in RECORDS if reco
 """The records that are topic values. A contract is only a field of other records and never has registry framing."""
 
 FINGERPRINTS: Mapping[type[Record], str] = {
-    StepEvent: "56bacb6c8dae3ff3",
+    StepEvent: "17acd897a5ae7c70",
     WorkflowEvent: "17cffde1bc7ee0c9",
     UndoEvent: "e684203d11d1e87b",
     Resolution: "89611c01f7284c91",

@@ -23,6 +23,7 @@ class RequestOptions(CallOptions):
 
     own_key: str = ""  # The caller's idempotency key, if it has one.
     is_key_shared: bool = False  # The program chose that key, and the service replays keys.
+    finds_existing: bool = False  # The contract says which responses mean that the effect was already there.
 
 
 NO_OPTIONS = CallOptions()

@@ -89,4 +89,5 @@ def _may_be_anothers(step: Step, contract: Contract | None) -> bool:
     """Whether the effect's origin is unclear, or only the lost response would have shown that it existed before."""
     if step.origin is Origin.UNCLEAR:
         return True
-    return contract is not None and "output" in contract.existed_when and call_status(step) is not PRESENT
+    would_show = step.shared_key or step.finds_existing or (contract is not None and "output" in contract.existed_when)
+    return would_show and not step.may_repeat and call_status(step) is not PRESENT

@@ -1,0 +1,46 @@
+"""Follow up the requests whose errors a successful workflow has handled.
+
+The success does not wait for such a request, and stands whatever became of it. The request is probed afterwards. If it
+took effect, or if that cannot be found out, it is kept and gets an `abandoned_call` incident, which blocks nothing. A
+request whose contract is `optional` is neither probed nor reported. A rollback treats these requests like any other.
+"""
+
+from __future__ import annotations
+
+from amends.processors.aggregate import abandoned_steps
+from amends.processors.aggregate.retried_calls import later_equal_calls
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import ABSENT, PRESENT, Step
+from amends.processors.model.step_queries import call_status, find_open_incident
+from amends.processors.steps.call_attempts import without_incident
+from amends.schemas.facts import Origin
+from amends.schemas.keys import retried_step
+from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
+
+
+def review(workflow: Workflow, offset: int, at_ms: int) -> bool:
+    """Open or close the incidents of a successful workflow's handled requests. Return whether one is still pending."""
+    is_pending = False
+    for step in [each for each in workflow.steps if each.awaits_review and each.number not in workflow.marked]:
+        status = call_status(step)
+        if status is ABSENT or (status is PRESENT and step.origin is Origin.EXISTED):
+            step = abandoned_steps.without_report(step, at_ms)
+        elif status is PRESENT:
+            step = step if _is_answered_for(workflow, step) else abandoned_steps.reported(step, offset, at_ms)
+        elif find_open_incident(step.incidents, "unknown") is not None:
+            step = without_incident(step, "unknown", at_ms, "the program handled the call's error")
+            step = abandoned_steps.reported(step, offset, at_ms)
+        else:
+            is_pending = is_pending or all(each.kind != ABANDONED_CALL for each in step.incidents)
+        workflow.put(step)
+    return is_pending
+
+
+def _is_answered_for(workflow: Workflow, step: Step) -> bool:
+    """Whether a retry gave the program this effect after all, or has a `duplicate_effect` incident that names it."""
+    tries = {step.step_id, *(retried_step(attempt.name) for attempt in step.attempts)} - {""}
+    return any(
+        other.origin is Origin.EXISTED or any(retried_step(attempt.name) in tries for attempt in other.attempts)
+        for other in later_equal_calls(workflow, step)
+        if other.number not in workflow.marked
+    )

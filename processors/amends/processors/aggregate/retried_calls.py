@@ -1,0 +1,94 @@
+"""Keep a probe from crediting one effect to two calls.
+
+A call whose request never arrived is often followed by an equal call that works. If the two are separate steps, the
+probe of the first finds the effect of the second. The first call had no effect if:
+
+- both read the same before-image, so that nothing had been written when the second began;
+- the probe found the object that the second call returned; or
+- their undos are naturally idempotent and have the same arguments, so that there is one thing to undo.
+
+In any other case the probe's answer stands.
+"""
+
+from __future__ import annotations
+
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import ATTEMPT_SUCCEEDED, ATTEMPT_UNKNOWN, PRESENT, Step, replace
+from amends.processors.model.step_queries import call_status
+from amends.schemas.contract import Contract, Idempotency
+from amends.schemas.facts import Origin
+from amends.schemas.keys import retried_step
+from amends.schemas.payload.codec import UnreadablePayload, decode_payload
+from amends.schemas.rules.data_flow import OWN_ID_NAMES, id_digest, id_fields
+
+
+def may_be_retry(workflow: Workflow, attempt: str) -> bool:
+    """Whether the probe of another step may find the effect of an attempt that has just succeeded."""
+    return bool(workflow.probes.known or retried_step(attempt))
+
+
+def with_output_ids(step: Step, output: bytes | None) -> Step:
+    """Return the step with digests of the ids by which an output names its object."""
+    if step.image_digest is None:
+        return step
+    try:
+        fields = id_fields(None if output is None else decode_payload(output))
+    except UnreadablePayload:
+        return step
+    return replace(step, output_ids=tuple((name, id_digest(str(value))) for name, value in fields.items()))
+
+
+def unless_made_by_retry(workflow: Workflow, step: Step) -> Step:
+    """Return a step as one without effect, if its probe has only found the effect of a later equal call."""
+    contract = workflow.contract_of(step)
+    if contract is None or not _is_only_probed(step):
+        return step
+    retries = (other for other in later_equal_calls(workflow, step) if other.first_at_ms <= step.probed_at_ms)
+    if not any(other.origin is not Origin.EXISTED and _is_one_effect(step, other, contract) for other in retries):
+        return step
+    attempts = tuple(replace(a, absent=True) if a.state is ATTEMPT_UNKNOWN else a for a in step.attempts)
+    return replace(step, present=False, attempts=attempts, origin=Origin.OWN, generated_id="", output_ids=())
+
+
+def find_miscredited(workflow: Workflow, retry: Step) -> list[Step]:
+    """Return, corrected, the earlier steps whose probes found the effect of `retry` before that was known."""
+    earlier = (step for step in workflow.steps if step.present and step.call_digest == retry.call_digest)
+    return [corrected for step in earlier if (corrected := unless_made_by_retry(workflow, step)) is not step]
+
+
+def later_equal_calls(workflow: Workflow, step: Step) -> list[Step]:
+    """Return the later calls with the same tool and arguments that took effect."""
+    equal = (other for other in workflow.steps if step.call_digest and other.call_digest == step.call_digest)
+    return [other for other in equal if other.first_offset > step.first_offset and call_status(other) is PRESENT]
+
+
+def _is_only_probed(step: Step) -> bool:
+    """Whether only a probe says that the step took effect, and no undo has acted on that yet."""
+    if not step.present or not step.probes or step.may_repeat or step.image_digest is None:
+        return False
+    if step.undo is not None and step.undo.started:
+        return False
+    return all(attempt.state is not ATTEMPT_SUCCEEDED for attempt in step.attempts)
+
+
+def _is_one_effect(step: Step, retry: Step, contract: Contract) -> bool:
+    if contract.captures:
+        return step.image_digest == retry.image_digest != ""
+    theirs = dict(retry.output_ids)
+    shared = {name: value for name, value in step.output_ids if name in theirs}
+    arguments = {step.undo_arguments, retry.undo_arguments}
+    if len(arguments - {None}) > 1 or any(theirs[name] != value for name, value in shared.items()):
+        return False
+    if step.generated_id and retry.generated_id:
+        return step.generated_id == retry.generated_id
+    undo = contract.undo
+    is_natural = undo is not None and undo.idempotency is Idempotency.NATURAL
+    if is_natural and undo is not None and undo.arguments and None not in arguments:
+        return True
+    if not shared or not (len(shared) == len(theirs) or shared.keys() & OWN_ID_NAMES):
+        return False
+    if undo is None or is_natural:
+        return True
+    # Two credits to one account both return its id, and each must be reversed.
+    flow = step.flow
+    return flow is not None and any(value in (flow.makes or ()) and value not in flow.uses for value in shared.values())
