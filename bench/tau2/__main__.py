@@ -37,7 +37,7 @@ def main(arguments: list[str]) -> int:
     embedded = not (options.apache or options.kafka)
     try:
         with servers(kafka=options.kafka, redis=options.redis, embedded=embedded) as found:
-            result = prove(cases, found, options.lease, options.killed)
+            result = prove(cases, found, options.lease, options.killed, options.dry_run, options.second_writer)
     except (Broken, ServerUnavailable) as error:
         print(f"The evaluation could not be run: {error}", file=sys.stderr)
         return 2
@@ -48,31 +48,41 @@ def main(arguments: list[str]) -> int:
     return 0 if settled == result["cases"] and result["shared_untouched"] and not result["overwritten"] else 1
 
 
-def prove(cases: list[Case], found: Servers, lease: str, killed: str) -> dict[str, Any]:
+def prove(
+    cases: list[Case], found: Servers, lease: str, killed: str, dry_run: bool = True, second_writer: bool = False
+) -> dict[str, Any]:
     """Run all cases concurrently and return the results. Raises Broken.
 
     Args:
         killed: When each agent is killed: after its last call has returned (`behind`), or during that call, `before` or
-            `after` its effect. With `after`, amends cannot know who wrote the current value, so the case must be left
-            untouched and wait for an operator.
+            `after` its effect.
+        dry_run: The contracts predict each write with a dry run. Without it, amends cannot know who wrote the value
+            that an interrupted call left, so the case must be left untouched and wait for an operator.
+        second_writer: Just before the kill, another writer changes a record of each case's last write. That change
+            must be kept.
     """
     begun = time.monotonic()
-    with running(found) as pipeline:
+    with running(found, dry_run=dry_run) as pipeline:
         os.environ[ADDRESS] = str(pipeline.port)
         agents = pipeline.run(cases, lease, killed)
         written = asyncio.run(_differing(cases))
+        if second_writer:
+            asyncio.run(_interfere(cases))
         for part in agents:
             part.kill()
         dead = time.monotonic()
         print(f"{len(cases)} agents killed after {dead - begun:.0f} s; waiting for their leases", file=sys.stderr)
-        seen = pipeline.follow({case.name for case in cases}, DEADLINE_S, asked_is_an_end=killed == "after")
+        may_ask = killed == "after" or second_writer
+        seen = pipeline.follow({case.name for case in cases}, DEADLINE_S, asked_is_an_end=may_ask)
         undone = time.monotonic()
         left, lost = asyncio.run(_differing(cases)), asyncio.run(_lost(cases))
         untouched = asyncio.run(ask("", "untouched"))
     inverses = {case.name for case in cases if equal_with_inverses_alone(case)}
     return {
         **_counts(cases, seen, written, left, inverses, seen.asked()),
-        "overwritten": sorted(name for name in seen.asked() if lost[name]),
+        "overwritten": sorted(name for name in (lost if second_writer else seen.asked()) if lost[name]),
+        "dry_run": dry_run,
+        "second_writer": second_writer,
         "killed": killed,
         "lease": lease,
         "shared_untouched": all(untouched.values()),
@@ -88,8 +98,13 @@ async def _differing(cases: list[Case]) -> dict[str, list[str]]:
     return {name: records for name, records in answers if records}
 
 
+async def _interfere(cases: list[Case]) -> None:
+    for case in cases:
+        await ask(case.name, "interfere", arguments=case.calls[-1].arguments)
+
+
 async def _lost(cases: list[Case]) -> dict[str, Any]:
-    """Return, for each case, the records that the interrupted call wrote and that have been overwritten since."""
+    """Return, for each case, the overwritten records of the interrupted call or the second writer."""
     return {case.name: await ask(case.name, "lost") for case in cases}
 
 
@@ -140,6 +155,8 @@ def _options(arguments: list[str]) -> argparse.Namespace:
         help="when to kill each agent: once its last call has returned (behind, the default), "
         "or during that call, before or after its effect",
     )
+    parser.add_argument("--no-dry-run", dest="dry_run", action="store_false", help="do not predict the written values")
+    parser.add_argument("--second-writer", action="store_true", help="let another writer change a record in each case")
     parser.add_argument("--json", help="a file to write all figures to")
     return parser.parse_args(arguments)
 

@@ -20,6 +20,8 @@ from bench.tau2.stores import Store, shared_database
 
 ADDRESS = "PROOF_DATABASES"
 """The environment variable that holds the local port of this process."""
+NO_DRY_RUN = "PROOF_NO_DRY_RUN"
+"""The environment variable that keeps the contracts from using the dry run."""
 LINE_BYTES_MAX = 1 << 22
 
 
@@ -37,7 +39,7 @@ class Databases:
     def __init__(self) -> None:
         self._stores: dict[str, Store] = {}
         self._silent: dict[str, str] = {}  # case -> whether its next call hangs before or after its effect
-        self._effects: dict[str, dict[str, Any]] = {}  # case -> the records that its hanging call wrote
+        self._effects: dict[str, dict[str, Any]] = {}  # case -> the records that its hanging call or another wrote
         self._hashes = {domain: shared_database(domain).get_hash() for domain in KITS}
 
     def answer(self, asked: Mapping[str, Any]) -> Any:
@@ -56,6 +58,10 @@ class Databases:
                 return asked["case"] in self._effects
             case "lost":
                 return [name for name, now in self._effects.get(asked["case"], {}).items() if store.read(name) != now]
+            case "dry_run":
+                return store.dry_run(asked["tool"], asked["arguments"])
+            case "interfere":
+                return self._interfere(store, asked)
             case "image":
                 return store.image(asked["arguments"])
             case "restore":
@@ -64,6 +70,13 @@ class Databases:
                 return store.differs()
             case other:
                 raise AssertionError(other)
+
+    def _interfere(self, store: Store, asked: Mapping[str, Any]) -> None:
+        """Act as another writer: change the email address of the user whom a write concerns."""
+        for name, user in store.image(asked["arguments"]).items():
+            if name.startswith("users/") and user is not None:
+                store.restore({name: {**user, "email": "changed.by.another.writer@example.com"}})
+                self._effects.setdefault(asked["case"], {})[name] = store.read(name)
 
     def _call(self, store: Store, asked: Mapping[str, Any]) -> Any:
         when = self._silent.pop(asked["case"], None)

@@ -24,7 +24,7 @@ from amends.local.supervision.components import ManagedProcess, ManagedProcesses
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.facts import StepEvent, StepStatus, UndoEvent, UndoStatus
 from amends.schemas.serialization.codec import UnreadableRecord, decode
-from bench.tau2.databases import ADDRESS
+from bench.tau2.databases import ADDRESS, NO_DRY_RUN
 from bench.tau2.domains import LANES, Case
 
 READY_MS = 60_000
@@ -139,7 +139,7 @@ class Pipeline:
 
 
 @contextlib.contextmanager
-def running(servers: Servers) -> Iterator[Pipeline]:
+def running(servers: Servers, *, dry_run: bool = True) -> Iterator[Pipeline]:
     """Run all components for the duration of the block. Raises Broken."""
     settings = KafkaSettings(
         bootstrap_servers=servers.kafka.bootstrap_servers,
@@ -156,6 +156,7 @@ def running(servers: Servers) -> Iterator[Pipeline]:
         {**given, "AMENDS_COMPENSATOR__REGISTRY_PREFIX": settings.topic_prefix}, folder, where=Path.cwd()
     )
     try:
+        parts.environment[NO_DRY_RUN] = "" if dry_run else "1"
         parts.environment[ADDRESS] = str(port := _databases(parts))
         health = [free_port(), free_port()]
         started = [

@@ -38,6 +38,8 @@ def table(result: Mapping[str, Any]) -> str:
 def _beside(result: Mapping[str, Any]) -> list[str]:
     lines = [
         f"Each agent was killed {_WHERE[result['killed']]}.",
+        "A dry run predicted each write." if result["dry_run"] else "No write was predicted.",
+        *(["Another writer changed a record in each case."] if result["second_writer"] else []),
         f"{result['writes_done']} writes done, {result['writes_refused']} refused by their domain; "
         f"{result['undos']} undos, {result['nothing_to_undo']} with nothing to undo, in {result['attempts']} attempts; "
         f"{result['incidents']} incidents.",
@@ -46,5 +48,5 @@ def _beside(result: Mapping[str, Any]) -> list[str]:
     ]
     if not result["shared_untouched"]:
         lines.append("A TOOL CHANGED A RECORD THAT ALL CASES SHARE: the comparison is invalid.")
-    lines += [f"OVERWRITTEN WHILE WAITING FOR AN OPERATOR: {name}" for name in result["overwritten"]]
+    lines += [f"OVERWRITTEN: {name}" for name in result["overwritten"]]
     return lines + [f"DIFFERENT: {name}: {', '.join(records)}" for name, records in result["different"].items()]

@@ -8,6 +8,7 @@ modified a shared record.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import cache
@@ -75,6 +76,16 @@ class Store:
     def call(self, tool: str, arguments: Mapping[str, Any]) -> Any:
         """Run one of the domain's tools. It raises ValueError if it rejects the call."""
         return self.kit.use_tool(tool, **deepcopy(dict(arguments)))
+
+    def dry_run(self, tool: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the image that a write would leave, by running it on a scratch copy of the database."""
+        scratch = Store(self.domain)
+        for name, table in self.tables.items():
+            for key in table.changed():
+                scratch.tables[name][key] = deepcopy(table[key])
+        with suppress(ValueError):
+            scratch.call(tool, arguments)
+        return scratch.image(arguments)
 
     def image(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         """Return the records that a write with these arguments may change. A missing record is None."""

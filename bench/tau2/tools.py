@@ -1,16 +1,18 @@
 """Declare every tool of both domains to amends by one rule: writes capture and restore, and reads are read-only.
 
 No tool gets special treatment. The `case` argument selects the database. A case's writes are undone sequentially,
-because they can depend on each other: refunding one order changes the gift card that pays for the next.
+because they can depend on each other: refunding one order changes the gift card that pays for the next. The
+databases offer a dry run, which predicts what a write will leave.
 """
 
 from __future__ import annotations
 
 import inspect
+import os
 from typing import Any
 
 from amends.tools import DeclaredTool, Step, read_only, reversible
-from bench.tau2.databases import Refused, ask
+from bench.tau2.databases import NO_DRY_RUN, Refused, ask
 from bench.tau2.domains import KITS, tools_of, writes
 
 
@@ -31,7 +33,11 @@ def _declared(domain: str, name: str, function: Any) -> DeclaredTool[..., Any]:
         f"{domain}.{name}", refused_by=(Refused,), resources=("input.case",), lease="15s", settles_in="1s"
     )(call)
 
-    @tool.capture
+    async def dry_run(case: str, captured: object, **arguments: Any) -> dict[str, Any]:
+        found: dict[str, Any] = await ask(case, "dry_run", tool=name, arguments=arguments)
+        return found
+
+    @tool.capture(writes="" if os.environ.get(NO_DRY_RUN) else dry_run)
     async def image(case: str, **arguments: Any) -> dict[str, Any]:
         found: dict[str, Any] = await ask(case, "image", arguments=arguments)
         return found
