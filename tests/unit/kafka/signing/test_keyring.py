@@ -82,3 +82,7 @@ def test_a_damaged_file_leaves_the_last_keys_in_force(keys, caplog):
     with caplog.at_level(logging.ERROR):
         assert keys.keyring.trust() == keys.keyring.trust() == keys.trust
     assert len(caplog.records) == 1
+
+
+def test_signing_stays_on_during_an_upgrade_from_0_3_0(keys):
+    assert load_keyring(KAFKA.model_copy(update={"records_of": "0.3.0"})) is not None

@@ -13,7 +13,18 @@ from amends.kafka.produce.publisher import NEWER, NotWritten, Publisher
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.commands import DeadLetter, UndoCommand, WorkflowEcho
 from amends.schemas.contract import Contract, Effect, UndoTerms
-from amends.schemas.facts import StepEvent, StepStatus, Timeout, TimeoutKind, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import (
+    Decision,
+    Origin,
+    Party,
+    Resolution,
+    StepEvent,
+    StepStatus,
+    Timeout,
+    TimeoutKind,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.serialization import downgrade
 from amends.schemas.serialization.codec import (
     RECORDS,
@@ -174,3 +185,23 @@ def test_a_workflow_that_abandons_calls_cannot_start_beside_0_2_0():
     started = WorkflowEvent("w", 0, WorkflowStatus.STARTED, attributes={"undo_abandoned": "true"})
     with pytest.raises(NewerThanRelease, match="undo_abandoned"):
         downgrader("0.2.0")(encode(started))
+
+
+def test_a_contract_with_safeguards_is_written_for_0_3_0_without_them() -> None:
+    undo = UndoTerms("shop.put", "shop")
+    plain = Contract("shop.put", Effect.COMPENSABLE, undo=undo)
+    guarded = dataclasses.replace(
+        plain, undo=dataclasses.replace(undo, deletes_data=True), destroys_data="captured", existed_when="captured"
+    )
+    assert decode(downgrader("0.3.0")(encode(guarded))) == plain
+
+
+@pytest.mark.parametrize("origin", list(Origin))
+def test_0_3_0_gets_no_undo_arguments_for_an_effect_that_may_be_anothers(origin: Origin) -> None:
+    event = dataclasses.replace(least(StepEvent), status=StepStatus.SUCCEEDED, undo_arguments=b"{}", origin=origin)
+    assert (decode(downgrader("0.3.0")(encode(event))).undo_arguments is None) == (origin is not Origin.OWN)
+
+
+def test_a_forced_retry_is_rejected_beside_0_3_0() -> None:
+    with pytest.raises(NewerThanRelease, match="forced"):
+        downgrader("0.3.0")(encode(Resolution("w", Decision.RETRY, Party.PERSON, "ann", forced=True)))

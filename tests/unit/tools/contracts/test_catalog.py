@@ -37,6 +37,9 @@ HANDLERS = """
 
     def put(path, text):
         files[path] = text
+
+    def look():
+        return list(booked)
 """
 IN_PYTHON = """
     import desk
@@ -315,6 +318,19 @@ def test_a_module_whose_name_ends_like_a_file_is_still_a_module(write, desk, tmp
         ("idempotency: key", "key_argument"),
         ("optional: perhaps", "True or False"),
         ("optinal: true", "did you mean 'optional'"),
+        ("deletes_data: true", "set it on the undo"),
+        ('undo: {python: "desk:cancel", arguments: {booking: output.id}, destroys_data: true}', "set it on the tool"),
+        ('undo: {python: "desk:cancel", arguments: {booking: output.id}, deletes_data: maybe}', "True or False"),
+        ("destroys_data: 3", "True, False or a JMESPath condition"),
+        ('destroys_data: "true"', "without quotes"),
+        ("destroys_data: output.deleted", "must start from one of input, captured"),
+        ("destroys_data: captured.exists", "captures nothing"),
+        ("existed_when: true", "must be a string"),
+        ("existed_when: body.created", "must start from one of input, captured, output"),
+        ("existed_when: input.town", "no argument 'town'.*city"),
+        ('capture: {python: "desk:look", writes: {python: "desk:guess"}}', "does not exist.*cancel"),
+        ('capture: {python: "desk:look", writes: {python: "desk:read"}}', "only by an undo that compares"),
+        ('capture: {python: "desk:look", writes: [a]}', "a JMESPath string.*or a function"),
     ],
 )
 def test_a_wrong_entry_is_refused_with_its_line_and_a_remedy(write, desk, line, message):

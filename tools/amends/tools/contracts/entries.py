@@ -98,7 +98,7 @@ class Entry(Record):
         except ContractError as error:
             keys = re.split(r"[\s:]", error.message.removeprefix(f"tools.{base.tool_name}"))[0].split(".")[1:]
             unknown = re.findall(r"has no option '([^']+)'", error.message)
-            raise ContractError(f"{self.location(*keys, *unknown)}: {error.message}") from None
+            raise ContractError(f"{self.location(*keys, *unknown, *_quoted_option(error))}: {error.message}") from None
         if contract.undo is None and contract.probe is not None:
             return contract
         return replace(contract, attributes={key: value for key, value in contract.attributes.items() if key != LANE})
@@ -165,7 +165,10 @@ def declaration_of(entry: Entry) -> Declaration:
     spec, python = entry.spec, entry.python_handlers
     effect = parse_effect(f"{entry.location('effect')}: tools.{entry.name}", spec["effect"])
     options = {key: value for key, value in spec.items() if key not in ("effect", *HANDLER_DECORATORS, *_OF_UNDO)}
-    declared = ToolContract(entry.name, effect, _with_tuples(options), entry.location())
+    try:
+        declared = ToolContract(entry.name, effect, _with_tuples(options), entry.location())
+    except ContractError as error:
+        raise _at_its_option(entry, error) from None
     rest = {key: value for key, value in spec.items() if key in (*HANDLER_DECORATORS, *_OF_UNDO) and key not in python}
     if "verify" in python and set(python).isdisjoint(_UNDOS):
         raise ContractError(
@@ -187,10 +190,22 @@ def declaration_of(entry: Entry) -> Declaration:
     try:
         _ = declaration.compensator_tool().contract
     except ContractError as error:
-        if error.message.startswith(entry.source):
-            raise
-        raise ContractError(f"{entry.location()}: {error.message}") from None
+        raise _at_its_option(entry, error) from None
     return declaration
+
+
+def _quoted_option(error: ContractError) -> list[str]:
+    """Return the option that an error quotes with its value, if there is one."""
+    return re.findall(r": (\w+) ?=", error.message)[:1]
+
+
+def _at_its_option(entry: Entry, error: ContractError) -> ContractError:
+    """Return an error about an entry with the line of the option that it concerns, or else that of the entry."""
+    message = error.message.removeprefix(f"{entry.location()}: ")
+    if message.startswith(entry.source):
+        return error
+    keys = ["capture", "writes"] if "`writes`" in message else _quoted_option(error)
+    return ContractError(f"{entry.location(*keys)}: {message}")
 
 
 def _is_request(handler: object) -> bool:

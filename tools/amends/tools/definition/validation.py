@@ -165,7 +165,7 @@ def check_capture(tool: ToolDeclaration, handler: Handler, writes: str) -> None:
             f"{predicts.location}: the capture of {tool.name} is synchronous, so its `writes` function cannot be "
             "awaited. Make both plain functions, or both coroutine functions."
         )
-    if "captured" in tool.shape.recorded:
+    if "captured" in list(tool.shape.recorded):  # a contract whose tool is not known yet "has" every name
         raise ContractError(
             f"{predicts.location}: a `writes` function receives the before-image as `captured`, which is also an "
             f"argument of {tool.name}. Rename that argument, or give `writes` as a JMESPath expression."

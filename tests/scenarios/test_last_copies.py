@@ -1,0 +1,181 @@
+"""An undo never deletes the last copy of data whose original the workflow has destroyed."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext, suppress
+
+import pytest
+
+from amends.producers import workflow
+from amends.testing import Sandbox
+from amends.tools import compensable, irreversible, reversible, unclassified
+
+
+class Drive:
+    def __init__(self, **erase_options):
+        self.files = {"inbox/a": "the only copy"}
+        self.refunds = []
+
+        @compensable("drive.put", resources=["input.path"])
+        def put(path: str, text: str) -> None:
+            self.files[path] = text
+
+        @put.undo(arguments={"path": "input.path"}, deletes_data=True)
+        def remove(path: str) -> None:
+            del self.files[path]
+
+        @irreversible("drive.erase", resources=["input.path"], **erase_options)
+        def erase(path: str) -> None:
+            del self.files[path]
+
+        @reversible("drive.take", resources=["input.path"])
+        def take(path: str) -> None:
+            del self.files[path]
+
+        @take.capture
+        def read(path: str) -> str | None:
+            return self.files.get(path)
+
+        @take.restore(arguments={"path": "input.path", "text": "captured"}, attempts=2)
+        def put_back(path: str, text: str) -> None:
+            self.files[path] = text
+
+        @compensable("bank.charge")
+        def charge(order: str) -> str:
+            return f"charge-of-{order}"
+
+        @charge.undo(arguments={"id": "output"})
+        def refund(id: str) -> None:
+            self.refunds.append(id)
+
+        self.put, self.erase, self.take, self.charge = put, erase, take, charge
+
+    def copy(self):
+        self.put("done/a", "the only copy")
+
+
+def incidents(sandbox, id=None):
+    return {each.kind: each for each in sandbox.incidents(id)}
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as sandbox:
+        yield sandbox
+
+
+def test_a_move_keeps_the_copy_and_still_refunds(sandbox):
+    drive = Drive()
+    with sandbox.failing_workflow():
+        drive.charge("order-1")
+        drive.copy()
+        drive.erase("inbox/a")
+    assert (list(drive.files), drive.refunds) == (["done/a"], ["charge-of-order-1"])
+    assert set(incidents(sandbox)) == {"irreversible", "undo_withheld"}
+    assert "last copy, because drive.erase" in incidents(sandbox)["undo_withheld"].detail
+
+
+def test_accepting_the_loss_of_the_original_does_not_release_the_undo(sandbox):
+    drive = Drive()
+    with sandbox.failing_workflow():
+        drive.copy()
+        drive.erase("inbox/a")
+    sandbox.decide(incidents(sandbox)["irreversible"], "accept-loss")
+    assert (list(drive.files), set(incidents(sandbox))) == (["done/a"], {"undo_withheld"})
+    sandbox.decide(incidents(sandbox)["undo_withheld"], "undo-anyway")
+    assert (drive.files, sandbox.phase()) == ({}, "CLOSED_WITH_LOSS")
+
+
+def test_the_undo_runs_once_an_operator_has_restored_the_original(sandbox):
+    drive = Drive()
+    with sandbox.failing_workflow():
+        drive.copy()
+        drive.erase("inbox/a")
+    drive.files["inbox/a"] = drive.files["done/a"]
+    sandbox.decide(incidents(sandbox)["irreversible"], "mark-undone")
+    assert (list(drive.files), sandbox.phase(), incidents(sandbox)) == (["inbox/a"], "COMPENSATED", {})
+
+
+def test_the_undo_waits_without_an_incident_while_the_original_is_being_restored(sandbox):
+    drive = Drive()
+    sandbox.fail_undo(drive.take)
+    with sandbox.failing_workflow():
+        drive.copy()
+        drive.take("inbox/a")
+    assert sandbox.undone() == ["drive.take", "drive.put"]
+    assert (list(drive.files), sandbox.phase()) == (["inbox/a"], "COMPENSATED")
+
+
+def test_the_copy_stays_until_a_failing_restore_of_the_original_has_succeeded(sandbox):
+    drive = Drive()
+    sandbox.fail_undo(drive.take, times=None)
+    with sandbox.failing_workflow():
+        drive.copy()
+        drive.take("inbox/a")
+    assert (list(drive.files), set(incidents(sandbox))) == (["done/a"], {"undo_failed", "undo_withheld"})
+    sandbox.clear_faults()
+    sandbox.decide(incidents(sandbox)["undo_failed"], "retry")
+    assert (list(drive.files), sandbox.phase()) == (["inbox/a"], "COMPENSATED")
+
+
+@pytest.mark.parametrize(
+    ("declared", "left"),
+    [(False, []), (True, ["done/a"]), ("input.path == 'inbox/a'", ["done/a"]), ("input.path == 'other'", [])],
+)
+def test_the_contract_says_whether_a_call_destroys_data(sandbox, declared, left):
+    drive = Drive(destroys_data=declared)
+    with sandbox.failing_workflow():
+        drive.copy()
+        drive.erase("inbox/a")
+    assert list(drive.files) == left
+
+
+def test_a_later_unclassified_call_may_have_destroyed_data(sandbox):
+    drive = Drive()
+    shell = unclassified("shell.run")(lambda command: drive.files.pop("inbox/a"))
+    with sandbox.failing_workflow():
+        drive.copy()
+        shell("rm inbox/a")
+    assert list(drive.files) == ["done/a"]
+
+
+def test_a_deletion_with_an_unknown_outcome_keeps_the_copy_until_it_proves_absent(sandbox):
+    drive = Drive()
+    sandbox.lose_request(drive.erase)
+    with sandbox.failing_workflow(), suppress(TimeoutError):
+        drive.copy()
+        drive.erase("inbox/a")
+    assert sorted(drive.files) == ["done/a", "inbox/a"]
+    sandbox.decide(incidents(sandbox)["unknown"], "mark-absent")
+    assert (list(drive.files), sandbox.phase()) == (["inbox/a"], "COMPENSATED")
+
+
+def test_data_that_was_deleted_first_and_stored_afterwards_is_kept(sandbox):
+    drive = Drive(destroys_data=True)
+    with sandbox.failing_workflow():
+        drive.erase("inbox/a")
+        drive.copy()
+    assert list(drive.files) == ["done/a"]
+
+
+def test_a_deletion_before_a_savepoint_does_not_hold_back_the_rollback_to_it(sandbox):
+    drive = Drive(destroys_data=True)
+    with workflow("test") as wf:
+        drive.erase("inbox/a")
+        wf.savepoint("empty")
+        drive.copy()
+        wf.undo_to("empty")
+        assert (drive.files, incidents(sandbox)) == ({}, {})
+
+
+@pytest.mark.parametrize(("copier", "eraser"), [("child", None), (None, "child"), ("first", "second")])
+def test_the_rule_spans_a_parent_and_its_children(sandbox, copier, eraser):
+    drive = Drive()
+    with sandbox.failing_workflow():
+        with workflow(copier) if copier else nullcontext():
+            drive.charge("order-1")
+            drive.copy()
+        with workflow(eraser) if eraser else nullcontext():
+            drive.erase("inbox/a")
+    assert (list(drive.files), drive.refunds) == (["done/a"], ["charge-of-order-1"])
+    assert "undo_withheld" in incidents(sandbox, copier or "test")
