@@ -117,6 +117,8 @@ def test_the_credentials_of_the_call_and_of_the_undo_are_checked_separately(shop
         ((200, b"<html>Log in</html>"), {}),
         ((302, {}), {}),
         ((200, {"ok": False}), {}),
+        ((200, {"error": "invalid_token"}), {}),
+        ((200, {"result": {"errors": ["denied"]}}), {}),
         ((200, {"scopes": ["read"]}), {"passes_when": "contains(body.scopes, 'write')"}),
         ((200, {}), {"passes_when": "body.role != 'guest'"}),
     ],

@@ -8,6 +8,7 @@ import pytest
 from amends.integrations.mcp_proxy.gateway import Gateway
 from amends.integrations.mcp_proxy.stdio import StdioRelay
 from amends.integrations.mcp_proxy.tool_contracts import ToolContracts
+from amends.producers.settings import ProducerSettings
 from amends.producers.testing import memory_runtime
 
 W, OUTCOME = {"dev.amends/workflow": "w"}, "dev.amends/outcome"
@@ -134,6 +135,14 @@ async def test_the_policy_decides_on_a_tool_without_a_contract(connect, policy, 
     wire = connect(unclassified=policy)
     await wire.ask()
     assert (wire.calls, wire.ledger.all_facts()) == (calls, [])
+
+
+async def test_a_call_that_would_be_blocked_is_recorded_when_the_mode_is_observe():
+    with memory_runtime(ProducerSettings(mode="observe")) as memory:
+        wire = Wire(memory, unclassified="block")
+        await wire.ask()
+        await wire.relay.close()
+        assert (wire.calls, wire.outcomes()) == (1, ["SUCCEEDED"])
 
 
 @pytest.mark.parametrize(
