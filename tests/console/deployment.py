@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import json
 import os
 import subprocess
 import sys
@@ -103,6 +104,19 @@ class Deployment:
         ids = [self.order(fail=True, **options) for _ in range(count)]
         self.wait_for_incidents(ids)
         return ids
+
+    def overtaken_update(self, path: Path, customer: dict[str, object], theirs: dict[str, object]) -> Incident:
+        """Update a customer twice in a workflow that fails after another writer's change, and return the incident."""
+        workflow_id = f"update-{uuid.uuid4().hex[:8]}"
+        path.write_text(json.dumps(customer))
+        with contextlib.suppress(AgentFailedError), workflow(workflow_id, runtime=self.runtime):
+            tools.update(str(path), {"plan": "plus"})
+            tools.update(str(path), {"plan": "pro"})
+            path.write_text(json.dumps(json.loads(path.read_text()) | theirs))
+            raise AgentFailedError("the upgrade was declined")
+        self.wait_for_incidents([workflow_id])
+        (incident,) = self.open_incidents(workflow_id)
+        return incident
 
     def request_approval(self, *, amount=5_000, requested_by="ann") -> str:
         """Start an agent that waits for the approval of a wire transfer, and return its workflow's id."""

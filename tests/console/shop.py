@@ -13,10 +13,11 @@ import threading
 from collections import Counter
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 from tests.support.http_server import served
 
-from amends.tools import KEY, NotUndone, compensable, irreversible
+from amends.tools import KEY, NotUndone, compensable, irreversible, reversible
 
 LANE = "payments"
 DROP = "drop"
@@ -141,3 +142,21 @@ def patient_refund(port: int, order: str) -> NotUndone | None:
 def wire(port: int, order: str, amount: float, currency: str) -> str:
     _post(port, "wire", order)
     return f"wired {order}"
+
+
+def _read(path: str) -> object:
+    return json.loads(Path(path).read_text())
+
+
+@reversible("crm.update", resources=["input.path"], settles_in="10ms")
+def update(path: str, fields: dict[str, object]) -> None:
+    """Change fields of the customer that is kept in a file. Its undo compares the file before it restores it."""
+    Path(path).write_text(json.dumps({**_read(path), **fields}))
+
+
+update.capture(_read)
+
+
+@update.restore(arguments={"path": "input.path", "before": "captured"}, lane=LANE, settles_in="10ms")
+def put_back(path: str, before: dict[str, object]) -> None:
+    Path(path).write_text(json.dumps(before))

@@ -77,6 +77,31 @@ def test_no_command_repeats_a_refund_whose_answer_was_lost_unless_the_risk_is_ac
 
 
 @BOTH
+def test_an_operator_sees_another_writers_change_and_restores_anyway(deployment, api, tmp_path):
+    d, path, customer = deployment, tmp_path / "customer.json", {"plan": "basic", "city": "Rome"}
+    incident = d.overtaken_update(path, customer, {"city": "Bonn\x1b[2J"})
+    shown = json.loads(succeed(d, api, "incidents", "show", incident.incident_id, "--json"))
+    served = d.http.get(f"/api/v1/incidents/{incident.incident_id}").json()["data"]
+    assert (shown["comparison"], shown["waiting"]) == (served["comparison"], served["waiting"])
+    assert [each["tool"] for each in shown["waiting"]] == ["crm.update"]
+    lines = [line.split() for line in succeed(d, api, "incidents", "show", incident.incident_id).splitlines()]
+    assert ["*", "city", '"Rome"', '"Rome"', '"Bonn\\u001b[2J"'] in lines
+    assert ["plan", '"plus"', '"pro"', '"pro"'] in lines
+    assert "waits for the decision on crm.update" in succeed(d, api, "workflows", "show", incident.workflow_id)
+
+    anyway = ("incidents", "resolve", incident.incident_id, "--decision", "undo-anyway", *GO)
+    assert d.cli(*anyway, api=api)[0] == 4
+    code, _, err = d.cli(*anyway, "--accept-risk", AMENDS_KAFKA__RECORDS_OF="0.3.0")
+    assert (code, "undo-anyway cannot be used while AMENDS_KAFKA__RECORDS_OF" in err) == (2, True)
+    succeed(d, api, *anyway, "--accept-risk")
+    eventually(lambda: path.read_text() == json.dumps(customer), DEADLINE_S)
+    (row,) = json.loads(
+        succeed(d, api, "audit", "--workflow", incident.workflow_id, "--action", "undo-anyway", "--json")
+    )
+    assert (row["outcome"], "someone else's work" in row["accepted_risk"]) == ("applied", True)
+
+
+@BOTH
 def test_a_dead_letter_is_exported_and_can_be_redriven_once(deployment, api):
     d = deployment
     (order,) = d.stuck_refunds()

@@ -9,6 +9,7 @@ import typer
 
 from amends.console.cli.filters import ANY_SPELLING
 from amends.console.cli.options import AsJson, Check, Kafka, Limit
+from amends.console.cli.output import as_json as as_json_value
 from amends.console.cli.output import (
     follow_up,
     format_timestamp,
@@ -20,6 +21,7 @@ from amends.console.cli.output import (
 )
 from amends.console.client.backend import open_backend
 from amends.console.client.decide import decide, print_write_result
+from amends.console.client.incident_values import read_values, show_values
 from amends.console.commands.actions.bulk import add_bulk_commands
 from amends.console.decisions.model import Action, ActionRequest, ActionResult, Target
 from amends.console.decisions.runbook import runbook_section, runbook_url
@@ -96,8 +98,9 @@ def show_incident(
     """Show an incident: what ran, what was undone, what is unknown, and what to do."""
     with open_backend(kafka) as backend:
         row = backend.incident(incident)
+        comparison, waiting = read_values(backend, row)
         if as_json:
-            show_json(row)
+            show_json({**as_json_value(row), "comparison": comparison, "waiting": waiting})
             return
         status = backend.workflow_status(row.workflow_id) if row.workflow_id else None
     phase = status.phase.value if status is not None and status.workflow_offset == row.workflow_offset else ""
@@ -120,6 +123,7 @@ def show_incident(
     )
     show_title(row.summary)
     show_text(row.detail)
+    show_values(comparison, waiting)
     if row.state is IncidentState.OPEN:
         section = runbook_section(row.kind)
         show_title(f"Runbook: {section.title}")
@@ -186,6 +190,8 @@ def resolve(
             accept_risk=accept_risk,
         )
         person = backend.acting_name(by)
+        if request.action is Action.UNDO_ANYWAY and not as_json:
+            show_values(*read_values(backend, row))
         result = decide(
             backend,
             request,

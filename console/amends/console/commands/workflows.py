@@ -25,8 +25,14 @@ from amends.console.client.interface import Backend
 from amends.console.client.rollback import find_rollback_target, request_rollbacks
 from amends.console.commands.actions.single import retry_now
 from amends.console.decisions.model import Action, ActionRequest, ActionResult, Target
+from amends.console.decisions.planning.history import replay_run
 from amends.console.decisions.retry import describe_withheld, find_retryable_incidents
-from amends.console.decisions.rollback import OperatorRequest, delegate_to_ancestors
+from amends.console.decisions.rollback import (
+    OperatorRequest,
+    delegate_to_ancestors,
+    target_from_ledger,
+    target_from_status,
+)
 from amends.console.operations.write_decision import AcceptRisk, By, DryRun, Reason, Yes, require_reason
 from amends.console.views.event_text import CLOSED_AS
 from amends.console.views.read_model import IncidentFilter, WorkflowFilter
@@ -217,7 +223,10 @@ def _story(backend: Backend, workflow_id: str) -> WorkflowReport:
     start = status.workflow_offset if status is not None and status.workflow_offset >= 0 else None
     own, breakers = IncidentFilter(closed_too=True, workflow=workflow_id), IncidentFilter(kind=BREAKER_OPEN)
     incidents = _oldest_first(backend, own) + _oldest_first(backend, breakers)
-    return build_workflow_report(workflow_id, status, backend.ledger_entries(workflow_id, start), incidents)
+    entries = backend.ledger_entries(workflow_id, start)
+    run = target_from_ledger(workflow_id, entries) if status is None else target_from_status(status)
+    replayed = None if run is None else replay_run(*run.instance, entries).workflow
+    return build_workflow_report(workflow_id, status, entries, incidents, replayed)
 
 
 def _as_dict(value: WorkflowReport | object) -> dict[str, object]:

@@ -23,12 +23,13 @@ from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state import ABSENT, CLOSED_PHASES, CLOSED_UNDO, NO_EFFECT, NOWHERE, truncate_text
 from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
+from amends.processors.output.summaries import find_awaited_step
 from amends.processors.state_machine.decode import is_workflow_key
 from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.transitions import child_side
 from amends.schemas.commands import Phase
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import Carry, Fact, Resolution, StepEvent, Timeout, TimeoutKind, UndoEvent, UndoStatus
+from amends.schemas.facts import Carry, Fact, Origin, Resolution, StepEvent, Timeout, TimeoutKind, UndoEvent, UndoStatus
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 
 logger = logging.getLogger(__name__)
@@ -226,12 +227,14 @@ def _build_step_rows(replay: WorkflowReplay, workflow: Workflow) -> Iterator[tup
         undo, is_waiting = step.undo, step.number in workflow.outstanding and not header.observe
         has_incident = any(t.closed_at_ms is None and t.kind != APPROVAL_INCIDENT for t in step.incidents)
         remains = step.effect is not NO_EFFECT and call_status(step) is not ABSENT
+        remains = remains and step.origin is not Origin.EXISTED
         remains = remains and (undo is None or undo.state not in CLOSED_UNDO)
         at_risk = is_waiting or has_incident or (in_trouble and remains)
         if not at_risk and not step.incidents:
             continue
         contract, money = workflow.contract_of(step), replay.amount(workflow, step)
         state = "reconciling" if undo is None or undo.state in CLOSED_UNDO else undo.state.value
+        state = "dead" if find_awaited_step(workflow, step) else state  # it waits for an operator, not for its lane
         marked_at_ms = next((r.at_ms for r in header.rollbacks if r.at_ms >= step.first_at_ms), step.first_at_ms)
         yield (
             *(header.workflow_id, header.started_offset, step.step_id, step.tool_name),

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from amends.console.views.causes import Cause
+from amends.console.views.changed_values import Comparison
 from amends.console.views.money import Money
-from amends.console.views.run_detail import StepDetail
+from amends.console.views.run_detail import StepDetail, WaitingStep
 from amends.console.views.timeline import ChildRow
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 
@@ -223,6 +224,8 @@ class IncidentDetail:
     decisions: tuple[AuditRow, ...]  # on its step, workflow or circuit breaker, newest first
     workflow: WorkflowDetail | None
     step: StepDetail | None
+    comparison: Comparison | None = None  # changed_since: the old, the expected and the current value
+    waiting: tuple[WaitingStep, ...] = ()  # the earlier steps that wait behind it, last call first
 
 
 @dataclass(frozen=True, slots=True)

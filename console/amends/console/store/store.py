@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from amends.console.store import incident_queries, overview_queries, workflow_queries
-from amends.console.store.database import Database
+from amends.console.store.database import Database, Reader
 from amends.console.store.events import read_records, replay_stored
 from amends.console.store.filters import AuditQuery, DeadLetterQuery, IncidentQuery, WorkflowQuery
 from amends.console.store.overview_queries import ClusterView
@@ -34,9 +34,11 @@ from amends.console.store.rows import (
     WorkflowRow,
 )
 from amends.console.store.writer import Writer
+from amends.console.views.changed_values import find_comparison
 from amends.console.views.money import Money
 from amends.console.views.read_model import DeadLetterRow, WorkflowFilter
 from amends.console.views.replay import DEFAULT_CONFIG, parse_event
+from amends.console.views.run_detail import WaitingStep
 from amends.console.views.steps import LedgerEntry
 from amends.kafka.admin.cluster_facts import GroupFacts
 from amends.kafka.records import Record, TopicPartition
@@ -238,8 +240,7 @@ class Store:
     def ledger_entries(self, workflow_id: str) -> list[LedgerEntry]:
         """Return all events of a workflow id, except decisions without a valid signature."""
         with self._database.reading() as db:
-            records = (record for record in read_records(db, workflow_id) if not record.ignored)
-            return [LedgerEntry(record.offset, record.appended_at_ms, parse_event(record)) for record in records]
+            return list(_read_entries(db, workflow_id))
 
     def control_entries(self, key: bytes, partition: int | None = None) -> list[LedgerEntry]:
         """Return the valid actions on a tool, lane or incident under `key` in one partition, by default the first."""
@@ -285,12 +286,16 @@ class Store:
                 return None
             run = found.workflow_id, found.workflow_offset
             workflow = workflow_queries.find_workflow(db, self._config, *run, found.step_id)
+            steps = workflow.steps if workflow else ()
+            behind = (s for s in reversed(steps) if s.waits_behind == found.step_id and found.closed_at_ms is None)
             return IncidentDetail(
                 incident_queries.build_incident_row(db, found),
                 incident_queries.read_history(db, incident_id),
                 incident_queries.read_decisions(db, found),
                 workflow,
-                next((step for step in (workflow.steps if workflow else ()) if step.step_id == found.step_id), None),
+                next((step for step in steps if step.step_id == found.step_id), None),
+                find_comparison(found, _read_entries(db, found.workflow_id)),
+                tuple(WaitingStep(step.step_id, step.tool) for step in behind),
             )
 
     def at_stake(self, incident_ids: Iterable[str]) -> tuple[Money, ...]:
@@ -315,3 +320,9 @@ class Store:
     ) -> Page[AuditRow]:
         with self._database.reading() as db:
             return incident_queries.list_audit(db, query or AuditQuery(), after, limit)
+
+
+def _read_entries(db: Reader, workflow_id: str) -> Iterator[LedgerEntry]:
+    for record in read_records(db, workflow_id):
+        if not record.ignored:
+            yield LedgerEntry(record.offset, record.appended_at_ms, parse_event(record))

@@ -11,6 +11,7 @@ from amends.schemas.facts import (
     Decision,
     Fact,
     Failure,
+    Origin,
     Party,
     Resolution,
     StepEvent,
@@ -35,6 +36,10 @@ _STEP = {
     StepStatus.UNKNOWN: "ended with an unknown outcome",
     StepStatus.NOT_EXECUTED: "was not executed",
     StepStatus.HEARTBEAT: "is still running",
+}
+_ORIGIN = {
+    Origin.EXISTED: ", and found its effect already there",
+    Origin.UNCLEAR: ", but another caller may have made its effect",
 }
 _UNDO = {
     UndoStatus.STARTED: "started",
@@ -138,6 +143,7 @@ def _writer(party: Party, name: str) -> str:
 
 def _step(event: StepEvent, tools: Mapping[str, str]) -> str:
     said = f"{tools.get(event.step_id, event.tool_name)} {_STEP[event.status]}"
+    said += _ORIGIN.get(event.origin, "")
     if event.external_resource_ids:
         said += " (" + ", ".join(f"{name}={value}" for name, value in event.external_resource_ids.items()) + ")"
     return said + _because(event.error)

@@ -20,10 +20,10 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import call_status, lease_ends_ms, undo_arguments_for
 from amends.processors.model.undo_window import closes_at_ms
-from amends.processors.output.summaries import fate, find_sent_key
+from amends.processors.output.summaries import fate, find_awaited_step, find_sent_key
 from amends.schemas.commands import Phase
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import Fact, Failure, Resolution, StepEvent, UndoEvent, UndoStatus
+from amends.schemas.facts import Fact, Failure, Origin, Resolution, StepEvent, UndoEvent, UndoStatus
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 
 VALUE_BYTES_MAX = 4_000
@@ -86,6 +86,16 @@ class StepDetail:
     window_closes_at_ms: int | None
     waits_for: str
     child_workflow_id: str
+    origin: str = Origin.OWN.value  # which call made the effect: own, existed or unclear
+    waits_behind: str = ""  # the id of the later step whose incident its undo waits for
+
+
+@dataclass(frozen=True, slots=True)
+class WaitingStep:
+    """An earlier step whose undo waits, without an incident of its own, for the decision on a later step."""
+
+    step_id: str
+    tool: str
 
 
 @dataclass(slots=True)
@@ -144,6 +154,7 @@ def describe_step(
     lane = "" if contract is None else lane_of(contract)
     is_closed = undo is not None and undo.state in CLOSED_UNDO
     running = (undo.generation, undo.attempt) if undo is not None and undo.state is UNDO_OPEN else None
+    later = find_awaited_step(workflow, step)
     return StepDetail(
         step_id=step.step_id,
         tool=step.tool_name,
@@ -186,7 +197,16 @@ def describe_step(
         window_closes_at_ms=None if is_closed else closes_at_ms(step, contract),
         waits_for=_describe_wait(workflow, step, lane, obstacles),
         child_workflow_id="" if step.child is None else step.child.workflow_id,
+        origin=step.origin.value,
+        waits_behind="" if later is None else later.step_id,
     )
+
+
+def find_steps_behind(workflow: Workflow, step_id: str | None) -> tuple[WaitingStep, ...]:
+    """Return the steps that wait behind a step's incident, last call first."""
+    later = workflow.find(step_id or "")
+    numbers = [number for number, awaited in workflow.waiting().items() if later and awaited == later.number]
+    return tuple(WaitingStep(workflow.steps[number].step_id, workflow.steps[number].tool_name) for number in numbers)
 
 
 def describe_workflow_wait(workflow: Workflow) -> str:
@@ -220,6 +240,8 @@ def _describe_wait(workflow: Workflow, step: Step, lane: str, obstacles: Mapping
         return "evidence of whether the call took effect"
     if not is_outstanding:
         return ""
+    if (later := find_awaited_step(workflow, step)) is not None:
+        return f"an operator to decide on {later.tool_name}, a later write to the same record"
     if obstacle := obstacles.get(("tool", step.tool_name)) or obstacles.get(("lane", lane)):
         return obstacle
     if (retry_ms := find_next_retry_ms(step)) is not None:

@@ -52,6 +52,7 @@ class StepRow:
     undo_open: bool = False
     undo_closed: bool = False
     verified: bool = False
+    waits_behind: str = ""  # the id of the later step whose incident its undo waits for
 
     @property
     def status(self) -> str:

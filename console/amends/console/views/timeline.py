@@ -15,6 +15,8 @@ from amends.console.views.read_model import CLOSED_PHASES
 from amends.console.views.steps import LedgerEntry, StepRow, build_step_rows
 from amends.console.views.times import format_timestamp
 from amends.console.views.waits import wait_for_agent, wait_for_step
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.output.summaries import find_awaited_step
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.contract import Effect
 from amends.schemas.facts import (
@@ -23,6 +25,7 @@ from amends.schemas.facts import (
     PAUSED_UNTIL,
     UNKNOWN_OFFSET,
     Fact,
+    Origin,
     StepEvent,
     StepStatus,
     WorkflowEvent,
@@ -84,7 +87,11 @@ def resume_advice(workflow_id: str) -> str:
 
 
 def build_workflow_report(
-    workflow_id: str, status: WorkflowEcho | None, placed: Sequence[LedgerEntry], incidents: Sequence[Incident]
+    workflow_id: str,
+    status: WorkflowEcho | None,
+    placed: Sequence[LedgerEntry],
+    incidents: Sequence[Incident],
+    replayed: Workflow | None = None,
 ) -> WorkflowReport:
     """Build the report for the latest run of a workflow.
 
@@ -92,10 +99,11 @@ def build_workflow_report(
         status: The workflow's latest status record, if there is one.
         placed: All ledger records with the workflow's key, in order.
         incidents: All incidents. Those of other workflows are ignored; those of circuit breakers explain a wait.
+        replayed: The run's state, which knows the steps that have nothing to undo or wait behind another.
     """
     begin = status.workflow_offset if status is not None and status.workflow_offset >= 0 else _newest_start(placed)
     mine = [item for item in placed if _belongs(item, begin)]
-    steps = build_step_rows(mine)
+    steps = [_with_safeguards(row, replayed) for row in build_step_rows(mine)]
     tools = _names(steps)
     shown = [item for item in mine if not is_heartbeat(item.fact)]
     moments = _without_repeats([_moment(item, tools) for item in shown])
@@ -118,6 +126,18 @@ def build_workflow_report(
         _parent(mine),
         _children(mine),
     )
+
+
+def _with_safeguards(row: StepRow, workflow: Workflow | None) -> StepRow:
+    step = None if workflow is None else workflow.find(row.step_id)
+    if workflow is None or step is None:
+        return row
+    if step.origin is Origin.EXISTED:
+        return replace(row, undo="nothing to undo: its effect was already there", undo_closed=True)
+    if (later := find_awaited_step(workflow, step)) is not None:
+        undo = f"waits for the decision on {later.tool_name} ({later.step_id[:8]})"
+        return replace(row, undo=undo, waits_behind=later.step_id)
+    return row
 
 
 def _parent(placed: Sequence[LedgerEntry]) -> str:
@@ -262,7 +282,7 @@ def _waits(
     said = [
         f"{step.tool} ({step.step_id[:8]}): {wait}"
         for step in steps
-        if step.step_id not in asked and _describe_open(step, _is_marked(step, status))
+        if step.step_id not in asked and not step.waits_behind and _describe_open(step, _is_marked(step, status))
         if (wait := wait_for_step(step, placed, incidents))
     ]
     if to_decide or status.vacant_since_ms:

@@ -18,7 +18,7 @@ from amends.processors.model.state import (
 from amends.processors.model.step_queries import call_status, is_marked, outstanding_status
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Idempotency
-from amends.schemas.facts import Decision
+from amends.schemas.facts import Decision, Origin
 from amends.schemas.keys import undo_key
 from amends.schemas.rules.incident_decisions import command_for, decisions_for
 from amends.schemas.rules.incident_kinds import find_kind
@@ -84,6 +84,8 @@ def at_most(count: int, steps: list[Step]) -> list[Step]:
 
 
 def _is_gone(step: Step) -> bool:
+    if step.origin is Origin.EXISTED:
+        return True
     if step.undo is None:
         return call_status(step) is CallStatus.ABSENT
     return step.undo.state in (UndoState.UNDONE, UndoState.NOTHING)
@@ -142,15 +144,26 @@ def fate(workflow: Workflow, step: Step) -> str:
     marked = step.number in workflow.marked
     what = outstanding_status(step, workflow.contract_of(step)) if marked else call_status(step)
     undo = step.undo
+    if step.origin is Origin.EXISTED:
+        return "found its effect already there: nothing to undo"
     if what is ABSENT and (undo is None or undo.state not in CLOSED_UNDO):
         return "did not happen"
     if undo is None:
         return "happened, waits to be undone" if marked and what is PRESENT else _OF_CALL[what]
     if undo.state in CLOSED_UNDO and what is not ABSENT:
         return "was undone, then a new effect was found: being undone again"
+    if (later := find_awaited_step(workflow, step)) is not None:
+        return f"waits for the decision on {later.tool_name}, a later write to the same record"
     if undo.state is UNDO_DUE and undo.attempt:
         return f"waits for attempt {undo.attempt + 1} of its undo"
     return _OF_UNDO[undo.state]
+
+
+def find_awaited_step(workflow: Workflow, step: Step) -> Step | None:
+    """Return the later step behind whose incident this step's undo waits, if there is one."""
+    is_due = step.undo is not None and step.undo.state is UNDO_DUE
+    number = workflow.waiting().get(step.number) if is_due and workflow.abandoned else None
+    return None if number is None else workflow.steps[number]
 
 
 def find_sent_key(step: Step, contract: Contract | None) -> str:

@@ -9,6 +9,7 @@ from amends.console.decisions.planning.action_table import ACTIONS
 from amends.console.decisions.planning.consequences import find_label
 from amends.console.views.run_detail import StepDetail
 from amends.schemas.commands import Phase
+from amends.schemas.facts import Origin
 
 Label = tuple[str, str]  # the words and their tone
 
@@ -98,6 +99,10 @@ def label_action(name: str, kind: str = "") -> str | None:
 
 def label_undo(step: StepDetail) -> Label | None:
     """Return the state of a step's undo, or None if no rollback includes the step."""
+    if step.origin == Origin.EXISTED:
+        return ("Already existed: nothing to undo", "plain") if step.marked else None
+    if step.waits_behind:
+        return ("Waiting for a decision", "warn")
     if step.undo_state == "due" and step.next_retry_at_ms:
         return UNDOS["backoff"]
     if step.undo_state:
