@@ -245,7 +245,7 @@ def test_a_retry_after_a_lost_answer_resumes_the_child(box, url, client):
     assert WORLD == ["+a"]
 
 
-def test_a_retry_that_overlaps_a_running_call_does_not_repeat_it(box, url):
+def test_a_retry_that_overlaps_a_running_call_neither_repeats_nor_fails_it(box, url):
     may_end = threading.Event()
 
     @compensable("till.slow_charge")
@@ -263,9 +263,32 @@ def test_a_retry_that_overlaps_a_running_call_does_not_repeat_it(box, url):
         until(lambda: WORLD)
         assert deliver(url, headers) == 500
         may_end.set()
-        assert first.result() == 503
+        assert first.result() == 200
         assert deliver(url, headers) == 200
-    assert WORLD == ["+a", "-a", "+a"]
+    box.advance("10m")
+    assert (WORLD, box.incidents()) == (["+a"], [])
+
+
+def test_a_request_that_fails_after_its_duplicate_has_failed_is_undone(box, url):
+    may_end = threading.Event()
+
+    def handle(what):
+        is_original = not WORLD
+        charge(what)
+        assert not is_original or may_end.wait(60)
+        return 409
+
+    SERVICE.handle = handle
+    with workflow("order"), ThreadPoolExecutor() as pool:
+        first = pool.submit(deliver, url, headers := signed(url))
+        until(lambda: WORLD)
+        assert deliver(url, headers) == 409
+        box.settle()
+        assert WORLD == ["+a"]
+        may_end.set()
+        assert first.result() == 409
+        box.settle()
+        assert WORLD == ["+a", "-a"]
 
 
 def test_during_an_upgrade_the_stored_status_is_used(box, url):
@@ -510,7 +533,27 @@ def test_the_services_policy_holds_when_the_caller_undoes(box, client):
     transport = httpx.WSGITransport(wsgi.WorkflowMiddleware(app, secrets=SECRET, policy=policy))
     with intercept(propagate_to=["own"], secrets=SECRET), httpx.Client(transport=transport) as own, workflow("w"):
         tool_with_undo(lambda: own.post("http://own/"))()
-    assert seen == [Policy(second_person=policy.second_person, failed_by=frozenset())]
+    assert seen == [Policy(second_person=policy.second_person, failed_by=frozenset(), failed_calls_roll_back=False)]
+
+
+@pytest.mark.parametrize("status", [None, 409])
+def test_a_tools_limit_of_failed_calls_does_not_make_the_service_undo_what_the_caller_undoes(box, url, client, status):
+    @irreversible(f"till.notify_{uuid.uuid4().hex}", refused_by=(LookupError,), failed_calls_max=0)
+    def notify() -> None:
+        raise LookupError
+
+    def handle(what):
+        charge(what)
+        with contextlib.suppress(LookupError):
+            notify()
+        return status
+
+    SERVICE.handle = handle
+    with box.failing_workflow():
+        tool_with_undo(lambda: httpx.Response(200, text=client.post(url, content="a").text))()
+    box.advance("10m")
+    assert WORLD == ["+a", "caller undoes"]
+    assert [incident.kind for incident in box.incidents()][:1] == ([] if status is None else ["agent_failed"])
 
 
 def test_a_request_with_a_contract_is_undone_by_the_contract_alone(urls, server, client):

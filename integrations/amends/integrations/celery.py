@@ -41,7 +41,7 @@ __all__ = ["propagate"]
 logger = logging.getLogger(__name__)
 
 POSTPONE_S = (1, 5, 15, 30, 60, 120, *[300] * 12)
-"""The delays with which a task is sent again while its workflow cannot be recorded. After the last one, it fails."""
+"""The delays with which a task is sent again while it cannot be recorded or is a duplicate. Then it fails."""
 RETRY_MARGIN_MS = 10 * 60_000
 """How long a retry may wait in the queue, after it is due, before the task's workflow is rolled back."""
 
@@ -52,8 +52,9 @@ _RUN_USER_TASKS = ("celery.map", "celery.starmap")
 def propagate(app: Celery, *, secrets: str | Sequence[str] | None = None, root: bool = False, **options: Any) -> None:
     """Make every task that a workflow sends through `app` a child of that workflow. Call it where the app is defined.
 
-    A redelivery or `retry` resumes the child, and any other exception fails it. A task that starts after its caller's
-    rollback fails with `WorkflowTurned` and does not run.
+    A redelivery or `retry` resumes the child, and any other exception fails it. A delivery that raises while another
+    one of the same task is running is postponed instead. A task that starts after its caller's rollback fails with
+    `WorkflowTurned` and does not run.
 
     Args:
         secrets: The secrets that senders sign with. Defaults to `AMENDS_SERVICES__SECRETS`.
@@ -208,6 +209,9 @@ def _run(propagation: _Propagation, received: _Received, body: Callable[[], Any]
     except BaseException as error:
         if isinstance(error, Retry) or (isinstance(error, Reject) and error.requeue):
             delivery.workflow.leave_open(timedelta(milliseconds=_delay_ms(getattr(error, "when", 0)) + RETRY_MARGIN_MS))
+        elif isinstance(error, Exception) and delivery.yield_to_other(RETRY_MARGIN_MS):
+            delivery.close(error)
+            raise _postpone(received, error, "another delivery of the task may still be running") from None
         delivery.close(error)
         raise
     _succeed(received, delivery)
@@ -236,7 +240,7 @@ def _open(propagation: _Propagation, received: _Received) -> Delivery | None:
         delivery.open()
     except AmendsError as error:
         if error.retry_safe:
-            raise _postpone(received, error) from None
+            raise _postpone(received, error, error.message) from None
         raise
     if ticket is None and (request.chain or request.callbacks):  # the root of a chain is the parent of the rest
         received.for_successors = _issue_as_root(delivery)
@@ -264,10 +268,10 @@ def _succeed(received: _Received, delivery: Delivery) -> None:
         delivery.close(error)
         raise
     except NotConfirmed as error:
-        raise _postpone(received, error) from None
+        raise _postpone(received, error, error.message) from None
 
 
-def _postpone(received: _Received, error: AmendsError) -> Any:
+def _postpone(received: _Received, error: Exception, reason: str) -> Any:
     """Send the task again for later, without using up its own retries, and return the exception that ends this try."""
     count = received.headers.get(_POSTPONED, 0)
     if not isinstance(count, int) or not 0 <= count < len(POSTPONE_S):
@@ -276,7 +280,7 @@ def _postpone(received: _Received, error: AmendsError) -> Any:
     request, headers = received.request, {**received.headers, _POSTPONED: count + 1}
     again = received.task.signature_from_request(request, countdown=POSTPONE_S[count], retries=request.retries)
     again.apply_async(headers=headers)
-    return Retry(error.message, when=POSTPONE_S[count], sig=again)
+    return Retry(reason, when=POSTPONE_S[count], sig=again)
 
 
 def _before_task(task: Any, **_: Any) -> None:

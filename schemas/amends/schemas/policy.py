@@ -18,7 +18,7 @@ from amends.schemas.facts import Decision
 class FailedBy(StrEnum):
     """The causes that a policy can count as a workflow failure.
 
-    A contradicted report of success, too many failed calls and a rollback request always count.
+    A contradicted report of success and a rollback request always count. For too many failed calls, see `Policy`.
     """
 
     ERROR = "error"  # The agent reported a failure.
@@ -64,6 +64,8 @@ class Policy:
         finish_within_ms: How long after the first failure past the pivot an incident opens.
         second_person: The decisions that take effect only when a second operator confirms them: any of `retry`,
             `edit_args`, `mark_undone`, `mark_absent`, `present`, `accept_loss` and `approve`.
+        failed_calls_roll_back: Whether passing `failed_calls_max`, the workflow's or a tool's, fails the workflow. If
+            False, it only opens an incident.
         parallel_undos: Whether independent steps are undone in parallel. If False, all steps are undone one at a time
             in reverse order.
     """
@@ -77,14 +79,16 @@ class Policy:
     finish_within_ms: int = 24 * 3_600_000
     parallel_undos: bool = True
     second_person: frozenset[Decision] = frozenset()
+    failed_calls_roll_back: bool = True
 
     def __post_init__(self) -> None:
         for name in ("failed_calls_max", "finish_attempts_max", "finish_within_ms"):
             value = getattr(self, name)
             if value is not None and (not isinstance(value, int) or isinstance(value, bool) or value < 0):
                 raise ValueError(f"policy: {name} must be an integer of at least 0, not {value!r}")
-        if not isinstance(self.parallel_undos, bool):
-            raise TypeError(f"policy: parallel_undos must be True or False, not {self.parallel_undos!r}")
+        for name in ("parallel_undos", "failed_calls_roll_back"):
+            if not isinstance(value := getattr(self, name), bool):
+                raise TypeError(f"policy: {name} must be True or False, not {value!r}")
         words = [
             ("around_waiting", Around, self.around_waiting),
             ("before_irreversible", Around, self.before_irreversible),

@@ -14,9 +14,14 @@ from amends.schemas.policy import Policy
 from amends.tools.errors import NotConfirmed
 
 
-def without_rollback(policy: Policy | None) -> Policy:
-    """Return the service's policy, changed so that a failure only opens an incident."""
-    return replace(policy or Policy(), failed_by=frozenset(), failed_calls_max=None)
+def without_rollback(policy: Policy | None, *, is_upgrading: bool) -> Policy:
+    """Return the service's policy, changed so that a failure only opens an incident.
+
+    Args:
+        is_upgrading: A processor of 0.3.0 may read the policy. It would replace one with a newer option by the default.
+    """
+    changed = replace(policy or Policy(), failed_by=frozenset(), failed_calls_max=None)
+    return changed if is_upgrading else replace(changed, failed_calls_roll_back=False)
 
 
 def find_steps_to_keep(workflow_id: str, calls: Iterable[CallResult]) -> list[str]:

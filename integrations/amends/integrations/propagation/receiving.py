@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from amends.integrations.propagation.admission import AskStatus, Enter, Request, admission_flow, recheck_flow
 from amends.integrations.propagation.caller_undoes import find_steps_to_keep, without_rollback
+from amends.integrations.propagation.duplicates import has_live_delivery
 from amends.integrations.propagation.log_limit import RateLimitedWarnings
 from amends.integrations.propagation.request_ids import digest_parts
 from amends.integrations.propagation.responses import ErrorResponse
@@ -30,11 +32,15 @@ from amends.producers.execution import clock
 from amends.producers.execution.session import recording_runtime
 from amends.producers.flows.intent import workflow_event
 from amends.producers.model.call_results import CallResult
-from amends.producers.model.effects import StatusView
+from amends.producers.model.effects import Acknowledged, StatusView
+from amends.producers.model.ledger import filter_by_run
 from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowStatus
 from amends.tools.calling.blocks import Binding
 from amends.tools.errors import AmendsError, LedgerUnavailable, LedgerUncertain, WorkflowTurned
+
+DUPLICATE_MARGIN_MS = 1_000
+"""How much longer than its lease a workflow stays open after a duplicate has failed."""
 
 _SET_HERE = frozenset({"id", "parent", "detached", "on_existing", "confirm", "traceparent"})
 
@@ -112,7 +118,7 @@ class Delivery:
     def __init__(
         self, service: Service, runtime: Runtime, id: str, ticket: Ticket | None, headers: Mapping[str, object]
     ) -> None:
-        self.is_closed = False
+        self.is_closed = self._has_yielded = False
         self.is_enforced = runtime.settings.mode == "enforce"
         self._service, self._runtime = service, runtime
         self._ticket = ticket
@@ -176,7 +182,7 @@ class Delivery:
         """Wrap the entry of a workflow. The list receives its status if it has been rolled back."""
         options = {**self._service.options, "runtime": self._runtime}
         if self._caller_undoes:
-            options["policy"] = without_rollback(options.get("policy"))
+            options["policy"] = without_rollback(options.get("policy"), is_upgrading=self._runtime.beside_older_agents)
             options["undo_abandoned"] = self._checks_calls  # for `resolve_calls`
         self.workflow = workflow(
             request.workflow_id,
@@ -223,6 +229,8 @@ class Delivery:
             except AmendsError as unconfirmed:
                 self.close(self._leave_open(unconfirmed))
                 raise
+        if self._may_overlap():
+            self._settle_overlap(error)
         if self._prepare_end(error):
             self.workflow.__exit__(None if error is None else type(error), error, None)
 
@@ -234,8 +242,60 @@ class Delivery:
             except AmendsError as unconfirmed:
                 await self.close_async(self._leave_open(unconfirmed))
                 raise
+        if self._may_overlap():
+            await asyncio.to_thread(self._settle_overlap, error)
         if self._prepare_end(error):
             await self.workflow.__aexit__(None if error is None else type(error), error, None)
+
+    def _may_overlap(self) -> bool:
+        """Return whether another delivery has entered the workflow, which has not ended."""
+        if self.is_closed or not self.is_enforced or self.workflow._session.leave_lease_ms is not None:
+            return False
+        scope = self.workflow._session.scope
+        status = scope.standing
+        if status is None or status.phase not in (Phase.RUNNING, Phase.FINISHING):
+            return False
+        return status.superseded or scope.resumed()
+
+    def _settle_overlap(self, error: BaseException | None) -> None:
+        """Let the delivery that finishes report success, and keep one that fails from ending the other's work."""
+        status = self.workflow._session.scope.standing
+        assert status is not None
+        is_decisive = error is None or (isinstance(error, Exception) and not self.yield_to_other(DUPLICATE_MARGIN_MS))
+        if is_decisive and status.superseded:
+            self._take_back(status)
+
+    def yield_to_other(self, margin_ms: int) -> bool:
+        """Leave the workflow open for `margin_ms` beyond its lease if another delivery may be running. Blocks.
+
+        Returns:
+            Whether one may be running, so that this delivery's error does not fail the workflow.
+        """
+        if self._may_overlap() and self._has_live_delivery():
+            self._has_yielded = True
+            self.workflow.leave_open(f"{self.workflow._session.scope.terms.lease_ms + margin_ms}ms")
+        return self._has_yielded
+
+    def _has_live_delivery(self) -> bool:
+        scope = self.workflow._session.scope
+        assert scope.standing is not None
+        first = scope.standing.workflow_offset
+        beat = workflow_event(scope.terms, scope.standing, WorkflowStatus.HEARTBEAT, clock.wall_ms())
+        if not isinstance(write := self._runtime.ledger.write(beat), Acknowledged):
+            return True
+        try:
+            history = filter_by_run(self._runtime.ledger.history(self.workflow.id, first, write.offset), first)
+        except LedgerUnavailable:
+            return True
+        return has_live_delivery(history, scope.terms.instance, clock.wall_ms())
+
+    def _take_back(self, status: StatusView) -> None:
+        """Become the owner again. If that is not written, a success is not confirmed and a failure expires."""
+        terms = self.workflow._session.scope.terms
+        event = workflow_event(terms, status, WorkflowStatus.STARTED, clock.wall_ms(), instance=terms.instance)
+        # With an empty parent id, the event names its run and so cannot begin another one.
+        resume = replace(event, parent_workflow_id="", detached=True, lease_ms=terms.lease_ms)
+        self._runtime.ledger.write(replace(resume, attributes={"on_existing": "resume"}))
 
     def _time_to_resolve(self) -> str | None:
         """Return how long to wait for unknown outcomes before reporting success, or None if that is not needed."""
@@ -259,9 +319,10 @@ class Delivery:
         if error is None or not self.is_enforced:
             return True
         scope = self.workflow._session.scope
+        has_worked = scope._calls_until_ms or scope.has_earlier_call() or has_sent(scope)
         if isinstance(error, ErrorResponse) and self.workflow.status() is Phase.SUCCEEDED:
             self.workflow.leave_open("1s")  # a redelivery that answers "already exists" does not contradict the success
-        elif self._caller_undoes and not (scope._calls_until_ms or scope.has_earlier_call() or has_sent(scope)):
+        elif self._caller_undoes and not has_worked and not self._has_yielded:
             assert scope.standing is not None  # there is nothing to undo, so the rollback only closes the workflow
             scope.queue(workflow_event(scope.terms, scope.standing, WorkflowStatus.ROLLBACK_REQUESTED, clock.wall_ms()))
             self.workflow.leave_open(f"{scope.terms.lease_ms}ms")

@@ -34,17 +34,21 @@ ALL = ""
 def fail(workflow: Workflow, by: FailedBy | None, reason: str, offset: int, at_ms: int) -> None:
     """Handle a workflow's failure according to its policy.
 
-    `by` is None for failures that a policy cannot exclude: a contradicted success, or too many failed calls.
+    `by` is None for failures that `failed_by` cannot exclude: a contradicted success, or too many failed calls.
     """
     policy = policy_of(workflow.header)
     if by is FailedBy.ERROR and workflow.header.is_vacant:
         return  # from the agent whose epoch has ended, so this failure is already counted
     if by is not None and by not in policy.failed_by:
-        workflow.with_incident(_INCIDENTS[by], f"{reason}; its policy does not count that as a failure", offset, at_ms)
+        _report(workflow, by, reason, offset, at_ms)
     elif policy.past_pivot is PastPivot.FINISH and is_past_pivot(workflow):
         _vacate(workflow, reason, offset, at_ms)
     else:
         rollback.start_rollback(workflow, reason, offset, at_ms)
+
+
+def _report(workflow: Workflow, by: FailedBy, reason: str, offset: int, at_ms: int) -> None:
+    workflow.with_incident(_INCIDENTS[by], f"{reason}; its policy does not count that as a failure", offset, at_ms)
 
 
 def is_past_pivot(workflow: Workflow) -> bool:
@@ -108,7 +112,10 @@ def count_failed_call(workflow: Workflow, step: Step, event: StepEvent, offset: 
         if bound is not None and counts[name] > bound:
             whose = f" of {name}" if name else ""
             reason = f"the limit of {bound} failed calls{whose} was exceeded; the last that failed was {step.tool_name}"
-            fail(workflow, None, reason, offset, at_ms)
+            if policy_of(header).failed_calls_roll_back:
+                fail(workflow, None, reason, offset, at_ms)
+            else:
+                _report(workflow, FailedBy.ERROR, reason, offset, at_ms)
             return
 
 
