@@ -1,4 +1,4 @@
-"""Freezes the current schemas, golden records and golden state as a release.
+"""Freezes the current schemas, golden records, processor state and console database as a release.
 
     python -m tests.compatibility.freeze_release X.Y.Z
 
@@ -12,7 +12,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from tests.compatibility import golden_records, golden_state
+from tests.compatibility import golden_console, golden_records, golden_state
 from tests.compatibility.avro_compatibility import RELEASED, SCHEMAS, against_releases, load
 from tests.compatibility.write_avro import schema
 
@@ -44,6 +44,7 @@ def release(version: str) -> Path:
     golden_records.write()
     shutil.copytree(golden_records.NEXT, golden_records.GOLDEN / version)
     golden_state.write(golden_records.GOLDEN / version / "state.json")
+    golden_console.write(golden_records.GOLDEN / version)
     return folder
 
 

@@ -17,7 +17,11 @@ logger = logging.getLogger(__name__)
 
 APPLICATION_ID = 0x616D6E64
 VERSION = 2
-"""Increase this when the tables or the meaning of their rows change. A database of another version is rebuilt."""
+"""Increase this when the tables or the meaning of their rows change, and add the step to `_MIGRATIONS`."""
+
+# A rebuild would lose what Kafka has compacted away, such as the history of incidents, so older files are migrated.
+_MIGRATIONS = {1: ("ALTER TABLE audit ADD COLUMN accepted_risk TEXT DEFAULT ''",)}
+"""The statements that bring a database from a version to the next. A database of an unknown version is rebuilt."""
 
 # `sort` is `sort_key` of a record's time and position, so order and cursors are the same after a rebuild.
 _SCHEMA = """
@@ -80,7 +84,7 @@ CREATE INDEX dead_letters_by_position ON dead_letters (topic, part, offset);
 CREATE TABLE audit (
     sort BLOB PRIMARY KEY, identity TEXT UNIQUE, part INT, offset INT, at_ms INT, by TEXT, action TEXT, reason TEXT,
     workflow_id TEXT, run INT, step_id TEXT, tool TEXT, lane TEXT, outcome TEXT, note TEXT, key_id TEXT,
-    incident_id TEXT, accepted_risk TEXT
+    incident_id TEXT, accepted_risk TEXT DEFAULT ''
 ) WITHOUT ROWID;
 CREATE INDEX audit_by_workflow ON audit (workflow_id, sort);
 CREATE INDEX audit_by_incident ON audit (incident_id, sort) WHERE incident_id != '';
@@ -148,7 +152,11 @@ class Database:
         for pragma in ("journal_mode=WAL", "synchronous=NORMAL", "cache_size=-65536", "journal_size_limit=67108864"):
             self._writer.execute(f"PRAGMA {pragma}").fetchall()
         self._writer.execute("PRAGMA wal_autocheckpoint=10000").fetchall()
-        if reader.one("PRAGMA user_version") != VERSION:
+        while (version := reader.one("PRAGMA user_version")) in _MIGRATIONS:
+            with self.writing() as connection:
+                for statement in (*_MIGRATIONS[version], f"PRAGMA user_version={version + 1}"):
+                    connection.execute(statement)
+        if version != VERSION:
             if not is_empty:
                 logger.warning("%s was written by another version of amends, so it is rebuilt from Kafka", self._path)
             self.clear()
