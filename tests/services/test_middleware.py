@@ -25,6 +25,8 @@ from fastapi import BackgroundTasks, FastAPI, Request, Response
 from fastapi.responses import StreamingResponse
 from starlette.concurrency import run_in_threadpool
 from tests.support.http_server import served
+from tests.support.payment_rig import payment_rig
+from tests.support.payment_service import KEYED, LOSE_RESPONSE, probe
 from tests.support.service_world import SECRET, TRACE, WORLD, charge, mail
 from werkzeug.serving import make_server
 
@@ -506,6 +508,24 @@ def test_a_swallowed_timeout_does_not_make_the_service_undo_what_the_caller_undo
         answered = tool_with_undo(lambda: client.post(url, content="a"))()
     box.advance("10m")
     assert (WORLD, answered, bool(box.incidents())) == (["+a", "caller undoes"], status, status == 503)
+
+
+@pytest.mark.parametrize("caller_undoes", [False, True])
+def test_a_request_whose_error_the_handler_catches_does_not_fail_the_service(url, client, caller_undoes):
+    def handler(what):
+        charge(what)
+        with contextlib.suppress(requests.ConnectionError):
+            rig.pay()
+
+    def send():
+        return client.post(url, content="a")
+
+    SERVICE.handle = handler
+    with payment_rig(KEYED, probe=probe(by_key=True), settles_in="5m") as rig:
+        rig.service.write_faults.append(LOSE_RESPONSE)
+        with workflow("test"):
+            status = tool_with_undo(send)() if caller_undoes else send().status_code
+        assert (status, rig.incidents(None), WORLD, rig.service.held) == (200, ["abandoned_call"], ["+a"], 1)
 
 
 @pytest.mark.parametrize("timeout", [None, "30s"])

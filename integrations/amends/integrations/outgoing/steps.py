@@ -363,6 +363,8 @@ class _Attempt:
     def _warn_of_repeat(self) -> bool:
         """Warn if an earlier try of the client may have left an effect that the undo misses, and return whether so."""
         contract = self._call.tool.contract
+        if contract.call.idempotency is not Idempotency.NEITHER or contract.probe is not None:
+            return False
         if contract.undo is not None:
             is_natural = contract.undo.idempotency is Idempotency.NATURAL and not needs_outcome(contract)
             if contract.captures or (is_natural and contract.undo.arguments):  # the undo reverts every try

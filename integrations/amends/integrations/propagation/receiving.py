@@ -31,7 +31,7 @@ from amends.producers import Runtime, workflow
 from amends.producers.execution import clock
 from amends.producers.execution.session import recording_runtime
 from amends.producers.flows.intent import workflow_event
-from amends.producers.model.call_results import CallResult
+from amends.producers.model.call_results import CallResult, Tracking
 from amends.producers.model.effects import Acknowledged, StatusView
 from amends.producers.model.ledger import filter_by_run
 from amends.schemas.commands import Phase
@@ -193,6 +193,8 @@ class Delivery:
             **options,
         )
         session = self.workflow._session
+        if self._checks_calls and not self._service.options.get("undo_abandoned"):
+            session.tracking = Tracking.UNLESS_ABANDONED
         rolled_back: list[StatusView] = []
         try:
             yield rolled_back
@@ -301,10 +303,13 @@ class Delivery:
         """Return how long to wait for unknown outcomes before reporting success, or None if that is not needed."""
         if not self._checks_calls or self.is_closed or self.workflow.status() is not Phase.RUNNING:
             return None
-        return f"{self.workflow._session.scope.terms.confirm_within_ms}ms"
+        scope = self.workflow._session.scope
+        scope.handle_errors(scope.handled())  # the handler has returned, so it needs no outcome of these requests
+        return f"{scope.terms.confirm_within_ms}ms"
 
     def _keep(self, calls: Sequence[CallResult]) -> None:
-        for step_id in find_steps_to_keep(self.workflow.id, calls):
+        handled = self.workflow._session.scope.handled()
+        for step_id in find_steps_to_keep(self.workflow.id, (each for each in calls if each.step_id not in handled)):
             self.workflow.keep(step_id)
 
     def _leave_open(self, error: AmendsError) -> AmendsError:

@@ -8,6 +8,9 @@ probe of the first finds the effect of the second. The first call had no effect 
 - their undos are naturally idempotent and have the same arguments, so that there is one thing to undo.
 
 In any other case the probe's answer stands.
+
+A retry inside the client is part of one step, which has the last try's response. If the probe finds that response's
+object, it is the step's own. If it finds another, the response stands and the other object may be a second effect.
 """
 
 from __future__ import annotations
@@ -15,8 +18,9 @@ from __future__ import annotations
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ATTEMPT_SUCCEEDED, ATTEMPT_UNKNOWN, PRESENT, Step, replace
 from amends.processors.model.step_queries import call_status
+from amends.processors.steps.call_attempts import apply_evidence, with_incident
 from amends.schemas.contract import Contract, Idempotency
-from amends.schemas.facts import Origin
+from amends.schemas.facts import Origin, Resolution
 from amends.schemas.keys import retried_step
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.data_flow import OWN_ID_NAMES, id_digest, id_fields
@@ -36,6 +40,25 @@ def with_output_ids(step: Step, output: bytes | None) -> Step:
     except UnreadablePayload:
         return step
     return replace(step, output_ids=tuple((name, id_digest(str(value))) for name, value in fields.items()))
+
+
+def apply_probe(workflow: Workflow, step: Step, present: Resolution, offset: int, at_ms: int) -> Step:
+    """Return the step after its probe has found an effect."""
+    found = with_output_ids(step, present.output_payload)
+    known = dict(step.output_ids) if step.may_repeat and not step.present else {}
+    agrees = [known[name] == value for name, value in found.output_ids if name in known]
+    if not all(agrees):
+        attempts = tuple(
+            replace(a, state=ATTEMPT_SUCCEEDED) if a.state is ATTEMPT_UNKNOWN else a for a in step.attempts
+        )
+        step = replace(step, attempts=attempts, probes=step.probes + 1, probed_at_ms=at_ms)
+        if present.origin is not Origin.OWN or step.number in workflow.marked:  # a rollback reports it after the undo
+            return step
+        reason = f"the client retried {step.tool_name}, and its probe has found another effect than the last try's"
+        return with_incident(step, "duplicate_effect", reason, offset, at_ms)
+    if agrees and present.origin is Origin.UNCLEAR:
+        present = replace(present, origin=Origin.OWN)
+    return unless_made_by_retry(workflow, apply_evidence(found, present, offset, at_ms))
 
 
 def unless_made_by_retry(workflow: Workflow, step: Step) -> Step:

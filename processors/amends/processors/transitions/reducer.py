@@ -241,7 +241,9 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     if status is _STARTED and FENCE in event.attributes:
         workflow.put_header(replace(workflow.header, fenced_offset=offset))
     failed = status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
-    may_be_retry = status is _STEP_SUCCEEDED and retried_calls.may_be_retry(workflow, event.attempt)
+    may_be_retry = event.may_repeat or (
+        status is _STEP_SUCCEEDED and retried_calls.may_be_retry(workflow, event.attempt)
+    )
     if may_be_retry:
         after = retried_calls.with_output_ids(after, event.output_payload)
     put(workflow, after, offset, at_ms)
@@ -307,10 +309,11 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
     if step is None:
         return
     if event.decision in (Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN, Decision.MARK_ABSENT):
-        after = _unless_absent(call_attempts.apply_evidence(step, event, offset, at_ms), at_ms)
         if event.decision is Decision.PRESENT and event.probe_number is not None:
-            after = retried_calls.with_output_ids(after, event.output_payload)
-            after = retried_calls.unless_made_by_retry(workflow, after)
+            after = retried_calls.apply_probe(workflow, step, event, offset, at_ms)
+        else:
+            after = call_attempts.apply_evidence(step, event, offset, at_ms)
+        after = _unless_absent(after, at_ms)
         if event.error is not None and event.error.type == REQUEST_NOT_ALLOWED:
             after = with_note(after, PROBE_REFUSED, offset, at_ms, truncate_text(event.error.message))
         if step.number not in workflow.marked:  # a marked step is simply undone

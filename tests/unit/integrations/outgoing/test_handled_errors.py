@@ -7,13 +7,15 @@ import pytest
 import requests
 from tests.support.fake_framework import Agent, Ask, InterruptError
 from tests.support.payment_rig import payment_rig
-from tests.support.payment_service import KEYED, LOSE_REQUEST, LOSE_RESPONSE, probe
+from tests.support.payment_service import HOST, KEYED, LOSE_REQUEST, LOSE_RESPONSE, PATH, payment_service, probe
 
+from amends.integrations import intercept
 from amends.integrations.core import RolledBack
 from amends.integrations.durable import Activities, Activity, Execution, State, Watcher
 from amends.producers import Succeeded, workflow
 from amends.schemas.commands import Phase
-from amends.testing import AgentKilled
+from amends.testing import AgentKilled, Sandbox
+from amends.tools import Present, Step, contract
 from amends.tools.errors import AmendsError, WorkflowTurned
 
 PROBED = {"probe": probe(by_key=True), "idempotency": "neither"}
@@ -215,3 +217,51 @@ def test_a_rollback_reports_what_a_clients_retry_may_have_left():
         assert (rig.incidents(), rig.service.refunds, rig.service.held) == (["duplicate_effect"], ["ch_1002"], 1)
         rig.sandbox.decide(rig.sandbox.incidents()[0], "accept_loss")
         assert rig.incidents() == []
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_probe_that_finds_the_clients_first_try_does_not_replace_the_known_effect(fails):
+    first = {**probe(by_key=False), "http": {"method": "GET", "url": "{base}/v1/charges/ch_1001"}}
+    with payment_rig({}, probe=first) as rig:
+        with rig.sandbox.failing_workflow() if fails else workflow("test"):
+            pay_again(rig, LOSE_RESPONSE, "client")
+        assert (rig.incidents(), rig.service.refunds) == (["duplicate_effect"], ["ch_1002"] if fails else [])
+
+
+@pytest.mark.parametrize(("fault", "refunds"), [(LOSE_REQUEST, 1), (LOSE_RESPONSE, 2)])
+def test_a_first_try_had_no_effect_if_its_retry_read_the_same_before_image(fault, refunds):
+    request = {"capture": {"output": "body.id", "absent_when": 404}}
+    undo = {"http": {"method": "DELETE", "url": "{base}/v1/charges/ch_1001"}, "credentials": "payments"}
+    with payment_rig(request, probe={**probe(by_key=False), "output": "body.state"}, undo=undo) as rig:
+        in_block(rig, lambda: pay_again(rig, fault, "program"))
+        assert rig.incidents() == ["duplicate_effect"] * (refunds - 1)
+        rig.sandbox.roll_back()
+        assert (rig.incidents(), len(rig.service.refunds)) == ([], refunds)
+
+
+def test_an_abandoned_copy_is_left_in_place_if_its_original_is_gone():
+    copy = contract("files.copy", effect="compensable", request={"method": "PUT", "url": f"https://{HOST}{PATH}"})
+    remove = contract("files.remove", effect="irreversible", request={"method": "POST", "url": f"https://{HOST}{PATH}"})
+    deleted = []
+
+    @copy.undo(deletes_data=True)
+    def delete(step: Step):
+        deleted.append(step)
+
+    @copy.probe
+    def find(step: Step):
+        return Present({})
+
+    with (
+        payment_service() as service,
+        Sandbox(contracts=[copy, remove]) as sandbox,
+        intercept([copy, remove], hosts={HOST: service.url}),
+    ):
+        with workflow("test", undo_abandoned=True):
+            service.write_faults.append(LOSE_RESPONSE)
+            with suppress(requests.ConnectionError):
+                requests.put(service.url + PATH, timeout=30)
+            requests.post(service.url + PATH, timeout=30)
+        sandbox.settle()
+        assert (deleted, [each.kind for each in sandbox.incidents()]) == ([], ["abandoned_call"])
+        assert sandbox.phase() is Phase.SUCCEEDED
