@@ -21,6 +21,8 @@ LOSE_RESPONSE, LOSE_REQUEST = "lose the response", "lose the request"
 class Moto:
     """`faults` holds (text, action) pairs. Each applies once, to the next request whose description has the text.
 
+    In place of the text, a function can say whether a description matches.
+
     An action is one of the constants, a response to send instead, or a function that returns one of these or None.
     """
 
@@ -41,9 +43,14 @@ def aws_environment(url):
     }
 
 
+def _matches(text, described):
+    return text(described) if callable(text) else text in described
+
+
 @contextlib.contextmanager
-def running_moto():
-    moto, backend, lock = Moto(), DomainDispatcherApplication(create_backend_app), threading.RLock()
+def running_moto(middleware=lambda backend: backend):
+    """Yield a running `Moto`. `middleware` wraps moto's WSGI application, behind the faults."""
+    moto, backend, lock = Moto(), middleware(DomainDispatcherApplication(create_backend_app)), threading.RLock()
 
     def application(environ, start_response):
         request = Request(environ)
@@ -54,7 +61,7 @@ def running_moto():
         described += body[:2000].decode("latin-1")
         with lock:
             moto.requests.append(described)
-            at = next((at for at, (text, _) in enumerate(moto.faults) if text in described), None)
+            at = next((at for at, (text, _) in enumerate(moto.faults) if _matches(text, described)), None)
             action = None if at is None else moto.faults.pop(at)[1]
         if inspect.isfunction(action):
             action = action()
