@@ -29,10 +29,10 @@ def test_a_killed_client_has_its_files_restored_and_a_newer_edit_is_kept(deploym
     for name, content in {**before, "shared": b"theirs"}.items():
         (folder / name).write_bytes(content)
     calls = [
+        ("write_file", {"path": f"{folder}/shared", "content": "the agent's"}),
         ("write_file", {"path": f"{folder}/large", "content": "small"}),
         ("edit_file", {"path": f"{folder}/notes", "edits": [{"oldText": "two", "newText": "2"}]}),
         ("write_file", {"path": f"{folder.name}/notes", "content": "by a relative path"}),
-        ("write_file", {"path": f"{folder}/shared", "content": "the agent's"}),
         ("write_file", {"path": f"{folder}/empty", "content": "filled"}),
         ("write_file", {"path": f"{folder}/created", "content": "new"}),
         ("move_file", {"source": f"{folder}/old", "destination": f"{folder}/new"}),
@@ -46,7 +46,7 @@ def test_a_killed_client_has_its_files_restored_and_a_newer_edit_is_kept(deploym
             (folder / "shared").write_text("a newer edit")
         finally:
             client.kill()
-    deployment.until(lambda: (folder / "large").read_bytes() == before["large"])  # the last undo
+    deployment.until(lambda: (folder / "large").read_bytes() == before["large"])
     assert contents(folder) == {**before, "shared": b"a newer edit", ".undone-": b"new"}
     deployment.until(lambda: "files.write_file" in deployment.incidents())
 
@@ -107,6 +107,42 @@ def test_a_reported_failure_undoes_every_tool_of_the_memory_server(deployment):
         reaches("COMPENSATED")
         assert client.attempt("create_entities", meta, entities=[person("late")])["isError"]
     assert graph(deployment) == before
+
+
+def test_entities_that_existed_or_that_others_use_are_kept(deployment):
+    meta = {WORKFLOW: uuid.uuid4().hex}
+    old, used, unused = ({"name": uuid.uuid4().hex, "entityType": "note", "observations": []} for _ in range(3))
+    reaches = deployment.watch(meta[WORKFLOW])
+    with (
+        stdio_client(deployment.commands["memory"], deployment.environment) as other,
+        stdio_client(deployment.proxy_command("memory"), deployment.environment) as client,
+    ):
+        other.call("create_entities", entities=[old])
+        client.call("create_entities", meta, entities=[old])
+        client.call("create_entities", meta, entities=[unused])
+        other.call("add_observations", observations=[{"entityName": old["name"], "contents": ["theirs"]}])
+        assert client.request("ping", _meta={**meta, OUTCOME: "failed"}) == {}
+        reaches("COMPENSATED")
+        meta = {WORKFLOW: uuid.uuid4().hex}
+        client.call("create_entities", meta, entities=[used])
+        other.call("create_relations", relations=[{"from": old["name"], "to": used["name"], "relationType": "cites"}])
+        shared = graph(deployment)
+        assert client.request("ping", _meta={**meta, OUTCOME: "failed"}) == {}
+        deployment.until(lambda: meta[WORKFLOW] in deployment.incidents())
+    assert graph(deployment) == shared
+    assert ["theirs" in str(shared), unused["name"] in str(shared)] == [True, False]
+
+
+def test_a_copy_is_kept_while_the_overwritten_original_is_not_restored(deployment, folder):
+    meta = {WORKFLOW: folder.name}
+    (folder / "notes").write_text("the only notes")
+    with stdio_client(deployment.proxy_command("files"), deployment.environment) as client:
+        client.call("write_file", meta, path=f"{folder}/backup", content="the only notes")
+        client.call("write_file", meta, path=f"{folder}/notes", content="see the backup")
+        (folder / "notes").write_text("a newer edit")
+        assert client.request("ping", _meta={**meta, OUTCOME: "failed"}) == {}
+    deployment.until(lambda: "undo_withheld" in deployment.incidents())
+    assert contents(folder) == {"backup": b"the only notes", "notes": b"a newer edit"}
 
 
 @pytest.mark.parametrize("name", ["files", "memory"])

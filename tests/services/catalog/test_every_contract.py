@@ -16,6 +16,12 @@ ENTRIES = {name: entry for each in ready_made_among(VENDORS) for name, entry in 
 # These calls act on a payment that was prepared before the workflow. The undo ends it and cannot reopen it.
 ENDS_THE_PAYMENT = ("stripe.payment_intents.confirm", "stripe.payment_intents.capture", "stripe.charges.capture")
 
+# After a lost answer, nothing shows that these calls made what the probe finds, so an operator has to say so.
+CREATES_WITHOUT_KEY = (
+    *(f"github.{kind}.create" for kind in ("issues", "comments", "pulls", "refs")),
+    *(f"slack.messages.{verb}" for verb in ("post", "schedule")),
+)
+
 
 def contract_of(case):
     return case.partition(":")[0]
@@ -40,16 +46,21 @@ def test_a_rollback_restores_the_service(case, lost, vendor, protected):
     service = vendor(case.partition(".")[0])
     call = CASES[case](service)
     before = service.state()
-    with protected(service) as sandbox, sandbox.failing_workflow():
-        if lost in ("answer", "request"):
-            service.front.lose = lost
-            with pytest.raises(Exception, match=r"(?i)connection|closed"):
+    with protected(service) as sandbox:
+        with sandbox.failing_workflow():
+            if lost in ("answer", "request"):
+                service.front.lose = lost
+                with pytest.raises(Exception, match=r"(?i)connection|closed"):
+                    call()
+            else:
                 call()
-        else:
-            call()
-        assert (service.state() == before) == (lost == "request")
-        if lost == "undo answer":
-            service.front.lose = "answer"
+            assert (service.state() == before) == (lost == "request")
+            if lost == "undo answer":
+                service.front.lose = "answer"
+        if lost == "answer" and contract_of(case) in CREATES_WITHOUT_KEY:
+            [incident] = sandbox.incidents()
+            assert (incident.kind, service.state() == before) == ("undo_withheld", False)
+            sandbox.decide(incident, "undo-anyway")
     if case in ENDS_THE_PAYMENT and lost != "request":
         before |= {"kept": 0, "open": {}}
     assert [each.summary for each in sandbox.incidents()] == []

@@ -52,12 +52,15 @@ def test_a_lost_refusal_does_not_delete_an_older_branch(vendor, protected):
 
 def test_a_branch_that_has_moved_and_a_merged_pull_request_need_an_operator(vendor, protected):
     hub = vendor("github")
-    with protected(hub) as sandbox, sandbox.failing_workflow():
-        branch, pull = hub.repo.create_git_ref("refs/heads/fix", MAIN), hub.pull()
-        with exempt():
-            branch.edit(NEXT)
-            pull.merge()
-    assert (sorted(kinds(sandbox)), hub.mock.refs["heads/fix"]) == (["changed_since", "undo_failed"], NEXT)
+    with protected(hub) as sandbox:
+        with sandbox.failing_workflow():
+            branch, pull = hub.repo.create_git_ref("refs/heads/fix", MAIN), hub.pull()
+            with exempt():
+                branch.edit(NEXT)
+                pull.merge()
+        assert kinds(sandbox) == ["undo_failed"]  # the earlier step in the repository waits behind it
+        sandbox.decide(sandbox.incidents()[0], "accept-loss")
+    assert (kinds(sandbox), hub.mock.refs["heads/fix"]) == (["changed_since"], NEXT)
 
 
 def test_a_404_for_a_token_without_access_does_not_count_as_deleted(vendor, protected):
@@ -78,9 +81,9 @@ def test_ok_false_is_a_refusal(vendor, protected):
 def test_a_message_posted_despite_an_internal_error_is_deleted(vendor, protected):
     slack = vendor("slack")
     slack.mock.error_after_posting = "internal_error"
-    with protected(slack) as sandbox, sandbox.failing_workflow(), pytest.raises(SlackApiError):
-        slack.api.chat_postMessage(channel=CHANNEL, text="Hello")
-    assert (kinds(sandbox), slack.mock.messages, sandbox.undone("test")) == ([], {}, ["slack.messages.post"])
+    with protected(slack) as sandbox, sandbox.failing_workflow("order-1042"), pytest.raises(SlackApiError):
+        slack.api.chat_postMessage(channel=CHANNEL, text="Shipped order-1042")
+    assert (kinds(sandbox), slack.mock.messages, sandbox.undone("order-1042")) == ([], {}, ["slack.messages.post"])
 
 
 @pytest.mark.parametrize(("channel", "can_read"), [("#general", True), (CHANNEL, False)])
@@ -119,9 +122,10 @@ def test_an_undo_that_slack_refuses_is_not_counted_as_done(vendor, protected):
 @pytest.mark.parametrize("lost", ["answer", "request"])
 def test_the_default_retry_of_slacks_sdk_leaves_no_message(lost, vendor, protected):
     slack = vendor("slack")
-    with protected(slack) as sandbox, sandbox.failing_workflow():
+    text = "Shipped order-1042" if lost == "answer" else "Hello"  # only the id shows whose the first message is
+    with protected(slack) as sandbox, sandbox.failing_workflow("order-1042"):
         slack.front.lose = lost
-        WebClient(slack.token, base_url=f"{slack.front.url}/api/").chat_postMessage(channel=CHANNEL, text="Hello")
+        WebClient(slack.token, base_url=f"{slack.front.url}/api/").chat_postMessage(channel=CHANNEL, text=text)
     assert (kinds(sandbox), slack.mock.messages) == ([], {})
 
 
@@ -129,8 +133,10 @@ def test_the_default_retry_of_slacks_sdk_leaves_no_message(lost, vendor, protect
 def test_a_second_issue_from_the_default_retry_of_pygithub_is_reported(lost, vendor, protected):
     hub = vendor("github")
     repo = github.Github(base_url=hub.front.url, auth=github.Auth.Token(hub.token)).get_repo("acme/shop")
-    before = hub.state()
     with protected(hub) as sandbox, sandbox.failing_workflow():
         hub.front.lose = lost
         repo.create_issue("Crash")
-    assert (kinds(sandbox), hub.state() == before) == ((["unknown"], False) if lost == "answer" else ([], True))
+    left = [each["state"] for each in hub.mock.issues.values()]
+    assert (kinds(sandbox), left) == (
+        (["duplicate_effect"], ["open", "closed"]) if lost == "answer" else ([], ["closed"])
+    )

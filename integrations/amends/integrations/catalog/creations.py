@@ -1,14 +1,20 @@
 """Find what a call with a lost response created, at a service that takes no idempotency key. No I/O but the clock.
 
-The agent records the time of the call. An object is the call's if it is the only one with the call's content that was
-created in the following minutes. Anything else that could be the call's makes the outcome unknown.
+The agent records the time of the call. An object matches if it is the only one with the call's author and content that
+was created in the following minutes. Anything else that could be the call's makes the outcome unknown.
+
+Another process with the same token may have created the match while the call's own request was lost. So a match is
+the call's own only if its content names the workflow. Otherwise its origin is unclear, and an operator decides whether
+to undo it.
 """
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Any
 
 from amends.integrations.catalog.service import Json, UnclearError, without_secrets
 from amends.tools.answers import Absent, Present, Unknown
@@ -19,6 +25,7 @@ CLOCK_ERROR_S = 600
 
 _ROUNDING_S = 2
 _IN_FLIGHT_S = 300
+_ID_LENGTH_MIN = 5
 
 
 def note_time() -> Json:
@@ -43,8 +50,8 @@ class Candidate:
 
     Attributes:
         output: The response that the call would have had.
-        is_equal: Whether it has the call's content. None if that cannot be told, for example after an edit.
-        created_at: A Unix time, or None if the service does not say.
+        is_equal: Whether it has the call's content and author. None if that cannot be told, as after an edit.
+        created_at: A Unix time, or None if it is not known.
     """
 
     output: Json
@@ -52,16 +59,37 @@ class Candidate:
     created_at: float | None
 
 
-def judge_candidates(step: Step, candidates: Iterable[Candidate]) -> Present | Absent | Unknown:
-    """Return a probe's answer, given everything that was created since `search_from`."""
-    sent_at, earliest = _sent_at(step), search_from(step)
-    recent = [each for each in candidates if each.created_at is None or each.created_at >= earliest]
-    equal = [each for each in recent if each.is_equal]
-    in_time = [
-        each for each in equal if each.created_at is None or -_ROUNDING_S <= each.created_at - sent_at <= _IN_FLIGHT_S
-    ]
+def judge_candidates(step: Step, candidates: Iterable[Candidate], content: Any = None) -> Present | Absent | Unknown:
+    """Return a probe's answer, given everything that was created since `search_from`.
+
+    `content` is the part of the request that the candidates were compared with.
+    """
+    recent = [each for each in candidates if each.created_at is None or each.created_at >= search_from(step)]
+    in_time = [each for each in recent if each.is_equal and _is_in_time(step, each.created_at)]
     if len(in_time) == 1:
-        return Present(without_secrets(in_time[0].output), evidence="one object has the call's content and time")
+        output = without_secrets(in_time[0].output)
+        if _names_workflow(step, content):
+            return Present(output, evidence="one object has the call's author, content and time")
+        return Present(
+            output,
+            evidence="one object has the call's author, content and time, but another process with the same token may "
+            "have created it",
+            origin="unclear",
+        )
     if doubtful := [each for each in recent if each.is_equal is not False]:
         return Unknown(f"{len(doubtful)} recent object(s) could be the call's, but none is certain to be")
     return Absent("nothing with the call's content was created at that time")
+
+
+def _is_in_time(step: Step, created_at: float | None) -> bool:
+    return created_at is None or -_ROUNDING_S <= created_at - _sent_at(step) <= _IN_FLIGHT_S
+
+
+def _names_workflow(step: Step, content: Any) -> bool:
+    """Return whether a text holds the workflow's whole id. A plain word or a small number could be there by chance."""
+    id = step.workflow_id
+    if isinstance(content, dict | list):
+        return any(_names_workflow(step, part) for part in (content.values() if isinstance(content, dict) else content))
+    if not isinstance(content, str) or len(id) < _ID_LENGTH_MIN or not re.search(r"\d", id):
+        return False
+    return re.search(rf"(?<!\w)(?<!\w-){re.escape(id)}(?![-.]?\w)", content) is not None

@@ -1,18 +1,22 @@
 """Undo, probe and verify a call that overwrites some fields of an object.
 
 The before-image is the object as the agent read it before the call, and the after-image is the call's response. Only
-the fields in which they differ are restored, and only if no other writer has changed one of them since.
+the fields in which they differ are restored, and only if no other writer has changed one of them since. An operator
+can force the undo, which then overwrites the newer values of those fields.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Collection
+from dataclasses import replace
 from typing import Any
 
 from amends.integrations.catalog.service import ChangedSince, Json, NeedsOperatorError, recorded_output, without_secrets
 from amends.schemas.payload.codec import contains_not_kept
 from amends.tools.answers import Absent, Present, StillThere, Undone, Unknown
 from amends.tools.contracts.ready_made import HIDDEN_TEXT
+from amends.tools.runner import current_step
 from amends.tools.step import Step
 
 
@@ -46,6 +50,14 @@ class Edit(ABC):
         """Return whether a field still has a meaning in the object's present state."""
         return True
 
+    def find_use(self, step: Step, previous: Json) -> str | None:
+        """Return which work of others would be harmed by writing these previous values, or None."""
+        return None
+
+    def find_other_author(self, step: Step, names: Collection[str]) -> str | None:
+        """Return the evidence that another account gave one of these fields its present value, or None."""
+        return None
+
     def after_image(self, step: Step) -> Json:
         """Return the object as the call left it."""
         return recorded_output(step)
@@ -53,11 +65,14 @@ class Edit(ABC):
     def undo(self, step: Step) -> None:
         """Restore the fields that the call changed."""
         previous, current, changed_since = self._compare(step)
-        if changed_since:
-            raise ChangedSince(
-                f"{', '.join(changed_since)} changed since the call. Nothing was restored, so that the newer value "
-                "is kept"
-            )
+        if previous and not current_step().forced:
+            if changed_since:
+                raise ChangedSince(
+                    f"{', '.join(changed_since)} changed since the call. Nothing was restored, so that the newer value "
+                    "is kept"
+                )
+            if reason := self.find_other_author(step, previous) or self.find_use(step, previous):
+                raise ChangedSince(f"{reason}. Nothing was restored")
         if previous:
             self.write(step, previous, current)
         if lasting := self.lasting(step):
@@ -73,7 +88,9 @@ class Edit(ABC):
         found = self.read(step)
         current = self.fields(step, found)
         if self.is_applied(step, current):
-            return self.present(step, without_secrets(found))
+            answer = self.present(step, without_secrets(found))
+            reason = self.find_other_author(step, current)
+            return replace(answer, origin="unclear", evidence=reason) if reason else answer
         if current == self.fields(step, self.before_image(step)) and not self.lasting(step):
             return Absent("the object is as it was before the call")
         return Unknown("the object is neither as it was nor as the call asked")

@@ -15,18 +15,18 @@ def python(reference: str, **options: Any) -> Json:
     return {"python": f"{PACKAGE}.{reference}", **options}
 
 
-def python_undo(undo: str, verify: str, **options: Any) -> Json:
-    """Return a Python undo and its verify handler."""
+def python_undo(undo: str, verify: str | None, **options: Any) -> Json:
+    """Return a Python undo and its verify handler, if it has one."""
     errors = {
         "refused_by": [qualified_name(NoEffectError)],
         "refused_for_good_by": [qualified_name(NeedsOperatorError), qualified_name(ChangedSince)],
     }
-    return {"undo": python(undo, **errors, **options), "verify": python(verify)}
+    return {"undo": python(undo, **errors, **options), **({"verify": python(verify)} if verify else {})}
 
 
-def edit_handlers(edit: str) -> Json:
-    """Return the handlers of an `Edit`."""
-    return {**python_undo(f"{edit}.undo", f"{edit}.verify"), "probe": python(f"{edit}.probe")}
+def edit_handlers(edit: str, **options: Any) -> Json:
+    """Return the handlers of an `Edit`. The options are those of its undo."""
+    return {**python_undo(f"{edit}.undo", f"{edit}.verify", **options), "probe": python(f"{edit}.probe")}
 
 
 def projection(fields: Iterable[str]) -> str:

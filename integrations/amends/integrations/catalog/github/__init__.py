@@ -21,6 +21,11 @@ _REPOSITORY = "/repos/{input.path.owner}/{input.path.repo}"
 _NOTIFICATIONS = "the notifications and webhook events that GitHub sent"
 _EDITED = f"the edit history, and {_NOTIFICATIONS}"
 _RESOURCES = ["input.path.repo"]  # numbers and branch names do not look like ids, so order all undos of a repository
+_WRITE = {
+    "resources": _RESOURCES,
+    "settles_in": "20s",  # GitHub ends a request after 10 seconds, and PyGithub waits for 15
+    "destroys_data": False,  # GitHub keeps the history of an edit
+}
 
 _TOKEN_CHECK = read_check("github", "/rate_limit")  # unlike /user, it also accepts an app's token
 _CHECKS = {
@@ -36,32 +41,17 @@ def _call(effect: str, method: str, path: str | list[str], docs: str, request: J
     return {
         "effect": effect,
         "request": {"method": method, "url": urls, **request},
-        **({} if effect == "read_only" else {"checks": checks, "resources": _RESOURCES}),
+        **({} if effect == "read_only" else {"checks": checks, **_WRITE}),
         "docs": f"https://docs.github.com/en/rest/{docs}",
         "tested_against": MOCK,
         **options,
     }
 
 
-def _closing(kind: str, change: Json, is_closed: str) -> Json:
+def _closing(kind: str) -> Json:
     """Return the undo that closes an issue or a pull request. Neither can be deleted through the REST API."""
-    url = f"{{base}}{_REPOSITORY}/{kind}/{{output.number}}"
-    return {
-        "undo": {
-            "http": {"method": "PATCH", "url": url, "json": {"state": "closed", **change}},
-            "credentials": "github",
-            "idempotency": "natural",
-            "undone_when": is_closed,
-            "already_undone_when": 410,
-            "refused_when": 404,
-            "refused_for_good_when": 422,
-        },
-        "verify": {
-            "http": {"method": "GET", "url": url},
-            "undone_when": [410, is_closed],
-            "still_there_when": "body.state == 'open'",
-        },
-    }
+    options = {"arguments": {"number": "output.number"}, "idempotency": "natural"}
+    return python_undo(f"github.handlers:undo_{kind}", f"github.handlers:verify_{kind}", **options)
 
 
 def _before(*fields: str) -> Json:
@@ -80,7 +70,7 @@ _ENTRIES = {
         "issues/issues#create-an-issue",
         {},
         residue=f"the closed issue, and {_NOTIFICATIONS}",
-        **_closing("issues", {"state_reason": "not_planned"}, "body.state == 'closed'"),
+        **_closing("issue"),
         **creation_probe("github.handlers:probe_issue"),
     ),
     "issues.update": _call(
@@ -90,7 +80,7 @@ _ENTRIES = {
         "issues/issues#update-an-issue",
         _before("title", "body", "state", "state_reason", "labels", "assignees", "milestone", "type"),
         residue=_EDITED,
-        **edit_handlers("github.handlers:ISSUE"),
+        **edit_handlers("github.fields:ISSUE", deletes_data=True),
     ),
     "issues.add_labels": _call(
         "compensable",
@@ -105,7 +95,7 @@ _ENTRIES = {
             }
         },
         residue=f"any label that was new to the repository, and {_NOTIFICATIONS}",
-        **edit_handlers("github.handlers:LABELS"),
+        **edit_handlers("github.fields:LABELS"),
     ),
     "comments.create": _call(
         "compensable",
@@ -114,7 +104,7 @@ _ENTRIES = {
         "issues/comments#create-an-issue-comment",
         {},
         residue=_NOTIFICATIONS,
-        **python_undo("github.handlers:undo_comment", "github.handlers:verify_comment"),
+        **python_undo("github.handlers:undo_comment", "github.handlers:verify_comment", deletes_data=True),
         **creation_probe("github.handlers:probe_comment"),
     ),
     "comments.update": _call(
@@ -124,7 +114,7 @@ _ENTRIES = {
         "issues/comments#update-an-issue-comment",
         _before("body"),
         residue=_EDITED,
-        **edit_handlers("github.handlers:COMMENT"),
+        **edit_handlers("github.fields:COMMENT", deletes_data=True),
     ),
     "comments.delete": _call(
         "irreversible",
@@ -133,6 +123,7 @@ _ENTRIES = {
         "issues/comments#delete-an-issue-comment",
         {},
         probe=python("github.handlers:probe_comment_deletion"),
+        destroys_data=True,
     ),
     "pulls.create": _call(
         "compensable",
@@ -141,7 +132,7 @@ _ENTRIES = {
         "pulls/pulls#create-a-pull-request",
         {},
         residue=f"the closed pull request, any CI runs, and {_NOTIFICATIONS}",
-        **_closing("pulls", {}, "body.state == 'closed' && body.merged == `false`"),
+        **_closing("pull"),
         **creation_probe("github.handlers:probe_pull"),
     ),
     "pulls.update": _call(
@@ -151,7 +142,7 @@ _ENTRIES = {
         "pulls/pulls#update-a-pull-request",
         _PULL_BEFORE,
         residue=_EDITED,
-        **edit_handlers("github.handlers:PULL"),
+        **edit_handlers("github.fields:PULL", deletes_data=True),
     ),
     "pulls.merge": _call(
         "irreversible",
@@ -169,7 +160,7 @@ _ENTRIES = {
         {},
         residue=f"any CI runs, and {_NOTIFICATIONS}",
         capture=python("creations:note_time"),
-        **edit_handlers("github.handlers:REFERENCE"),
+        **edit_handlers("github.references:REFERENCE", deletes_data=True),
     ),
     "refs.update": _call(
         "compensable",
@@ -177,8 +168,9 @@ _ENTRIES = {
         _REFERENCE_PATHS,
         "git/refs#update-a-reference",
         _REFERENCE_BEFORE,
+        destroys_data="input.body.force == `true`",
         residue=f"a forced push in the history, any CI runs, and {_NOTIFICATIONS}",
-        **edit_handlers("github.handlers:REFERENCE"),
+        **edit_handlers("github.references:REFERENCE", deletes_data=True),
     ),
     "refs.delete": _call(
         "compensable",
@@ -187,7 +179,8 @@ _ENTRIES = {
         "git/refs#delete-a-reference",
         _REFERENCE_BEFORE,
         residue=f"the pull requests that the deletion closed, and {_NOTIFICATIONS}",
-        **edit_handlers("github.handlers:REFERENCE"),
+        destroys_data=True,
+        **edit_handlers("github.references:REFERENCE"),
     ),
     # These objects are invisible until a reference points to them.
     "git_objects.create": _call("read_only", "POST", ["git/blobs", "git/trees", "git/commits", "git/tags"], "git", {}),

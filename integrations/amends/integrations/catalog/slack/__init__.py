@@ -13,6 +13,8 @@ URL = "https://slack.com"
 
 _DOCS = "https://docs.slack.dev/reference/methods"
 _OK = "body.ok == `true`"
+_UNCLEAR = ", ".join(f"'{error}'" for error in UNCLEAR_ERRORS)
+_REFUSED = f"body.ok == `false` && !contains([{_UNCLEAR}], body.error)"
 _TOKEN_CHECK = read_check("slack", "/api/auth.test", passes_when=_OK)
 _CHECKS = {"reachable": read_check("slack", "/api/api.test"), "credentials": _TOKEN_CHECK}
 _SEEN = "the notifications, and what members have already read"
@@ -30,18 +32,15 @@ _READS = """
 """The methods that read, or whose effect needs no undo. Slack's SDK sends them all by POST."""
 
 
-def _refused_unless(*errors: str) -> str:
-    listed = ", ".join(f"'{error}'" for error in (*UNCLEAR_ERRORS, *errors))
-    return f"body.ok == `false` && !contains([{listed}], body.error)"
-
-
 def _call(effect: str, method: str, request: Json, **options: Any) -> Json:
-    outcomes = {"succeeded_when": _OK, "refused_when": _refused_unless()}
+    outcomes = {"succeeded_when": _OK, "refused_when": _REFUSED}
     return {
         "effect": effect,
         "request": {"method": ["GET", "POST"], "url": f"{URL}/api/{method}", **outcomes, **request},
         "checks": {**_CHECKS, "undo_credentials": _TOKEN_CHECK} if "undo" in options else _CHECKS,
         "resources": ["input.body.channel || input.query.channel"],
+        "settles_in": "35s",  # Slack states no limit for a request, and its SDK waits for 30 seconds
+        "destroys_data": False,
         "docs": f"{_DOCS}/{method}",
         "tested_against": MOCK,
         **options,
@@ -63,24 +62,26 @@ _MESSAGE_BEFORE = {
     "absent_when": "body.ok == `false`",  # such as a token that may write but not read
 }
 
+_CALLER = {  # Slack lists only the scheduled messages of the account that asks
+    "url": "{base}/api/auth.test",
+    "output": "{user_id: body.user_id}",
+    "present_when": _OK,
+    "absent_when": "body.ok == `false`",
+}
+
 _ENTRIES = {
     "messages.post": _call(
         "compensable",
         "chat.postMessage",
         {},
-        undo={
-            "http": {
-                "method": "POST",
-                "url": "{base}/api/chat.delete",
-                "form": {"channel": "{output.channel}", "ts": "{output.ts}"},
-            },
-            "credentials": "slack",
-            "idempotency": "natural",
-            "commutes": True,
-            "undone_when": _OK,
-            "already_undone_when": "body.error == 'message_not_found'",
-            "refused_when": _refused_unless("message_not_found"),
-        },
+        **python_undo(  # without verify, so that an operator can force it with a token that cannot read
+            "slack.handlers:undo_message",
+            None,
+            arguments={"channel": "output.channel", "ts": "output.ts"},
+            idempotency="natural",
+            commutes=True,
+            deletes_data=True,
+        ),
         residue=_SEEN,
         **creation_probe("slack.handlers:probe_message"),
     ),
@@ -89,18 +90,25 @@ _ENTRIES = {
         "chat.update",
         {"capture": _MESSAGE_BEFORE},
         residue=f'the label "edited", {_SEEN}',
-        **edit_handlers("slack.handlers:MESSAGE"),
+        destroys_data=True,
+        **edit_handlers("slack.handlers:MESSAGE", deletes_data=True),
     ),
-    "messages.delete": _call("irreversible", "chat.delete", {}, probe=python("slack.handlers:probe_deletion")),
+    "messages.delete": _call(
+        "irreversible", "chat.delete", {}, destroys_data=True, probe=python("slack.handlers:probe_deletion")
+    ),
     "messages.schedule": _call(
         "reversible",
         "chat.scheduleMessage",
-        {},
-        **python_undo("slack.handlers:undo_schedule", "slack.handlers:verify_schedule"),
-        **creation_probe("slack.handlers:probe_schedule"),
+        {"capture": _CALLER},
+        **python_undo("slack.handlers:undo_schedule", "slack.handlers:verify_schedule", deletes_data=True),
+        probe=python("slack.handlers:probe_schedule"),
     ),
     "messages.unschedule": _call(
-        "irreversible", "chat.deleteScheduledMessage", {}, probe=python("slack.handlers:probe_unscheduling")
+        "irreversible",
+        "chat.deleteScheduledMessage",
+        {"capture": _CALLER},
+        destroys_data=True,
+        probe=python("slack.handlers:probe_unscheduling"),
     ),
     "reads": {
         "effect": "read_only",

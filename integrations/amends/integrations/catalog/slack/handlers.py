@@ -20,7 +20,8 @@ from amends.integrations.catalog.service import (
     sent_fields,
 )
 from amends.schemas.payload.codec import contains_not_kept
-from amends.tools.answers import Absent, Present, StillThere, Undone, Unknown
+from amends.tools.answers import Absent, AlreadyUndone, InUse, Present, StillThere, Undone, Unknown
+from amends.tools.runner import current_step
 from amends.tools.step import Step
 
 SLACK = Service("slack")
@@ -32,6 +33,10 @@ PAGE_SIZE = 50
 PAGES_MAX = 20
 
 _CONTENT = ("text", "blocks", "attachments")
+_CANNOT_READ = ("missing_scope", "not_in_channel", "not_allowed_token_type")
+_OTHER_ACCOUNT = (
+    "the compensator's token may be of another account than the call's, whose scheduled messages it cannot see"
+)
 _CHANNEL_ID = re.compile(r"[CDG][A-Z0-9]+")
 _REWRITTEN = re.compile(r"[<>&@#:]|\w\.\w|[^\x00-\u1fff]")  # Slack rewrites links, mentions, markup and emoji
 _TEXT_MAX = 4_000  # Slack splits or truncates a longer text
@@ -126,10 +131,65 @@ def probe_message(step: Step) -> Present | Absent | Unknown:
         is_mine = any(
             me.get(f"{name}_id") == message.get(key, "") for name, key in (("user", "user"), ("bot", "bot_id"))
         )
-        if message["ts"] != thread and (is_mine or is_equal):  # the agent may have had another token
+        # The agent may have had another token. Slack marks with `bot_id` what any app posts.
+        if message["ts"] != thread and (is_mine or is_equal or (is_equal is None and "bot_id" in message)):
             output = {"ok": True, "channel": channel, "ts": message["ts"], "message": message}
             candidates.append(Candidate(output, is_equal if is_mine else None, float(message["ts"])))
-    return judge_candidates(step, candidates)
+    return judge_candidates(step, candidates, [sent.get(name) for name in _CONTENT])
+
+
+def _content_of(message: Json) -> Json:
+    """Return a message's text and blocks. Slack derives a `rich_text` block from a text, with a new id each time."""
+    blocks = message.get("blocks") or []
+    if [each.get("type") for each in blocks] == ["rich_text"]:
+        blocks = [{name: value for name, value in blocks[0].items() if name != "block_id"}]
+    return {"text": message.get("text") or "", "blocks": blocks}
+
+
+def _find_work(step: Step, message: Json) -> str | None:
+    """Return which work of others would be deleted or orphaned with a message, or None.
+
+    The workflow's own later steps have been undone by now. Other workflows use the same account, so it is not exempt.
+    """
+    if count := message.get("reply_count"):
+        return f"its thread has {count} reply(s)"
+    if message.get("reactions"):
+        return "it has reactions"
+    if message.get("pinned_to"):
+        return "it is pinned"
+    if "edited" not in message:
+        return None
+    posted = step.output.get("message") if isinstance(step.output, dict) else None
+    sent = sent_fields(step).get("attachments")
+    # Slack adds link previews as attachments by itself.
+    attachments = [each for each in message.get("attachments") or () if not each.keys() & {"from_url", "original_url"}]
+    if posted and _content_of(posted) == _content_of(message) and _includes(attachments, _parsed(sent)):
+        return None
+    return "it has been edited since the call"
+
+
+def undo_message(step: Step, channel: str, ts: str) -> AlreadyUndone | InUse | None:
+    """Delete the message that the call posted, unless others have replied to it, reacted to it or edited it."""
+    if not current_step().forced:
+        try:
+            message = _find_message(channel, ts)
+        except SlackRefusedError as error:
+            if error.code not in _CANNOT_READ:
+                raise
+            return InUse(
+                f"the message was kept, because the token cannot read whether others have replied ({error.code}). Give "
+                "the app a history scope and add it to the channel, then retry"
+            )
+        if message is None:
+            return AlreadyUndone("the message is gone")
+        if work := _find_work(step, message):
+            return InUse(f"the message was kept, because {work}")
+    try:
+        _checked("chat.delete", SLACK.send_json("POST", "/api/chat.delete", {"channel": channel, "ts": ts}))
+    except SlackRefusedError as error:
+        if error.code != "message_not_found":
+            raise
+    return None
 
 
 def probe_deletion(step: Step) -> Present | Absent:
@@ -157,12 +217,9 @@ class MessageEdit(Edit):
 
     def fields(self, step: Step, found: Json) -> Json:
         message = found.get("message") or {}
-        # Slack derives a `rich_text` block from a plain text, with a new id each time.
-        is_derived = [each.get("type") for each in message.get("blocks") or ()] == ["rich_text"]
-        blocks = [
-            {k: v for k, v in each.items() if k != "block_id" or not is_derived} for each in message.get("blocks") or ()
-        ]
-        return {"text": message.get("text") or "", "blocks": blocks, "attachments": message.get("attachments") or []}
+        if sent_fields(step).get("attachments") is None:  # Slack keeps them then, and adds link previews by itself
+            return _content_of(message)
+        return {**_content_of(message), "attachments": message.get("attachments") or []}
 
     def is_applied(self, step: Step, fields: Json) -> bool:
         return _has_content(fields, sent_fields(step)) is True
@@ -186,6 +243,18 @@ def _scheduled(channel: str) -> list[Json]:
     return list(_list_all("chat.scheduledMessages.list", "scheduled_messages", {"channel": channel}))
 
 
+def _caller(step: Step) -> str | None:
+    """Return the account that made the call, if it is known. Release 0.3.0 recorded it only in the response."""
+    captured, output = (each if isinstance(each, dict) else {} for each in (step.captured, step.output))
+    caller: str | None = captured.get("user_id") or (output.get("message") or {}).get("user")
+    return caller
+
+
+def _is_other_account(step: Step) -> bool:
+    """Return whether the compensator has another account than the call, and so cannot see what that scheduled."""
+    return _caller(step) not in (None, _checked("auth.test", SLACK.get("/api/auth.test")).get("user_id"))
+
+
 def _is_due(post_at: Any) -> bool:
     return time.time() >= float(post_at)
 
@@ -199,12 +268,14 @@ def probe_schedule(step: Step) -> Present | Absent | Unknown:
         Candidate(
             {"ok": True, "channel": sent["channel"], "scheduled_message_id": each["id"], "post_at": each["post_at"]},
             _has_content(each, {"text": sent.get("text")}),
-            each.get("date_created"),
+            None,  # the time for which it is scheduled tells more than the time of its creation
         )
         for each in _scheduled(sent["channel"])
         if int(each["post_at"]) == int(float(sent["post_at"]))
     ]
-    answer = judge_candidates(step, candidates)
+    answer = judge_candidates(step, candidates, sent.get("text"))
+    if _is_other_account(step) or (isinstance(answer, Absent) and _caller(step) is None):
+        return Unknown(_OTHER_ACCOUNT)
     is_too_late = isinstance(answer, Absent) and _is_due(sent["post_at"])
     return Unknown("the message is not scheduled, but may have been posted") if is_too_late else answer
 
@@ -218,6 +289,8 @@ def undo_schedule(step: Step) -> None:
     except SlackRefusedError as error:
         if error.code != "invalid_scheduled_message_id":
             raise
+        if _is_other_account(step):
+            raise NeedsOperatorError(_OTHER_ACCOUNT) from None
         if not isinstance(verify_schedule(step), Undone):
             raise NeedsOperatorError("the message has been posted, or will be within a minute") from None
 
@@ -227,12 +300,16 @@ def verify_schedule(step: Step) -> Undone | StillThere | Unknown:
     output = recorded_output(step)
     if any(each["id"] == output["scheduled_message_id"] for each in _scheduled(output["channel"])):
         return StillThere("the message is scheduled")
+    if _is_other_account(step):
+        return Unknown(_OTHER_ACCOUNT)
     return Unknown("the message may have been posted") if _is_due(output["post_at"]) else Undone("it is not scheduled")
 
 
-def probe_unscheduling(step: Step) -> Present | Absent:
+def probe_unscheduling(step: Step) -> Present | Absent | Unknown:
     """Check whether the message is no longer scheduled."""
     sent = sent_fields(step)
     if any(each["id"] == sent["scheduled_message_id"] for each in _scheduled(sent["channel"])):
         return Absent("the message is scheduled")
+    if _is_other_account(step):
+        return Unknown(_OTHER_ACCOUNT)
     return Present({"ok": True}, evidence="the message is not scheduled")

@@ -3,6 +3,7 @@ tools:
   write_file:
     effect: reversible
     resources: [input.path]
+    destroys_data: "captured != `null` && captured != ''"
     capture:
       <<: &read
         mcp: {tool: read_text_file, arguments: {path: "{input.path}"}}
@@ -13,6 +14,7 @@ tools:
       writes: input.content
     undo: &write_back
       mcp: {tool: write_file, arguments: {path: "{input.path}", content: "{captured}"}}
+      deletes_data: true
     # The server cannot delete.
     undo_if_absent:
       mcp: {tool: move_file, arguments: {source: "{input.path}", destination: "{input.path}.undone-{key}"}}
@@ -20,12 +22,14 @@ tools:
   edit_file:
     effect: reversible
     resources: [input.path]
+    destroys_data: true
     capture: *read
     undo: *write_back
   move_file:
     effect: reversible
     resources: [input.source, input.destination]
     refused_when: {status: error, if: body}  # the move is one rename
+    destroys_data: false  # the server refuses to replace the destination
     undo:
       mcp: {tool: move_file, arguments: {source: "{input.destination}", destination: "{input.source}"}}
       refused_for_good_when:
@@ -34,6 +38,7 @@ tools:
   create_directory:
     effect: irreversible  # the server cannot remove a directory
     pivot: false
+    destroys_data: false
     refused_when: {status: error, if: "starts_with(body, 'Access denied')"}
   read_file: {effect: none}
   read_text_file: {effect: none}

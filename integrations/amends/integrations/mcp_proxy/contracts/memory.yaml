@@ -3,6 +3,8 @@
 tools:
   create_entities:
     effect: reversible
+    destroys_data: false
+    existed_when: "length(output.entities) == `0`"
     capture:
       mcp: {tool: open_nodes, arguments: {names: "{input.entities[].name}"}}
       output: >-
@@ -10,18 +12,26 @@ tools:
          relations: sort(body.relations[].to_string([from, to, relationType]))}
     undo:  # the result lists only the entities that were new
       mcp: {tool: delete_entities, arguments: {entityNames: "{output.entities[].name}"}}
+      deletes_data: true
   create_relations:
     effect: reversible
+    destroys_data: false
+    existed_when: "length(output.relations) == `0`"
     undo:
       mcp: {tool: delete_relations, arguments: {relations: "{output.relations}"}}
+      deletes_data: true
   add_observations:
     effect: reversible
+    destroys_data: false
+    existed_when: "length(output.added[].observations[]) == `0`"
     output: "{added: body.results[].{entityName: entityName, observations: addedObservations}}"
     refused_when: {status: error, if: "starts_with(body, 'Entity with name')"}
     undo:
       mcp: {tool: delete_observations, arguments: {deletions: "{output.added}"}}
+      deletes_data: true
   delete_entities:
     effect: reversible
+    destroys_data: true
     capture:
       mcp: {tool: open_nodes, arguments: {names: "{input.entityNames}"}}
       output: >-
@@ -33,6 +43,7 @@ tools:
       mcp: {tool: create_relations, arguments: {relations: "{captured.relations}"}}
   delete_observations:
     effect: reversible
+    destroys_data: true
     capture:
       mcp: {tool: open_nodes, arguments: {names: "{input.deletions[].entityName}"}}
       output: "sort_by(body.entities, &name)[].{entityName: name, contents: sort(observations)}"
@@ -40,6 +51,7 @@ tools:
       mcp: {tool: add_observations, arguments: {observations: "{captured}"}}
   delete_relations:
     effect: reversible
+    destroys_data: true
     capture:  # open_nodes would miss a relation between entities that do not exist
       mcp: {tool: read_graph}
       output: "sort_by(body.relations, &to_string([from, to, relationType]))"
