@@ -21,6 +21,7 @@ from amends.compensators.declarative.templating import (
 )
 from amends.compensators.execution import http_transport
 from amends.compensators.execution.handler_input import Invocation
+from amends.compensators.execution.transport import build_auth_headers
 from amends.schemas.contract import HTTP, MCP, Contract
 from amends.tools.answers import AlreadyUndone, NotUndone, Undone, Unknown
 from amends.tools.definition.handlers import Role
@@ -58,6 +59,13 @@ def send_on_own_connection(name: str, message: HttpMessage) -> Exchange:
         )
     end_by_ms = _request_deadline_ms(asked)
     return http_transport.send_http_request(asked.own_connection, message, end_by_ms, end_by_ms)
+
+
+def own_credentials() -> list[str]:
+    """Return the values of the headers with which `send_on_own_connection` authenticates. Raises NoHandler."""
+    asked = _lender.get()
+    connection = None if asked is None else asked.own_connection
+    return [] if connection is None else list(build_auth_headers(connection).values())
 
 
 def _request_deadline_ms(asked: Invocation) -> int:
