@@ -92,7 +92,8 @@ def test_a_failed_or_killed_script_is_undone_only_if_it_is_protected(world, tmp_
         return response
 
     world.front.answer = answer_too_late
-    (overrides := tmp_path / "short.json").write_text('{"tools": {"stripe.charges.create": {"lease": "10s"}}}')
+    overrides = tmp_path / "short.json"
+    overrides.write_text('{"tools": {"stripe.charges.create": {"lease": "10s", "settles_in": "5s"}}}')
     short = {"AMENDS_PRODUCER__LEASE_MS": "10s", "AMENDS_PRODUCER__OVERLAY_FILE": str(overrides)}
     with start("protected.py", "killed", customer, **short) as script:
         try:

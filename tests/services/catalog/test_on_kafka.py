@@ -14,6 +14,7 @@ from amends.producers import ProducerSettings, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 
 NAMES = ("stripe", "github", "slack")
+SHORT_WAIT = {"tools": {"stripe.payment_intents.create": {"settles_in": "5s"}}}
 
 
 @pytest.mark.kafka
@@ -39,7 +40,7 @@ def test_a_compensator_needs_only_the_names_and_connections(kafka, topic_prefix,
         parts.amends("compensator", "compensator", *NAMES, "--processes", "1", environment=variables)
         hosts = {each.host: each.front.url for each in services}
         with (
-            intercept(contracts=NAMES, hosts=hosts),
+            intercept(contracts=[*NAMES, SHORT_WAIT], hosts=hosts),
             suppress(stripe.APIConnectionError),
             workflow("w", runtime=runtime),
         ):

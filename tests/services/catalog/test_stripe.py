@@ -40,11 +40,10 @@ def test_a_whole_order_is_undone_with_one_refund_for_each_payment(shop, protecte
     assert amounts(shop, "refunds") == [900, 1250]
 
 
-def test_the_undo_acts_on_the_present_state_of_the_payment(shop, protected):
+def test_the_undo_refunds_only_what_is_left_of_the_payment(shop, protected):
     with protected(shop) as sandbox, sandbox.failing_workflow():
-        intent = shop.intent()
-        with exempt():  # the customer pays, and support refunds a part
-            shop.api.payment_intents.confirm(intent)
+        intent = shop.intent(confirm=True)
+        with exempt():  # support refunds a part
             shop.api.refunds.create({"payment_intent": intent, "amount": 250})
     assert (kinds(sandbox), amounts(shop, "refunds")) == ([], [250, 1000])
 
@@ -77,7 +76,8 @@ def test_a_probe_reads_past_the_first_page_and_knows_the_callers_own_key(shop, p
         shop.api.customers.create({"name": "Ada"}, {"idempotency_key": "order-7"})
     [sent] = [each for each in shop.front.requests if "Ada" in each.data.decode()]
     assert sent.headers["idempotency-key"] == "order-7"
-    assert (kinds(sandbox), [each["name"] for each in shop.all("customers")]) == ([], [None] * 45)
+    # Another caller may have used the key, so the customer is found but not deleted.
+    assert (kinds(sandbox), len(shop.all("customers"))) == (["undo_withheld"], 46)
 
 
 def test_a_lost_refusal_to_confirm_does_not_refund_an_earlier_payment(shop, protected):

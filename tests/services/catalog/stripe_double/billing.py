@@ -167,7 +167,7 @@ def cancel_subscription(account, given, id):
     if subscription["status"] in ENDED:
         raise ApiError(f"No such subscription: '{id}'", 404, code="resource_missing")
     status = "incomplete_expired" if subscription["status"] == "incomplete" else "canceled"
-    subscription.update(status=status, canceled_at=account.now(), ended_at=account.now())
+    subscription.update(status=status, canceled_at=account.now(), ended_at=account.now(), cancel_at_period_end=False)
     if status == "incomplete_expired" and account.objects[subscription["latest_invoice"]]["status"] == "open":
         void_invoice(account, {}, subscription["latest_invoice"])
     for item in account.all("invoiceitem", subscription=id, proration=True, invoice=None):
@@ -179,7 +179,7 @@ def cancel_subscription(account, given, id):
 def renew(account, subscription):
     """Start the next period of a subscription."""
     if subscription["cancel_at_period_end"]:
-        cancel_subscription(account, {}, subscription["id"])
+        cancel_subscription(account, {}, subscription["id"])["cancel_at_period_end"] = True
         return
     invoice = issue_invoice(account, subscription, "subscription_cycle", _total(subscription))
     subscription["status"] = "active" if invoice["status"] == "paid" else "past_due"
@@ -191,7 +191,8 @@ def renew(account, subscription):
 def create_invoice_item(account, given):
     allow(given, "description", "currency", "subscription", required=["customer", "amount"])
     customer = account.named("customer", given["customer"])
-    fields = {"amount": int(given["amount"]), "currency": given.get("currency"), "customer": customer["id"]}
+    customer["currency"] = given.get("currency") or customer["currency"]
+    fields = {"amount": int(given["amount"]), "currency": customer["currency"], "customer": customer["id"]}
     return account.add("invoiceitem", **fields, subscription=given.get("subscription"), proration=False, invoice=None)
 
 
@@ -203,6 +204,7 @@ def issue_invoice(account, subscription, reason, total, collects=True):
     """Finalize an invoice. It takes in the customer's pending invoice items and invoice balance."""
     customer = account.objects[subscription["customer"]]
     invoice = account.add("invoice", customer=customer["id"], subscription=subscription["id"], billing_reason=reason)
+    invoice["parent"] = {"type": "subscription_details", "subscription_details": {"subscription": subscription["id"]}}
     lines = [{"object": "line_item", "type": "subscription", "amount": total}]
     for item in account.all("invoiceitem", customer=customer["id"], invoice=None):
         if item["subscription"] in (None, subscription["id"]):

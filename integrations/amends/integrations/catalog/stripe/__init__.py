@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from typing import Any
 
 from amends.integrations.catalog.entries import (
-    creation_probe,
     edit_handlers,
     projection,
     python,
@@ -15,15 +14,16 @@ from amends.integrations.catalog.entries import (
 )
 from amends.integrations.catalog.service import Json
 from amends.integrations.catalog.stripe.api import HEADERS, KEY_FIELD
-from amends.integrations.catalog.stripe.updates import CUSTOMER, INTENT, SUBSCRIPTION
+from amends.integrations.catalog.stripe.updates import CUSTOMER, INTENT, SUBSCRIPTION, StripeEdit
 from amends.tools.contracts.ready_made import ContractSet
 
 URL = "https://api.stripe.com"
 KEY_TTL = "24h"
 
-_PAYMENT_SETTLES_IN = "20s"  # Stripe goes on with a payment after the caller has lost its connection
+_SETTLES_IN = "90s"  # Stripe goes on after the caller has lost its connection, and its SDK allows a request 80 seconds
 _STAMPED = {"key_field": f"metadata[{KEY_FIELD}]"}
 _STATEMENT = "the payment and its refund on the customer's statement, Stripe's fees, and any receipts"
+_SPENT_HOLD = f"the part of the authorization that the capture used or released; {_STATEMENT}"
 _NOTICES = "the webhook events of the change"
 
 
@@ -40,7 +40,7 @@ def _call(effect: str, method: str, paths: str | list[str], docs: str, request: 
     if "undo" in options:
         refunds = read_check("stripe", "/v1/refunds", query={"limit": 1})
         checks["undo_credentials"] = refunds if "amount" in options else readable
-    key = {"key_header": "Idempotency-Key"} if method == "POST" else {}
+    key = {"key_header": "Idempotency-Key", "replay_header": "Idempotent-Replayed"} if method == "POST" else {}
     return {
         "effect": effect,
         "request": {
@@ -52,7 +52,8 @@ def _call(effect: str, method: str, paths: str | list[str], docs: str, request: 
         | request,
         "idempotency": "neither",
         **({"key_ttl": KEY_TTL} if key else {}),
-        **({"settles_in": _PAYMENT_SETTLES_IN} if "amount" in options else {}),
+        "settles_in": _SETTLES_IN,
+        "destroys_data": False,  # an update's before-image keeps what it overwrites
         "checks": checks,
         "docs": f"https://docs.stripe.com/api/{docs}",
         "tested_against": "localstripe",
@@ -72,6 +73,38 @@ def _harmless(paths: list[str], docs: str) -> Json:
 def _before(kind: str, fields: Iterable[str]) -> Json:
     url = f"{{base}}/v1/{kind}/{{input.path.id}}"
     return {"capture": {"url": url, "output": projection(fields), "absent_when": 404}}
+
+
+def _on_replay(kind: str, *undone_when: str) -> Json:
+    return {"on_replay": {"url": f"{{base}}/v1/{kind}/{{output.id}}", "undone_when": list(undone_when)}}
+
+
+def _on_payment_replay(*undone_when: str) -> Json:
+    """Read a payment intent's charge, which shows its refunds, or the intent itself if it had no charge yet."""
+    kind = "{output.latest_charge && 'charges' || 'payment_intents'}"
+    return {
+        "on_replay": {
+            "url": f"{{base}}/v1/{kind}/{{output.latest_charge.id || output.latest_charge || output.id}}",
+            "query": {"expand[]": "{output.latest_charge && 'payment_intent' || 'latest_charge'}"},
+            "undone_when": [
+                *("body.refunded", "body.latest_charge.refunded"),
+                *("body.status == 'canceled'", "body.payment_intent.status == 'canceled'"),
+                *undone_when,
+            ],
+        }
+    }
+
+
+def _updating(kind: str, edit: StripeEdit, *undone_when: str) -> Json:
+    """Return the request options of an update. A replay is stale if a field that it sent now has another value."""
+    fields = {name: name for name in edit.recorded} | {"items": "items.data[*].[price.id, quantity]"}
+    stale = [f"input.body.{n} != `null` && body.{fields[n]} != output.{fields[n]}" for n in edit.recorded[:-1]]
+    return _before(kind, edit.recorded) | _on_replay(kind, *stale, *undone_when)
+
+
+def _finding(probe: str) -> Json:
+    """Return a probe that searches for the call's key, and the capture that records where and from when."""
+    return {"capture": python("stripe.accounts:note_caller"), "probe": python(f"stripe.{probe}")}
 
 
 def _money(amount: str = "to_number(input.body.amount) || output.amount") -> Json:
@@ -97,18 +130,19 @@ _PAYMENTS = {
         "POST",
         "payment_intents",
         "payment_intents/create",
-        _STAMPED,
+        _STAMPED | _on_payment_replay(),
         **_MONEY_SENT,
         **_reversal("payments:intent"),
-        **creation_probe("stripe.payments:probe_intent"),
+        **_finding("payment_probes:probe_intent"),
     ),
     "payment_intents.update": _call(
         "compensable",
         "POST",
         "payment_intents/{id}",
         "payment_intents/update",
-        _before("payment_intents", INTENT.recorded),
+        _updating("payment_intents", INTENT),
         residue=_NOTICES,
+        resources=["input.path.id"],
         **edit_handlers("stripe.updates:INTENT"),
     ),
     "payment_intents.confirm": _call(
@@ -116,20 +150,27 @@ _PAYMENTS = {
         "POST",
         "payment_intents/{id}/confirm",
         "payment_intents/confirm",
-        _before("payment_intents", _STATE),
-        probe=python("stripe.payments:probe_confirmation"),
+        _before("payment_intents", _STATE)
+        | _on_payment_replay("output.status == 'requires_action' && body.status == 'requires_confirmation'"),
+        existed_when="captured.status == 'requires_action' && output.status == 'requires_action'"
+        " && !input.body.payment_method",
+        probe=python("stripe.payment_probes:probe_confirmation"),
         **_money("output.amount"),
-        **_reversal("payments:intent"),
+        **_reversal("payments:confirmation", f"a payment intent that cannot be paid again; {_STATEMENT}"),
     ),
     "payment_intents.capture": _call(
         "compensable",
         "POST",
         "payment_intents/{id}/capture",
         "payment_intents/capture",
-        _before("payment_intents", _STATE),
-        probe=python("stripe.payments:probe_intent_capture"),
+        _before("payment_intents", _STATE)
+        | _on_payment_replay(
+            "body.amount_refunded > `0` && body.amount_refunded >= to_number(input.body.amount_to_capture)",
+            "body.amount_refunded > `0` && !contains(keys(input.body), 'amount_to_capture')",
+        ),
+        probe=python("stripe.payment_probes:probe_intent_capture"),
         **_money("to_number(input.body.amount_to_capture) || output.amount"),
-        **_reversal("payments:intent"),
+        **_reversal("payments:intent_capture", _SPENT_HOLD),
     ),
     "payment_intents.cancel": _call(
         "irreversible",
@@ -137,7 +178,7 @@ _PAYMENTS = {
         "payment_intents/{id}/cancel",
         "payment_intents/cancel",
         {},
-        probe=python("stripe.payments:probe_cancellation"),
+        probe=python("stripe.payment_probes:probe_cancellation"),
         **_money("output.amount"),
     ),
     "charges.create": _call(
@@ -145,28 +186,28 @@ _PAYMENTS = {
         "POST",
         "charges",
         "charges/create",
-        _STAMPED,
+        _STAMPED | _on_replay("charges", "body.refunded"),
         **_MONEY_SENT,
         **_reversal("payments:charge"),
-        **creation_probe("stripe.payments:probe_charge"),
+        **_finding("payment_probes:probe_charge"),
     ),
     "charges.capture": _call(
         "compensable",
         "POST",
         "charges/{id}/capture",
         "charges/capture",
-        _before("charges", _STATE),
-        probe=python("stripe.payments:probe_charge_capture"),
+        _before("charges", _STATE) | _on_replay("charges", "body.refunded"),
+        probe=python("stripe.payment_probes:probe_charge_capture"),
         **_money(),
-        **_reversal("payments:charge"),
+        **_reversal("payments:charge", _SPENT_HOLD),
     ),
     "refunds.create": _call(
         "irreversible",
         "POST",
         "refunds",
         "refunds/create",
-        _STAMPED,
-        probe=python("stripe.payments:probe_refund"),
+        _STAMPED | _on_replay("refunds", "body.status == 'failed'", "body.status == 'canceled'"),
+        probe=python("stripe.payment_probes:probe_refund"),
         **_money(),
     ),
 }
@@ -177,19 +218,21 @@ _BILLING = {
         "POST",
         "customers",
         "customers/create",
-        _STAMPED,
+        _STAMPED | _on_replay("customers", "body.deleted"),
         residue="the deleted customer's id and history",
-        **python_undo("stripe.billing:undo_customer", "stripe.billing:verify_customer"),
-        **creation_probe("stripe.billing:probe_customer"),
+        **python_undo("stripe.billing:undo_customer", "stripe.billing:verify_customer", deletes_data=True),
+        **_finding("billing:probe_customer"),
     ),
     "customers.update": _call(
         "compensable",
         "POST",
         "customers/{id}",
         "customers/update",
-        _before("customers", CUSTOMER.recorded),
+        _updating("customers", CUSTOMER, "body.deleted"),
         residue=_NOTICES,
-        **edit_handlers("stripe.updates:CUSTOMER"),
+        resources=["input.path.id"],
+        **python_undo("stripe.updates:CUSTOMER.undo", "stripe.updates:CUSTOMER.verify", deletes_data=True),
+        probe=python("stripe.updates:CUSTOMER.probe"),
     ),
     "customers.delete": _call(
         "irreversible",
@@ -197,6 +240,7 @@ _BILLING = {
         "customers/{id}",
         "customers/delete",
         {},
+        destroys_data=True,
         probe=python("stripe.billing:probe_customer_deletion"),
     ),
     "subscriptions.create": _call(
@@ -204,8 +248,8 @@ _BILLING = {
         "POST",
         ["subscriptions", "customers/{id}/subscriptions"],
         "subscriptions/create",
-        _STAMPED,
-        probe=python("stripe.billing:probe_subscription"),
+        _STAMPED | _on_replay("subscriptions", "body.status == 'canceled'", "body.status == 'incomplete_expired'"),
+        **_finding("billing:probe_subscription"),
         # A subscription has no total, and JMESPath cannot multiply a price by a quantity.
         amount="output.latest_invoice.amount_due || (output.quantity == `1` && output.plan.amount)",
         currency="output.currency || output.plan.currency",
@@ -217,8 +261,9 @@ _BILLING = {
         "POST",
         "subscriptions/{id}",
         "subscriptions/update",
-        _before("subscriptions", SUBSCRIPTION.recorded),
+        _updating("subscriptions", SUBSCRIPTION),
         residue=f"{_NOTICES}, and prorations for the time until the undo",
+        resources=["input.path.id"],
         **edit_handlers("stripe.updates:SUBSCRIPTION"),
     ),
     "subscriptions.cancel": _call(

@@ -1,7 +1,8 @@
-"""Stripe's API as the handlers use it: the call's account, lists, and the search for an object by the call's key."""
+"""Stripe's API as the handlers use it: the call's account, objects, lists and errors."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -14,26 +15,23 @@ from amends.integrations.catalog.service import (
     sent_fields,
     without_secrets,
 )
-from amends.tools.answers import Absent, Present, Unknown
+from amends.tools.answers import Present
 from amends.tools.step import Step
 
 KEY_FIELD = "amends_key"
 """The metadata field that receives the call's idempotency key. Stripe's objects cannot be searched by that key."""
+
+UNDO_FIELD = "amends_undoes"
+"""The metadata field that tells a refund or a credit made by an undo from one that anyone else made."""
+
+RESTORE_PREFIX = "amends-restore-"
+"""Starts the idempotency key of a request that restores fields, so that its event can be recognised."""
 
 HEADERS = ("stripe-account", "stripe-context", "stripe-version")
 """The call's headers that its handlers repeat, so that they see the same account and the same shape of objects."""
 
 PAGE_SIZE = 40  # a full page of 100 can exceed the size limit of a response
 PAGES_MAX = 100
-
-_FORM = "application/x-www-form-urlencoded"
-_NAMED_OBJECTS = (
-    ("customer", "cus_", "customers"),
-    ("payment_method", "pm_", "payment_methods"),
-    ("source", "tok_", "tokens"),
-    ("charge", "ch_", "charges"),
-    ("payment_intent", "pi_", "payment_intents"),
-)
 
 
 def stripe_of(step: Step) -> Service:
@@ -48,6 +46,18 @@ def retrieve(stripe: Service, kind: str, id: object) -> Json:
     return found
 
 
+def read_customer(stripe: Service, id: object) -> Json:
+    """Return a customer, which has `deleted` if it was deleted."""
+    try:
+        return retrieve(stripe, "customers", id)
+    except NoEffectError as error:
+        # Stripe keeps deleted customers, so its `resource_missing` means that the token is of another account.
+        # localstripe forgets them, and gives no code.
+        if error.status == 404 and error_field(error, "message") == "Not Found" and not error_field(error, "code"):
+            return {"id": id, "object": "customer", "deleted": True}
+        raise
+
+
 def id_of(value: Any) -> Any:
     """Return the id in a field that holds either an id or, if it was expanded, the object."""
     return value.get("id") if isinstance(value, dict) else value
@@ -59,11 +69,23 @@ def error_field(error: NoEffectError, name: str) -> str:
     return str(details.get(name) or "") if isinstance(details, dict) else ""
 
 
-def list_all(stripe: Service, kind: str, query: Mapping[str, Any]) -> Iterator[Json]:
-    """Yield every object of a list. Raises NoEffectError, or UnclearError if the list is too long to read."""
-    after = None
+def is_localstripe(error: NoEffectError) -> bool:
+    """Return whether an error is localstripe's answer to a filter that it lacks."""
+    return error.status == 400 and error_field(error, "message").startswith(("Unexpected", "Bad request"))
+
+
+def list_all(stripe: Service, kind: str, query: Mapping[str, Any], customer: object = None) -> Iterator[Json]:
+    """Yield every object of a list, which may lie below a customer's path.
+
+    Raises:
+        NoEffectError: A page could not be read. The status is 404 if the service has no such list.
+        UnclearError: The list is too long to read.
+    """
+    path, after = build_path("v1", *(("customers", customer) if customer else ()), kind), None
     for _ in range(PAGES_MAX):
-        page = stripe.get(build_path("v1", kind), {**query, "limit": PAGE_SIZE, "starting_after": after})
+        page = stripe.get(path, {**query, "limit": PAGE_SIZE, "starting_after": after})
+        if not isinstance(page, dict) or "data" not in page:
+            raise NoEffectError(f"GET {path} did not return a list", 404)
         yield from page["data"]
         if not page["has_more"]:
             return
@@ -71,48 +93,40 @@ def list_all(stripe: Service, kind: str, query: Mapping[str, Any]) -> Iterator[J
     raise UnclearError(f"there are more than {PAGES_MAX * PAGE_SIZE} {kind} to search")
 
 
-def find_by_key(step: Step, kind: str, query: Mapping[str, Any], hints: Mapping[str, Any]) -> list[Json]:
-    """Return the objects that carry the call's key. `hints` are filters that only shorten the search.
-
-    Lists are used because they show an object at once, whereas Stripe's search can lag by up to an hour.
-    """
-    content_type = (step.input.get("headers") or {}).get("content-type") or _FORM
-    if not content_type.lower().startswith(_FORM) or not isinstance(step.input.get("body") or {}, dict):
-        raise UnclearError("the call's body was not a readable form, so the key was not added to its metadata")
-    if not isinstance((step.input.get("body") or {}).get("metadata", {}), dict):
-        raise UnclearError("the call set `metadata` as a whole, so the key was not added to it")
-    stripe = stripe_of(step)
+def list_if_offered(stripe: Service, kind: str, query: Mapping[str, Any], customer: object = None) -> list[Json]:
+    """Return a list, or nothing if the service is an emulator that does not have this kind of object."""
     try:
-        listed = list(list_all(stripe, kind, {**query, **hints}))
+        return list(list_all(stripe, kind, query, customer))
     except NoEffectError as error:
-        if not error_field(error, "message").startswith(("Unexpected", "Bad request")):  # localstripe lacks filters
+        if error.status != 404:
             raise
-        listed = list(list_all(stripe, kind, query))
-    found = [each for each in listed if (each.get("metadata") or {}).get(KEY_FIELD) == step.key]
-    if not found:
-        _check_account(stripe, {"customer": query.get("customer"), **sent_fields(step)})
-    return found
+        return []
 
 
-def _check_account(stripe: Service, sent: Json) -> None:
-    """Raise UnclearError if an object that the call names is missing, as it is in another account or mode."""
-    for field, prefix, kind in _NAMED_OBJECTS:
-        if not (isinstance(id := sent.get(field), str) and id.startswith(prefix)):
-            continue
-        try:
-            retrieve(stripe, kind, id)
-        except NoEffectError as error:
-            if error_field(error, "code") == "resource_missing":
-                raise UnclearError(f"{id} does not exist, so the token may be of another account or mode") from None
-            if error.status not in (403, 404):  # a restricted token, or localstripe
-                raise
+def list_matching(stripe: Service, kind: str, query: Mapping[str, Any], hints: Mapping[str, Any]) -> list[Json]:
+    """Return a list. `hints` are filters that are left out if the service lacks them, so check the result."""
+    try:
+        return list(list_all(stripe, kind, {**query, **hints}))
+    except NoEffectError as error:
+        if not is_localstripe(error):
+            raise
+        return list(list_all(stripe, kind, query))
 
 
-def answer_for(found: list[Json]) -> Present | Absent | Unknown:
-    """Return a probe's answer, given the objects that carry the call's key and are in effect."""
-    if len(found) > 1:
-        return Unknown(f"several objects carry the call's key: {', '.join(each['id'] for each in found)}")
-    return present(found[0]) if found else Absent("no object in effect carries the call's key")
+def as_parameter(value: Any) -> Any:
+    """Return a field's value as a form would send it: as text, with "" for nothing and an id for an object."""
+    if isinstance(value, dict) and "id" in value and "object" in value:
+        return value["id"]
+    if isinstance(value, dict):
+        return {name: text for name, part in value.items() if (text := as_parameter(part))} or ""
+    if isinstance(value, list):
+        return [as_parameter(part) for part in value] or ""
+    return json.dumps(value) if isinstance(value, int | float) else "" if value is None else value
+
+
+def is_set(step: Step, name: str, default: bool = False) -> bool:
+    """Return the value of a boolean parameter of the call."""
+    return str(sent_fields(step).get(name, default)).lower() == "true"
 
 
 def present(found: Json) -> Present:

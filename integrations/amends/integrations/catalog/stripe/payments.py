@@ -1,195 +1,208 @@
-"""The handlers of payment intents, charges and refunds.
+"""The undo and verify handlers of payment intents and charges.
 
-An undo acts on the payment's present state, not on the state in which the call left it: the customer, or a later call,
-may have moved it on. It cancels what has not been paid and refunds what has, so that a repeat finds nothing to do.
+A payment has up to three steps, and each can be another caller's: creation, confirmation and capture. An undo reverts
+only those that its call made. If money from a later step is still there, the payment is in use. The workflow's own
+later steps have been undone by then, so they leave none.
 """
 
 from __future__ import annotations
 
-from amends.integrations.catalog.creations import search_from
 from amends.integrations.catalog.service import (
     Json,
+    NeedsOperatorError,
     NoEffectError,
     Service,
+    UnclearError,
     build_path,
     recorded_output,
     sent_fields,
 )
-from amends.integrations.catalog.stripe.api import (
-    answer_for,
-    error_field,
-    find_by_key,
-    id_of,
-    list_all,
-    present,
-    retrieve,
-    stripe_of,
+from amends.integrations.catalog.stripe.api import as_parameter, id_of, is_set, retrieve, stripe_of
+from amends.integrations.catalog.stripe.attribution import key_of, list_events
+from amends.integrations.catalog.stripe.refunds import (
+    PROCESSING_RETRY,
+    Check,
+    Reversal,
+    Share,
+    charge_of,
+    is_paid_or_held,
 )
-from amends.tools.answers import Absent, Accepted, NotUndone, Present, StillThere, Undone, Unknown
+from amends.tools.answers import InUse, NotUndone, StillThere, Undone
 from amends.tools.runner import current_step
 from amends.tools.step import Step
 
-Reversal = Undone | Accepted | NotUndone
-Check = Undone | StillThere | Unknown
+UNCONFIRMED = ("requires_payment_method", "requires_confirmation")
+CAPTURE_EVENTS = ("payment_intent.amount_capturable_updated", "payment_intent.succeeded", "payment_intent.processing")
 
-_UNPAID = ("requires_payment_method", "requires_confirmation", "requires_action", "requires_capture")
-_UNCONFIRMED = ("requires_payment_method", "requires_confirmation", "canceled")
-_REFUND_OPEN = ("pending", "requires_action")
-_REFUND_FAILED = ("failed", "canceled")
-_PROCESSING_RETRY = "1h"
+_CAPTURE_GAP_S = 3600  # how long before a capture, at most, its before-image was read
 
 
 def undo_intent(step: Step) -> Reversal:
-    """Cancel or refund the payment intent that the call created, confirmed or captured."""
-    return reverse_intent(stripe_of(step), recorded_output(step).get("id"))
+    """Cancel or refund the payment intent that the call created."""
+    stripe, intent = _read_intent(step)
+    if not current_step().forced and (use := _find_use_of_created(step, stripe, intent)):
+        return InUse(use)
+    return reverse_intent(stripe, intent, step.key)
 
 
 def verify_intent(step: Step) -> Check:
     """Check that the call's payment intent is cancelled or refunded."""
-    return check_intent(stripe_of(step), recorded_output(step).get("id"))
+    return check_intent(*_read_intent(step), step.key)
+
+
+def undo_confirmation(step: Step) -> Reversal:
+    """Take back the payment that the call started. Its payment intent stays open if Stripe allows that."""
+    stripe, intent = _read_intent(step)
+    if not _is_own_attempt(step, intent):
+        return Undone(f"nothing is left of the call's attempt to pay {intent['id']}")
+    if intent["status"] == "requires_action":  # setting the payment method asks for a new confirmation
+        path, fields = build_path("v1", "payment_intents", intent["id"]), {"payment_method": _method_of(intent)}
+        if stripe.send_form("POST", path, fields)["status"] in UNCONFIRMED:
+            return Undone(f"{intent['id']} has to be confirmed again")
+        if not current_step().forced:
+            return InUse(f"{intent['id']} still waits for the customer, and only cancelling it would stop that")
+    elif not current_step().forced and (use := _find_later_capture(step, stripe, intent)):
+        return InUse(use)
+    return reverse_intent(stripe, intent, step.key)
+
+
+def verify_confirmation(step: Step) -> Check:
+    """Check that nothing is paid, held or under way through the call's confirmation."""
+    stripe, intent = _read_intent(step)
+    if not _is_own_attempt(step, intent):
+        return Undone(f"nothing is left of the call's attempt to pay {intent['id']}")
+    return check_intent(stripe, intent, step.key)
+
+
+def undo_intent_capture(step: Step) -> Reversal:
+    """Refund the amount that the call captured. Other captures, and what can still be captured, stay."""
+    stripe, intent = _read_intent(step)
+    if intent["status"] == "processing":
+        return _not_yet(intent)
+    return Share.of_intent(stripe, intent, step.key, _captured_amount(step)).refund()
+
+
+def verify_intent_capture(step: Step) -> Check:
+    """Check that the amount that the call captured is refunded."""
+    stripe, intent = _read_intent(step)
+    return Share.of_intent(stripe, intent, step.key, _captured_amount(step)).check()
 
 
 def undo_charge(step: Step) -> Reversal:
-    """Refund the charge that the call created or captured. For an uncaptured charge, that releases the hold."""
-    return _refund(stripe_of(step), recorded_output(step).get("id"))
+    """Refund the charge that the call created or captured, or release its hold."""
+    share = _read_charge(step)
+    is_hold = not is_set(step, "capture", default=True)
+    if is_hold and share.charge["captured"] and share.left and not current_step().forced:
+        return InUse(f"the call only authorized {share.charge['id']}, and another request has captured it")
+    return share.refund()
 
 
 def verify_charge(step: Step) -> Check:
     """Check that the call's charge is refunded."""
-    stripe = stripe_of(step)
-    return _check_charge(stripe, retrieve(stripe, "charges", recorded_output(step).get("id")))
+    return _read_charge(step).check()
 
 
-def reverse_intent(stripe: Service, id: object) -> Reversal:
-    """Cancel a payment intent that is not paid, or refund it."""
-    intent = retrieve(stripe, "payment_intents", id)
-    if intent["status"] in _UNPAID:  # no key: Stripe refuses a second cancellation, and a saved error would stick
-        intent = stripe.send_form("POST", build_path("v1", "payment_intents", id, "cancel"), {})
+def reverse_intent(stripe: Service, intent: Json, mark: str) -> Reversal:
+    """Cancel a payment intent that is not paid. Otherwise, release what it holds and refund what it has received."""
+    path = build_path("v1", "payment_intents", intent["id"])
+    # These requests have no key: Stripe refuses a second one, and a saved error would stick.
+    if intent["status"] == "requires_capture" and intent.get("amount_received"):
+        intent = stripe.send_form("POST", f"{path}/capture", {"amount_to_capture": 0, "final_capture": True})
+    elif intent["status"] in (*UNCONFIRMED, "requires_action", "requires_capture"):
+        intent = stripe.send_form("POST", f"{path}/cancel", {})
     if intent["status"] == "canceled":
-        return Undone(f"{id} is cancelled")
-    if intent["status"] != "succeeded":
-        return NotUndone(f"{id} is {intent['status']} and cannot be refunded yet", retry_after=_PROCESSING_RETRY)
-    return _refund(stripe, _charge_of(intent))
+        return Undone(f"{intent['id']} is cancelled")
+    return Share.of_intent(stripe, intent, mark).refund() if intent["status"] == "succeeded" else _not_yet(intent)
 
 
-def check_intent(stripe: Service, id: object) -> Check:
+def check_intent(stripe: Service, intent: Json, mark: str) -> Check:
     """Check that a payment intent is cancelled or refunded."""
-    intent = retrieve(stripe, "payment_intents", id)
     if intent["status"] == "succeeded":
-        return _check_charge(stripe, retrieve(stripe, "charges", _charge_of(intent)))
-    said = f"{id} is {intent['status']}"
+        return Share.of_intent(stripe, intent, mark).check()
+    said = f"{intent['id']} is {intent['status']}"
     return Undone(said) if intent["status"] == "canceled" else StillThere(said)
 
 
-def _charge_of(intent: Json) -> object:
-    listed = (intent.get("charges") or {}).get("data") or [None]  # API versions before 2022-11-15
-    return id_of(intent.get("latest_charge") or listed[0])
+def _read_intent(step: Step) -> tuple[Service, Json]:
+    stripe = stripe_of(step)
+    return stripe, retrieve(stripe, "payment_intents", recorded_output(step).get("id"))
 
 
-def _refund(stripe: Service, id: object) -> Reversal:
-    charge = retrieve(stripe, "charges", id)
-    state = _check_charge(stripe, charge)
-    if isinstance(state, Undone):
-        return state
-    if charge["refunded"]:
-        return Accepted(state.evidence)
-    if charge["status"] == "pending":
-        return NotUndone(f"{id} is pending and cannot be refunded yet", retry_after=_PROCESSING_RETRY)
-    fields: Json = {"charge": id}
-    if "amount_captured" not in charge:  # Stripe refunds the remainder by default, and localstripe the whole charge
-        fields["amount"] = charge["amount"] - charge["amount_refunded"]
-    if charge.get("transfer"):
-        fields["reverse_transfer"] = True
-    if charge.get("application_fee"):
-        fields["refund_application_fee"] = True
+def _read_charge(step: Step) -> Share:
+    stripe = stripe_of(step)
+    return Share(stripe, retrieve(stripe, "charges", recorded_output(step).get("id")), step.key)
+
+
+def _not_yet(intent: Json) -> NotUndone:
+    return NotUndone(f"{intent['id']} is {intent['status']} and cannot be refunded yet", retry_after=PROCESSING_RETRY)
+
+
+def _method_of(intent: Json) -> object:
+    return id_of(intent.get("payment_method") or intent.get("source"))
+
+
+def _is_own_attempt(step: Step, intent: Json) -> bool:
+    """Return whether the intent's latest attempt to pay is the call's. A customer's authentication continues it."""
+    left = recorded_output(step)
+    if intent["status"] in UNCONFIRMED:
+        return False
+    if left.get("status") == "requires_action":
+        return _method_of(left) == _method_of(intent)
+    return charge_of(left) in (None, charge_of(intent))
+
+
+def _find_use_of_created(step: Step, stripe: Service, intent: Json) -> str | None:
+    id, sent = intent["id"], sent_fields(step)
+    if is_set(step, "confirm") and _is_own_attempt(step, intent):
+        return _find_later_capture(step, stripe, intent)
+    if is_paid_or_held(stripe, intent):
+        return f"another request has confirmed {id}, which is now {intent['status']}"
+    changed = [name for name in ("amount", "customer") if as_parameter(intent.get(name)) != str(sent.get(name, ""))]
+    if changed and intent["status"] in UNCONFIRMED:
+        return f"another request has changed the {' and '.join(changed)} of {id}"
+    return None
+
+
+def _find_later_capture(step: Step, stripe: Service, intent: Json) -> str | None:
+    """Return what another request has done with a hold that the call placed, or None."""
+    id = intent["id"]
+    if intent.get("capture_method") != "manual" or intent["status"] == "canceled":
+        return None
+    is_captured = intent["status"] == "succeeded" or intent.get("amount_received")
+    if is_captured and Share.of_intent(stripe, intent, step.key).left:
+        return f"the call only authorized {id}, and another request has captured it"
+    if intent["status"] == "requires_capture" and intent["amount"] != recorded_output(step).get("amount"):
+        return f"another request has changed the amount that {id} holds"
+    return None
+
+
+def _captured_amount(step: Step) -> int | None:
+    """Return how much the call captured, or None if the service has no multicapture."""
+    if (sent := sent_fields(step).get("amount_to_capture")) not in (None, ""):
+        return int(sent)
+    left = recorded_output(step)
+    if "amount_received" not in left:
+        return None
+    if not isinstance(step.captured, dict):
+        raise NeedsOperatorError(f"{left['id']} could not be read before the call, so the captured amount is unknown")
+    return int(left["amount_received"]) - max(step.captured.get("amount_received") or 0, _received_by_events(step))
+
+
+def _received_by_events(step: Step) -> int:
+    """Return what was received just before the call. Another capture may have come after the before-image was read."""
+    left = recorded_output(step)
+    if ((left.get("payment_method_options") or {}).get("card") or {}).get("request_multicapture") != "if_available":
+        return 0
     try:
-        refund = stripe.send_form("POST", "/v1/refunds", fields, key=current_step().key)
+        captured_at = next(
+            (each["created"] for each in list_events(step, left, CAPTURE_EVENTS) if key_of(each) == step.key), None
+        )
+        events = list_events(step, left, CAPTURE_EVENTS, captured_at - _CAPTURE_GAP_S) if captured_at else ()
+        received = [each["data"]["object"]["amount_received"] for each in events]
     except NoEffectError as error:
-        if error.status not in (400, 402):
+        if error.status not in (403, 404):
             raise
-        return NotUndone(f"{error} ({error_field(error, 'code') or 'no code'})", key_refused=True)
-    said = f"refund {refund['id']} is {refund['status']}"
-    if refund["status"] in _REFUND_FAILED:
-        return NotUndone(said, retryable=False, key_refused=True)
-    return Undone(said) if refund["status"] == "succeeded" else Accepted(said)
-
-
-def _check_charge(stripe: Service, charge: Json) -> Check:
-    id = charge["id"]
-    if charge["status"] == "failed":
-        return Undone(f"{id} failed")
-    if not charge["refunded"]:
-        return StillThere(f"{charge['amount_refunded']} of {charge['amount']} are refunded on {id}")
-    if any(each["status"] in _REFUND_OPEN for each in list_all(stripe, "refunds", {"charge": id})):
-        return Unknown(f"a refund of {id} is in progress")
-    return Undone(f"{id} is refunded")
-
-
-# --- probes ---------------------------------------------------------------------------------------------------------
-
-
-def probe_intent(step: Step) -> Present | Absent | Unknown:
-    """Find the payment intent that the call created. One whose payment was declined counts as a refusal."""
-    found = find_by_key(step, "payment_intents", {}, _hints(step))
-    return answer_for([each for each in found if not _is_declined(each)])
-
-
-def probe_charge(step: Step) -> Present | Absent | Unknown:
-    """Find the charge that the call created."""
-    return answer_for([each for each in find_by_key(step, "charges", {}, _hints(step)) if each["status"] != "failed"])
-
-
-def probe_refund(step: Step) -> Present | Absent | Unknown:
-    """Find the refund that the call created."""
-    sent = sent_fields(step)
-    query = {"charge": sent["charge"]} if sent.get("charge") else {"payment_intent": sent.get("payment_intent")}
-    return answer_for(find_by_key(step, "refunds", query, {}))
-
-
-def probe_confirmation(step: Step) -> Present | Absent | Unknown:
-    """Check whether the payment intent has moved on from the state in which the agent read it."""
-    intent = retrieve(stripe_of(step), "payment_intents", step.input["path"]["id"])
-    before = step.captured["status"] if isinstance(step.captured, dict) else None
-    if before is None or (intent["status"] == "canceled" and before != "canceled"):
-        return Unknown(f"{intent['id']} is {intent['status']}, which does not show whether it was confirmed")
-    if intent["status"] in _UNCONFIRMED or before not in (*_UNCONFIRMED, "requires_action"):
-        return Absent(f"{intent['id']} was {before} and is {intent['status']}")
-    if intent["status"] == before:
-        return Unknown(f"{intent['id']} still waits for the customer")
-    return present(intent)
-
-
-def probe_intent_capture(step: Step) -> Present | Absent | Unknown:
-    """Check whether a payment intent that was waiting for its capture has been captured."""
-    intent = retrieve(stripe_of(step), "payment_intents", step.input["path"]["id"])
-    if not isinstance(step.captured, dict):
-        return Unknown(f"{intent['id']} could not be read before the call")
-    has_moved = intent["status"] in ("succeeded", "processing")
-    has_received = intent.get("amount_received") != step.captured.get("amount_received")
-    if step.captured["status"] == "requires_capture" and (has_moved or has_received):
-        return present(intent)
-    return Absent(f"{intent['id']} was {step.captured['status']} and is {intent['status']}")
-
-
-def probe_charge_capture(step: Step) -> Present | Absent | Unknown:
-    """Check whether a charge that was not captured has been captured."""
-    charge = retrieve(stripe_of(step), "charges", step.input["path"]["id"])
-    if not isinstance(step.captured, dict):
-        return Unknown(f"{charge['id']} could not be read before the call")
-    is_new = charge["captured"] and not step.captured["captured"]
-    return present(charge) if is_new else Absent(f"the capture of {charge['id']} is as it was")
-
-
-def probe_cancellation(step: Step) -> Present | Absent:
-    """Check whether the payment intent is cancelled."""
-    intent = retrieve(stripe_of(step), "payment_intents", step.input["path"]["id"])
-    return present(intent) if intent["status"] == "canceled" else Absent(f"{intent['id']} is {intent['status']}")
-
-
-def _hints(step: Step) -> Json:
-    customer = sent_fields(step).get("customer") or None
-    return {"created": {"gt": search_from(step)}, "customer": customer}
-
-
-def _is_declined(intent: Json) -> bool:
-    return intent["status"] == "requires_payment_method" and bool(intent.get("last_payment_error"))
+        return 0
+    except UnclearError:
+        return 0
+    return int(max((each for each in received if each < left["amount_received"]), default=0))

@@ -2,19 +2,36 @@
 
 from __future__ import annotations
 
-import json
+import uuid
 from collections.abc import Collection
 from typing import Any
 
 from amends.integrations.catalog.edits import Edit
-from amends.integrations.catalog.service import Json, build_path, sent_fields
-from amends.integrations.catalog.stripe.api import id_of, retrieve, stripe_of
-from amends.integrations.catalog.stripe.billing import ENDED, read_customer
+from amends.integrations.catalog.service import ChangedSince, Json, build_path, sent_fields
+from amends.integrations.catalog.stripe.api import (
+    RESTORE_PREFIX,
+    as_parameter,
+    id_of,
+    list_if_offered,
+    present,
+    read_customer,
+    retrieve,
+    stripe_of,
+)
+from amends.integrations.catalog.stripe.attribution import Author, find_change
+from amends.integrations.catalog.stripe.balances import adjust_balance, is_marked
+from amends.integrations.catalog.stripe.refunds import is_paid_or_held
+from amends.integrations.catalog.stripe.usage import ENDED, items_of, price_of
+from amends.tools.answers import Absent, Present, StillThere, Undone, Unknown
+from amends.tools.runner import current_step
 from amends.tools.step import Step
 
 _MERGED = ("metadata", "invoice_settings")
 """The hashes whose keys Stripe updates one by one. Each key is a field of its own, such as `metadata[order]`."""
 
+_DESCRIPTIVE = ("metadata", "description", "receipt_email", "shipping")
+_EDITABLE = ("requires_payment_method", "requires_confirmation", "requires_action")
+_BILLED = ("items", "default_tax_rates", "pause_collection")
 _NOT_STORED = ("expand", "proration_behavior", "proration_date", "payment_behavior", "off_session", "validate")
 
 
@@ -22,6 +39,8 @@ class StripeEdit(Edit):
     """Restores the parameters of an update that the object shows under the same name."""
 
     blank = ""
+    event = ""
+    """The type of the event of an update."""
 
     def __init__(self, kind: str, restorable: Collection[str]) -> None:
         self._kind, self._restorable = kind, restorable
@@ -37,9 +56,9 @@ class StripeEdit(Edit):
             if name in _MERGED:
                 held = found.get(name) or {}
                 keys = sent if isinstance(sent, dict) else held  # an empty value clears all keys
-                fields |= {f"{name}[{key}]": text for key in keys if (text := _as_parameter(held.get(key)))}
+                fields |= {f"{name}[{key}]": text for key in keys if (text := as_parameter(held.get(key)))}
             elif name in self._restorable:
-                fields[name] = _as_parameter(found.get(name))
+                fields[name] = as_parameter(found.get(name))
         return fields
 
     def is_applied(self, step: Step, fields: Json) -> bool:
@@ -48,14 +67,50 @@ class StripeEdit(Edit):
 
     def write(self, step: Step, previous: Json, current: Json) -> None:
         fields = {name: _replacing(current.get(name), value) for name, value in previous.items()}
-        stripe_of(step).send_form("POST", build_path("v1", self._kind, step.input["path"]["id"]), fields)
+        key = f"{RESTORE_PREFIX}{uuid.uuid4()}"  # a new one each time, so that no saved error sticks
+        stripe_of(step).send_form("POST", build_path("v1", self._kind, step.input["path"]["id"]), fields, key)
 
     def lasting(self, step: Step) -> list[str]:
         return [name for name in sent_fields(step) if name not in (*self._restorable, *_MERGED, *_NOT_STORED)]
 
+    def find_lasting_use(self, step: Step) -> str | None:
+        """Return how others have used the call's values in a way that the object's fields do not show, or None."""
+        return None
+
+    def undo(self, step: Step) -> None:
+        if not current_step().forced and (use := self.find_lasting_use(step)):
+            raise ChangedSince(f"{use}. Nothing was restored")
+        super().undo(step)
+
+    def probe(self, step: Step) -> Present | Absent | Unknown:
+        """Check the object's fields, and ask the events which request has changed them."""
+        answer, found = super().probe(step), self.read(step)
+        if found.get("deleted"):
+            return Absent(f"{found['id']} is deleted, and nothing is left of any update")
+        current = self.fields(step, found)
+        is_as_before = current == self.fields(step, self.before_image(step))
+        if is_as_before and "balance" not in current:  # an invoice may have spent exactly what the call credited
+            return answer
+        change = find_change(step, found, [self.event], lambda shown: self.fields(step, shown) == current)
+        if change.left is not None and not isinstance(answer, Present):
+            return present(change.left)
+        if not is_as_before and (change.author is Author.OTHER or isinstance(answer, Present)):
+            return change.answer(found)
+        return answer
+
+    def changed_by_call(self, step: Step) -> set[str]:
+        """Return the names of the fields in which the before-image and the after-image differ."""
+        before, after = self.fields(step, self.before_image(step)), self.fields(step, self.after_image(step))
+        return {name for name in before.keys() | after.keys() if before.get(name, "") != after.get(name, "")}
+
 
 class CustomerEdit(StripeEdit):
-    """Restores a customer, unless it has been deleted."""
+    """Restores a customer, unless it has been deleted.
+
+    The balance is a counter, so a forced undo takes back the call's change instead of writing the previous value.
+    """
+
+    event = "customer.updated"
 
     def read(self, step: Step) -> Json:
         return read_customer(stripe_of(step), step.input["path"]["id"])
@@ -63,21 +118,82 @@ class CustomerEdit(StripeEdit):
     def matters(self, field: str, found: Json) -> bool:
         return not found.get("deleted")
 
+    def find_lasting_use(self, step: Step) -> str | None:
+        invoice = self._find_spending(step)
+        return None if invoice is None else f"the invoice {invoice} has used the balance that the call set"
+
+    def undo(self, step: Step) -> None:
+        if current_step().forced and "balance" in self.changed_by_call(step):
+            self._take_back_balance(step)
+        super().undo(step)
+
+    def verify(self, step: Step) -> Undone | StillThere:
+        return StillThere(use) if (use := self.find_lasting_use(step)) else super().verify(step)
+
+    def _compare(self, step: Step) -> tuple[Json, Json, list[str]]:
+        previous, current, changed_since = super()._compare(step)
+        if "balance" in previous and any(is_marked(each, step.key) for each in self._transactions(step)):
+            del previous["balance"]
+        return previous, current, [name for name in changed_since if name in previous]
+
+    def _take_back_balance(self, step: Step) -> None:
+        found, change = self.read(step), self._balance_change(step)
+        if found.get("deleted") or (
+            found["balance"] == self.before_image(step)["balance"] and not self._find_spending(step)
+        ):
+            return
+        own = next((each for each in self._transactions(step) if self._is_of_call(step, each)), {})
+        adjust_balance(stripe_of(step), found["id"], -change, own.get("currency") or found["currency"], step.key)
+
+    def _find_spending(self, step: Step) -> str | None:
+        """Return the invoice that has brought the balance back to its previous value, which looks like a restore."""
+        if "balance" not in self.changed_by_call(step):
+            return None
+        if self.read(step).get("balance") != self.before_image(step)["balance"]:
+            return None
+        newest = next(iter(self._transactions(step)), {})
+        return id_of(newest.get("invoice")) if newest.get("type") == "applied_to_invoice" else None
+
+    def _is_of_call(self, step: Step, transaction: Json) -> bool:
+        written = self._balance_change(step), self.after_image(step)["balance"]
+        return (transaction["amount"], transaction["ending_balance"]) == written
+
+    def _balance_change(self, step: Step) -> int:
+        return int(self.after_image(step)["balance"]) - int(self.before_image(step)["balance"])
+
+    def _transactions(self, step: Step) -> list[Json]:
+        return list_if_offered(stripe_of(step), "balance_transactions", {}, step.input["path"]["id"])
+
 
 class IntentEdit(StripeEdit):
     """Restores a payment intent. Once it is paid or cancelled, only its descriptive fields can be changed."""
 
+    event = "payment_intent.created"  # an update has no event, so nothing shows who made one
+
     def matters(self, field: str, found: Json) -> bool:
-        return found["status"].startswith("requires_") or field.startswith(("metadata", "description"))
+        return found["status"] in _EDITABLE or field.startswith(_DESCRIPTIVE)
+
+    def find_lasting_use(self, step: Step) -> str | None:
+        terms, found = (
+            sorted(name for name in self.changed_by_call(step) if not name.startswith(_DESCRIPTIVE)),
+            self.read(step),
+        )
+        if terms and self.after_image(step)["status"] in _EDITABLE and is_paid_or_held(stripe_of(step), found):
+            before, current = self.fields(step, self.before_image(step)), self.fields(step, found)
+            if any(before.get(name) != current.get(name) for name in terms):
+                return f"another request has confirmed {found['id']} with the {', '.join(terms)} that the call set"
+        return None
 
 
 class SubscriptionEdit(StripeEdit):
     """Restores a subscription that has not ended, including the prices and quantities of its items."""
 
+    event = "customer.subscription.updated"
+
     def fields(self, step: Step, found: Json) -> Json:
         fields = super().fields(step, found)
         if "items" in fields:
-            fields["items"] = {_price_of(item): str(item.get("quantity") or "") for item in _items_of(found)}
+            fields["items"] = {price_of(item): str(item.get("quantity") or "") for item in items_of(found)}
         return fields
 
     def is_applied(self, step: Step, fields: Json) -> bool:
@@ -85,9 +201,9 @@ class SubscriptionEdit(StripeEdit):
         others = super().fields(step, wanted)
         if not all(_includes(fields.get(n, ""), others.get(n, "")) for n in {*fields, *others} - {"items"}):
             return False
-        prices = {item["id"]: _price_of(item) for item in _items_of(self.before_image(step))}
-        for item in _items_of(wanted):
-            price = _price_of(item) or prices.get(item.get("id"))
+        prices = {item["id"]: price_of(item) for item in items_of(self.before_image(step))}
+        for item in items_of(wanted):
+            price = price_of(item) or prices.get(item.get("id"))
             if (price in fields["items"]) == (item.get("deleted") == "true"):
                 return False
             if "quantity" in item and fields["items"].get(price) != item["quantity"]:
@@ -97,14 +213,14 @@ class SubscriptionEdit(StripeEdit):
     def write(self, step: Step, previous: Json, current: Json) -> None:
         fields = {name: _replacing(current.get(name), value) for name, value in previous.items() if name != "items"}
         if "items" in previous:
-            fields["items"] = _item_changes(_items_of(self.read(step)), _items_of(self.before_image(step)))
+            fields["items"] = _item_changes(items_of(self.read(step)), items_of(self.before_image(step)))
             if sent_fields(step).get("proration_behavior") == "none":  # otherwise the prorations offset each other
                 fields["proration_behavior"] = "none"
         stripe_of(step).send_form("POST", build_path("v1", "subscriptions", step.input["path"]["id"]), fields)
 
     def lasting(self, step: Step) -> list[str]:
         lasting = super().lasting(step)
-        for item in _items_of(sent_fields(step)):
+        for item in items_of(sent_fields(step)):
             lasting += [f"items[{name}]" for name in item if name not in ("id", "price", "plan", "quantity", "deleted")]
         if isinstance(step.output, dict) and isinstance(step.captured, dict):
             invoice = id_of(step.output.get("latest_invoice"))
@@ -115,38 +231,27 @@ class SubscriptionEdit(StripeEdit):
     def matters(self, field: str, found: Json) -> bool:
         return found["status"] not in ENDED
 
-
-def _items_of(found: Json) -> list[Json]:
-    items = found.get("items") or []
-    listed: list[Json] = items["data"] if isinstance(items, dict) else items
-    return listed
-
-
-def _price_of(item: Json) -> Any:
-    return id_of(item.get("price") or item.get("plan"))
+    def find_lasting_use(self, step: Step) -> str | None:
+        found, left, changed = self.read(step), self.after_image(step), self.changed_by_call(step)
+        invoice = id_of(found.get("latest_invoice"))
+        if changed.intersection(_BILLED) and invoice != id_of(left.get("latest_invoice")):
+            return f"the invoice {invoice} was issued while {found['id']} had the call's terms"
+        ends = [name for name in changed & {"cancel_at", "cancel_at_period_end"} if left.get(name) and found.get(name)]
+        if ends and found["status"] in ENDED:
+            return f"{found['id']} has ended, as the call had scheduled, and cannot be resumed"
+        return None
 
 
 def _item_changes(current: list[Json], previous: list[Json]) -> list[Json]:
     """Return the `items` parameter that turns the current items into the previous ones."""
-    by_price = {_price_of(item): item["id"] for item in current}
-    spare = [id for price, id in by_price.items() if price not in map(_price_of, previous)]
+    by_price = {price_of(item): item["id"] for item in current}
+    spare = [id for price, id in by_price.items() if price not in map(price_of, previous)]
     changes = []
     for item in previous:
-        id = by_price.get(_price_of(item)) or (spare.pop(0) if spare else None)
+        id = by_price.get(price_of(item)) or (spare.pop(0) if spare else None)
         name = "price" if item.get("price") else "plan"
-        changes.append({"id": id, name: _price_of(item), "quantity": item.get("quantity")})
+        changes.append({"id": id, name: price_of(item), "quantity": item.get("quantity")})
     return [*changes, *({"id": id, "deleted": True} for id in spare)]
-
-
-def _as_parameter(value: Any) -> Any:
-    """Return a field's value as a form would send it: as text, with "" for nothing and an id for an object."""
-    if isinstance(value, dict) and "id" in value and "object" in value:
-        return value["id"]
-    if isinstance(value, dict):
-        return {name: text for name, part in value.items() if (text := _as_parameter(part))} or ""
-    if isinstance(value, list):
-        return [_as_parameter(part) for part in value] or ""
-    return json.dumps(value) if isinstance(value, int | float) else "" if value is None else value
 
 
 def _includes(held: Any, wanted: Any) -> bool:

@@ -1,0 +1,112 @@
+"""Find out whether a call made an effect: by its key in an object's metadata, or in the account's events.
+
+An object's state does not show who changed it, but each event names the idempotency key of the request that caused it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Any
+
+from amends.integrations.catalog.service import Json, NoEffectError, UnclearError
+from amends.integrations.catalog.stripe.accounts import require_same_account
+from amends.integrations.catalog.stripe.api import (
+    KEY_FIELD,
+    is_localstripe,
+    list_all,
+    list_matching,
+    present,
+    stripe_of,
+)
+from amends.tools.answers import Absent, Present, Unknown
+from amends.tools.step import Step
+
+_FORM = "application/x-www-form-urlencoded"
+
+
+def find_by_key(step: Step, kind: str, query: Mapping[str, Any], hints: Mapping[str, Any]) -> list[Json]:
+    """Return the objects that carry the call's key. `hints` are filters that only shorten the search.
+
+    Lists are used because they show an object at once, whereas Stripe's search can lag by up to an hour.
+    """
+    content_type = (step.input.get("headers") or {}).get("content-type") or _FORM
+    if not content_type.lower().startswith(_FORM) or not isinstance(step.input.get("body") or {}, dict):
+        raise UnclearError("the call's body was not a readable form, so the key was not added to its metadata")
+    if not isinstance((step.input.get("body") or {}).get("metadata", {}), dict):
+        raise UnclearError("the call set `metadata` as a whole, so the key was not added to it")
+    listed = list_matching(stripe_of(step), kind, query, hints)
+    found = [each for each in listed if (each.get("metadata") or {}).get(KEY_FIELD) == step.key]
+    if not found:
+        require_same_account(step)
+    return found
+
+
+def answer_for(found: list[Json]) -> Present | Absent | Unknown:
+    """Return a probe's answer, given the objects that carry the call's key and are in effect."""
+    if len(found) > 1:
+        return Unknown(f"several objects carry the call's key: {', '.join(each['id'] for each in found)}")
+    return present(found[0]) if found else Absent("no object in effect carries the call's key")
+
+
+class Author(Enum):
+    """Who made a change. localstripe, which serves only tests, names no request, so its state has to decide."""
+
+    CALL = auto()
+    OTHER = auto()
+    UNCLEAR = auto()
+    EMULATED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """What the events show about a change. `left` is the object as the call left it, if the call is the author."""
+
+    author: Author
+    left: Json | None = None
+
+    def answer(self, output: Json) -> Present | Absent:
+        """Return a probe's answer about a change that equals the one that the call asked for."""
+        if self.author is Author.OTHER:
+            return Absent(f"another request changed {output['id']}, and no event has the call's key")
+        if self.author is Author.UNCLEAR:
+            said = f"{output['id']} has changed as the call asked, but no readable event shows which request did that"
+            return replace(present(output), origin="unclear", evidence=said)
+        return present(output)
+
+
+def find_change(step: Step, found: Json, types: Sequence[str], is_result: Callable[[Json], bool]) -> Change:
+    """Return who changed an object. `is_result` tells whether a copy of the object in an event has that change."""
+    author = Author.UNCLEAR
+    try:
+        for event in list_events(step, found, types):
+            if key_of(event) == step.key:
+                return Change(Author.CALL, event["data"]["object"])
+            if request_of(event) and is_result(event["data"]["object"]):
+                author = Author.OTHER
+    except NoEffectError as error:
+        if is_localstripe(error):
+            return Change(Author.EMULATED)
+        if error.status == 429:
+            raise
+        return Change(Author.UNCLEAR)
+    except UnclearError:
+        return Change(Author.UNCLEAR)
+    return Change(author)
+
+
+def list_events(step: Step, found: Json, types: Sequence[str], since: int | None = None) -> Iterator[Json]:
+    """Yield an object's events of these types, newest first. Raises NoEffectError, UnclearError."""
+    query = {"types": list(types), "created": {"gte": since or found.get("created")}}
+    return (each for each in list_all(stripe_of(step), "events", query) if each["data"]["object"]["id"] == found["id"])
+
+
+def key_of(event: Json) -> Any:
+    """Return the idempotency key of the request that caused an event, or None."""
+    return event["request"].get("idempotency_key") if isinstance(event.get("request"), dict) else None
+
+
+def request_of(event: Json) -> Any:
+    """Return the id of the request that caused an event, or None if Stripe acted by itself."""
+    return event["request"].get("id") if isinstance(event.get("request"), dict) else None

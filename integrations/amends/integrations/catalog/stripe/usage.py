@@ -1,0 +1,231 @@
+"""Find the work that others have built on a customer or a subscription since a call created it.
+
+The workflow's own later steps are undone first. What they leave behind does not count: ended subscriptions, cancelled
+or refunded payments, void invoices and restored fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Any
+
+from amends.integrations.catalog.service import Json, NoEffectError, Service, UnclearError, recorded_output, sent_fields
+from amends.integrations.catalog.stripe.api import (
+    KEY_FIELD,
+    RESTORE_PREFIX,
+    as_parameter,
+    id_of,
+    list_all,
+    list_if_offered,
+    list_matching,
+    read_customer,
+    retrieve,
+    stripe_of,
+)
+from amends.integrations.catalog.stripe.attribution import key_of, list_events
+from amends.integrations.catalog.stripe.payment_probes import is_declined
+from amends.integrations.catalog.stripe.payments import UNCONFIRMED
+from amends.integrations.catalog.stripe.refunds import Share, is_paid_or_held
+from amends.integrations.outgoing.responses import RESPONSE
+from amends.schemas.payload.codec import contains_not_kept
+from amends.tools.step import Step
+
+ENDED = ("canceled", "incomplete_expired")
+UNPAID = ("open", "uncollectible")
+
+# For a field in one of the first lists, the request shows the value. Stripe fills in those of the second lists.
+_CUSTOMER_AS_SENT = ("address", "description", "email", "metadata", "name", "phone", "preferred_locales", "shipping")
+_CUSTOMER_FILLED = (
+    *("balance", "business_name", "default_source", "discount", "individual_name", "invoice_prefix"),
+    *("invoice_settings", "tax_exempt"),
+)
+_SUBSCRIPTION_AS_SENT = ("description", "metadata")
+_SUBSCRIPTION_FILLED = (
+    *("cancel_at", "cancel_at_period_end", "collection_method", "days_until_due", "default_source", "discounts"),
+    *("pause_collection", "schedule", "trial_end"),
+)
+
+
+def first_use(uses: Iterator[str]) -> str | None:
+    """Return the first use that a search finds. A search that cannot be completed counts as one."""
+    try:
+        return next(uses, None)
+    except UnclearError as error:
+        return f"amends cannot tell whether others use it: {error}"
+    except NoEffectError as error:
+        if error.status != 403:
+            raise
+        return f"amends cannot tell whether others use it, because the token lacks a permission: {error}"
+
+
+def uses_of_customer(step: Step, customer: Json) -> Iterator[str]:
+    """Yield what deleting the call's customer would take from others."""
+    stripe, id = stripe_of(step), customer["id"]
+    owned = {"customer": id}
+    subscriptions = list(list_all(stripe, "subscriptions", {**owned, "status": "all"}))
+    for each in subscriptions:
+        if each["status"] not in ENDED:
+            yield f"{id} has the subscription {each['id']}, which is {each['status']}"
+    changed = _changed_fields(step, customer, _CUSTOMER_AS_SENT, _CUSTOMER_FILLED)
+    if RESPONSE not in recorded_output(step) and customer.get("balance", 0) != int(
+        sent_fields(step).get("balance") or 0
+    ):
+        changed.append("balance")
+    if changed:
+        yield f"the {', '.join(dict.fromkeys(changed))} of {id} changed since the call"
+    intents = [each for each in list_matching(stripe, "payment_intents", {}, owned) if id_of(each["customer"]) == id]
+    for each in intents:
+        if is_paid_or_held(stripe, each) or (each["status"] in UNCONFIRMED and not is_declined(each)):
+            yield f"{id} has the payment {each['id']}, which is {each['status']}"
+    charges = list(list_all(stripe, "charges", owned))
+    for each in charges:
+        if not each.get("payment_intent") and Share(stripe, each, "").left:
+            yield f"{id} has the charge {each['id']}"
+    for each in list_all(stripe, "invoices", owned):
+        is_one_off = not (each.get("subscription") or each.get("parent"))
+        if each["status"] in UNPAID or (is_one_off and each["status"] != "void"):
+            yield f"{id} has the invoice {each['id']}, which is {each['status']}"
+    yield from _uses_of_billing(step, stripe, customer)
+    yield from _saved_methods(step, stripe, customer, [*intents, *charges, *subscriptions])
+
+
+def _uses_of_billing(step: Step, stripe: Service, customer: Json) -> Iterator[str]:
+    id = customer["id"]
+    for each in _pending_items(stripe, customer):
+        if not each.get("proration"):  # an update of a subscription and its undo leave two that offset each other
+            yield f"{id} has the pending invoice item {each['id']}"
+    if not {"balance", "currency"} <= customer.keys():  # an emulator
+        return
+    for each in list_if_offered(stripe, "subscription_schedules", {"customer": id}):
+        if each["status"] in ("not_started", "active"):
+            yield f"{id} has the subscription schedule {each['id']}"
+    if len(list_if_offered(stripe, "tax_ids", {}, id)) > len(sent_fields(step).get("tax_id_data") or ()):
+        yield f"{id} has a new tax id"
+
+
+def _saved_methods(step: Step, stripe: Service, customer: Json, payments: list[Json]) -> Iterator[str]:
+    """Yield the customer's payment methods, except those that the call saved or that an undone step used.
+
+    Saving a payment method is not a recorded step, so only its use shows that it is the workflow's.
+    """
+    id, sent = customer["id"], sent_fields(step)
+    if "balance" in customer:
+        saved = list_if_offered(stripe, "payment_methods", {}, id)
+    else:  # localstripe has only this list
+        saved = list(list_all(stripe, "payment_methods", {"customer": id, "type": "card"}))
+    used = {id_of(each.get(name)) for each in payments for name in ("payment_method", "default_payment_method")}
+    named = [sent[name] for name in ("payment_method", "source") if sent.get(name)]
+    ids = [each["id"] for each in saved]
+    renamed = sum(each not in ids for each in named)  # a token or a test name is saved under a new id, before any other
+    others = {each for each in ids[: max(0, len(ids) - renamed)] if each not in used and each not in named}
+    for each in sorted(others - _undone_defaults(step, customer) if others else ()):
+        yield f"{id} has the payment method {each}, and amends cannot tell who saved it"
+
+
+def _undone_defaults(step: Step, customer: Json) -> set[object]:
+    """Return the payment methods that were the customer's default until an undo restored that setting."""
+    try:
+        events = [
+            e for e in list_events(step, customer, ["customer.updated"]) if str(key_of(e)).startswith(RESTORE_PREFIX)
+        ]
+    except (NoEffectError, UnclearError):
+        return set()
+    settings = [each["data"].get("previous_attributes", {}).get("invoice_settings") or {} for each in events]
+    return {each.get("default_payment_method") for each in settings}
+
+
+def uses_of_subscription(step: Step, subscription: Json, invoice: Json | None) -> Iterator[str]:
+    """Yield what cancelling the call's subscription, and taking back its first invoice, would take from others."""
+    stripe, id, has_ended = stripe_of(step), subscription["id"], subscription["status"] in ENDED
+    latest = id_of(subscription.get("latest_invoice"))
+    if latest != (invoice and invoice["id"]):
+        yield f"{id} has been billed again, with the invoice {latest}"
+    if not has_ended:
+        changed = _changed_fields(step, subscription, _SUBSCRIPTION_AS_SENT, _SUBSCRIPTION_FILLED)
+        if _quantities(subscription) != _first_quantities(step):
+            changed.append("items")
+        if changed:
+            yield f"the {', '.join(changed)} of {id} changed since the call"
+    for each in _pending_items(stripe, read_customer(stripe, id_of(subscription["customer"]))):
+        if _subscription_of(each) == id and (has_ended or not each.get("proration")):
+            yield f"{id} has the pending invoice item {each['id']}"
+    if invoice is not None and invoice["status"] != "void":
+        yield from _uses_of_invoice(step, stripe, invoice)
+
+
+def _uses_of_invoice(step: Step, stripe: Service, invoice: Json) -> Iterator[str]:
+    id, sent = invoice["id"], sent_fields(step)
+    lines = invoice.get("lines") or {"data": [], "has_more": False}
+    added = [each for each in lines["data"] if each.get("type") == "invoiceitem" and not each.get("proration")]
+    if len(added) > len(sent.get("add_invoice_items") or ()):
+        yield f"the first invoice {id} also bills invoice items that were pending before the call"
+    if invoice.get("post_payment_credit_notes_amount") or invoice.get("pre_payment_credit_notes_amount"):
+        yield f"the first invoice {id} has a credit note"
+    if invoice["status"] != "paid" or not invoice["amount_due"]:
+        return
+    if invoice.get("paid_out_of_band") or not invoice["amount_paid"] or not invoice.get("payment_intent"):
+        yield f"the first invoice {id} was paid outside Stripe"
+        return
+    intent = retrieve(stripe, "payment_intents", id_of(invoice["payment_intent"]))
+    was_unpaid = (
+        recorded_output(step).get("status") == "incomplete"
+        or sent.get("payment_behavior") == "default_incomplete"
+        or sent.get("collection_method") == "send_invoice"
+    )
+    if was_unpaid and is_paid_or_held(stripe, intent):
+        yield f"the call left the first invoice {id} unpaid, and another request has paid it"
+    if intent["status"] == "succeeded" and (use := Share.of_intent(stripe, intent, step.key).find_use()):
+        yield use
+
+
+def items_of(found: Json) -> list[Json]:
+    """Return the items of a subscription, or of the parameters of a request."""
+    items = found.get("items") or []
+    listed: list[Json] = items["data"] if isinstance(items, dict) else items
+    return listed
+
+
+def price_of(item: Json) -> Any:
+    """Return the id of the price of a subscription item, or None."""
+    return id_of(item.get("price") or item.get("plan"))
+
+
+def _quantities(found: Json) -> Json:
+    return {price_of(item): as_parameter(item.get("quantity")) or "1" for item in items_of(found)}
+
+
+def _first_quantities(step: Step) -> Json:
+    made, sent = recorded_output(step), _quantities(sent_fields(step))
+    return _quantities(made) if RESPONSE in made or None in sent or not sent else sent
+
+
+def _subscription_of(item: Json) -> object:
+    details = (item.get("parent") or {}).get("subscription_details") or {}  # API versions from 2025-03-31
+    return id_of(item.get("subscription") or details.get("subscription"))
+
+
+def _changed_fields(step: Step, found: Json, as_sent: Collection[str], filled: Collection[str]) -> list[str]:
+    """Return the fields that differ from what the call made.
+
+    A probe's output may already hold the changes of others, so the request replaces it as far as it can.
+    """
+    made = recorded_output(step)
+    if RESPONSE not in made:
+        made = made | {name: sent_fields(step).get(name) for name in as_sent}
+    return [name for name in (*as_sent, *filled) if name in found and _differs(made.get(name), found[name])]
+
+
+def _differs(recorded: Any, found: Any) -> bool:
+    """Compare two values of a field, apart from the call's key and from secrets, which were not recorded."""
+    was, now = as_parameter(recorded), as_parameter(found)
+    if isinstance(was, dict) or isinstance(now, dict):
+        was, now = (each if isinstance(each, dict) else {} for each in (was, now))
+        return any(_differs(was.get(name), now.get(name)) for name in (was.keys() | now.keys()) - {KEY_FIELD})
+    return not contains_not_kept(recorded) and was != now
+
+
+def _pending_items(stripe: Service, customer: Json) -> list[Json]:
+    if "currency" not in customer:  # a deleted customer, or an emulator without billing
+        return []
+    listed = list_if_offered(stripe, "invoiceitems", {"customer": customer["id"]})
+    return [each for each in listed if not each.get("invoice")]
