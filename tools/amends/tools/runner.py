@@ -79,6 +79,8 @@ class RunningStep:
     _said: list[str] = field(default_factory=list, repr=False, compare=False)
     forced: bool = field(default=False, kw_only=True)
     """In an undo: an operator wants it to run although others have changed the effect or built on it."""
+    reported_done: bool = field(default=False, kw_only=True)
+    """In a verify handler: the undo has just reported success. Otherwise an earlier attempt's outcome is unknown."""
 
     def accepted(self, evidence: str = "") -> None:
         """Report that the service accepted the request and will process it later (HTTP 202).

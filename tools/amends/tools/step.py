@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, cast
 
@@ -42,6 +43,10 @@ class Step:
     written: Any = None
     written_known: bool = False
     unset: str = field(default="", repr=False)  # The unset fields of pydantic arguments, for a re-send.
+
+
+handled_step: ContextVar[Step | None] = ContextVar("amends_handled_step", default=None)
+"""In a compensator: the step of the running synchronous handler. A capture cannot take it as a parameter."""
 
 
 def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, *, key: str) -> Step:

@@ -246,6 +246,7 @@ class AskVerify(Struct, frozen=True):
     command: UndoCommand
     entry: UndoEntry
     end_within_ms: int
+    reported_done: bool = False  # the undo handler has just reported success
 
 
 class Compare(Struct, frozen=True):

@@ -239,28 +239,28 @@ def _as_event(member: ClaimedAttempt, result: CallAnswer) -> UndoEvent:
 
 def _verify_after(member: ClaimedAttempt, outcome: UndoEvent) -> Steps[UndoEvent]:
     """Confirm the handler's success with the service."""
-    return _verified(outcome, (yield from _check_settled(member)))
+    return _verified(outcome, (yield from _check_settled(member, reported_done=True)))
 
 
-def _check_settled(member: ClaimedAttempt) -> Steps[VerifyAnswer]:
+def _check_settled(member: ClaimedAttempt, *, reported_done: bool = False) -> Steps[VerifyAnswer]:
     """Check whether the undo took effect, allowing up to `settle_ms` for that to become visible."""
     entry = member.entry
-    answer = yield from _check_undone(member)
+    answer = yield from _check_undone(member, reported_done)
     if isinstance(answer, IsStillThere):
         if answer.retry_after_ms > entry.settle_ms:  # too long to wait here; the next attempt checks again
             return Inconclusive(evidence=answer.evidence, retry_after_ms=answer.retry_after_ms)
         lease_ms = entry.settle_ms + entry.lease_ms
         yield Renew(entry.key, entry.attempt, member.fence, lease_ms, member.command.workflow_id)
         yield Wait(entry.settle_ms)
-        answer = yield from _check_undone(member)
+        answer = yield from _check_undone(member, reported_done)
     return answer
 
 
-def _check_undone(member: ClaimedAttempt) -> Steps[VerifyAnswer]:
+def _check_undone(member: ClaimedAttempt, reported_done: bool) -> Steps[VerifyAnswer]:
     """Check whether the undo took effect, using the tool's `verify` or else its capture handler."""
     entry = member.entry
     if entry.verify is not None:
-        answer: VerifyAnswer = yield AskVerify(member.command, entry, entry.lease_ms)
+        answer: VerifyAnswer = yield AskVerify(member.command, entry, entry.lease_ms, reported_done)
         return answer
     shows: Comparison = yield Compare(member.command, entry, entry.lease_ms)
     match shows:

@@ -43,6 +43,7 @@ from amends.tools.definition.handlers import Role
 from amends.tools.errors import NoHandler
 from amends.tools.registry import HandlerRegistry
 from amends.tools.runner import running
+from amends.tools.step import handled_step
 
 log = logging.getLogger(__name__)
 
@@ -63,6 +64,7 @@ def invoke(tools: HandlerRegistry, asked: Invocation) -> Answer:
     """Run a synchronous handler and classify its outcome. Never raises."""
     if lease_clock_ms() >= asked.begin_by_ms:
         return not_begun(asked.role, "its start deadline passed before it could begin")
+    outer = handled_step.set(asked.step)
     try:
         with running(asked.step_running), lending_connection(asked):
             value = _call(tools, asked)
@@ -71,6 +73,8 @@ def invoke(tools: HandlerRegistry, asked: Invocation) -> Answer:
         return _classify_value(asked, value)
     except BaseException as error:  # even sys.exit in a handler must become a result
         return _answer_for_error(tools, asked, error)
+    finally:
+        handled_step.reset(outer)
 
 
 async def invoke_in_loop(tools: HandlerRegistry, asked: Invocation) -> Answer:
