@@ -6,7 +6,7 @@ from amends.producers import workflow
 from amends.schemas.facts import StepEvent
 from amends.tools.calling.exemption import exempt as elsewhere
 
-__all__ = ["elsewhere", "incident_kinds", "open_workflow", "read_object", "steps"]
+__all__ = ["elsewhere", "force", "incident_kinds", "open_workflow", "read_object", "steps"]
 
 
 def incident_kinds(sandbox):
@@ -32,3 +32,9 @@ def open_workflow():
     with workflow("test", on_existing="resume") as opened:
         yield
         opened.pause("for the test", lasting="1h")
+
+
+def force(sandbox):
+    """Decide, as an operator, to run the undo of the only incident anyway."""
+    [incident] = sandbox.incidents()
+    sandbox.decide(incident, "undo-anyway")

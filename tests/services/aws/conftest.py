@@ -31,6 +31,7 @@ def moto(shared_moto, monkeypatch):
     for name, value in aws_environment(shared_moto.url).items():
         monkeypatch.setenv(name, value)
     monkeypatch.setattr("botocore.endpoint.time", type("NoBackoff", (), {"sleep": staticmethod(lambda _: None)}))
+    monkeypatch.setattr("amends.integrations.catalog.aws.visibility.REMOVAL_DELAY_S", 0)  # moto's listings never lag
     shared_moto.requests.clear()
     yield shared_moto
     unused, shared_moto.faults[:] = list(shared_moto.faults), []

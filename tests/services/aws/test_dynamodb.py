@@ -6,10 +6,14 @@ from decimal import Decimal
 import pytest
 from boto3.dynamodb.conditions import Attr
 from botocore.exceptions import ClientError, ConnectionClosedError
-from tests.support.aws_checks import elsewhere, incident_kinds, open_workflow, steps
+from tests.support.aws_checks import elsewhere, force, incident_kinds, open_workflow, steps
 from tests.support.moto_server import LOSE_REQUEST, LOSE_RESPONSE
 from werkzeug.wrappers import Response
 
+from amends.integrations import intercept
+from amends.integrations.catalog.aws import dynamodb_items
+from amends.testing import Sandbox
+from amends.tools import Step, contract
 from amends.tools.errors import Rejected
 
 SCHEMA = {
@@ -79,6 +83,28 @@ def transact(table):
     )
 
 
+def run(table, expression, key=KEY, **values):
+    given = {"ExpressionAttributeValues": {f":{name}": value for name, value in values.items()}} if values else {}
+    names = {f"#{name}": name for name in ("name", "list", "map", "inner") if f"#{name}" in expression}
+    table.update_item(
+        Key=key, UpdateExpression=expression, **given, **({"ExpressionAttributeNames": names} if names else {})
+    )
+
+
+def run_elsewhere(table, expression, key=KEY, **values):
+    with elsewhere():
+        run(table, expression, key, **values)
+
+
+def rename(table):
+    run(table, "SET #name = :x REMOVE bs", x="renamed")
+
+
+def transact_updates(table, expression="SET flag = :x", **options):
+    change = {"Key": KEY, "UpdateExpression": expression, "ExpressionAttributeValues": {":x": 7}}
+    table.meta.client.transact_write_items(TransactItems=[{"Update": {"TableName": table.name, **change}}], **options)
+
+
 def wide(table):
     table.put_item(Item={**KEY, **{f"a{n}": n for n in range(120)}})
 
@@ -129,6 +155,10 @@ def change(table):
         table.update_item(Key=KEY, UpdateExpression="SET flag = :x, ss = :x", ExpressionAttributeValues={":x": "later"})
 
 
+def replace_set(table):
+    run(table, "SET ss = :x", x={"new"})
+
+
 @pytest.mark.parametrize("call", [overwrite, update, delete, transact])
 def test_a_later_change_is_kept(sandbox, table, call):
     with sandbox.failing_workflow():
@@ -139,7 +169,7 @@ def test_a_later_change_is_kept(sandbox, table, call):
 
 
 @pytest.mark.parametrize(
-    ("call", "restore"), [(update, ".UpdateItem"), (delete, ".PutItem"), (transact, ".TransactWriteItems")]
+    ("call", "restore"), [(replace_set, ".UpdateItem"), (delete, ".PutItem"), (transact, ".TransactWriteItems")]
 )
 def test_a_change_between_the_comparison_and_the_restore_is_kept(sandbox, moto, table, call, restore):
     with sandbox.failing_workflow():
@@ -153,7 +183,9 @@ def test_a_change_between_the_comparison_and_the_restore_is_kept(sandbox, moto, 
     [
         (overwrite, ".PutItem", LOSE_RESPONSE),
         (overwrite, ".PutItem", LOSE_REQUEST),
-        (delete, ".DeleteItem", LOSE_RESPONSE),
+        (delete, ".DeleteItem", LOSE_REQUEST),
+        (rename, ".UpdateItem", LOSE_RESPONSE),
+        (transact_updates, ".TransactWriteItems", LOSE_RESPONSE),
         (update, ".UpdateItem", LOSE_REQUEST),
     ],
 )
@@ -233,6 +265,8 @@ def test_a_new_table_is_deleted_after_its_items(sandbox, moto, connect, name, fa
             moto.faults.append((".CreateTable", fault))
             with pytest.raises(ConnectionClosedError):
                 dynamodb.create_table(TableName=name, **SCHEMA)
+    if fault is not None:  # another caller may have created it
+        force(sandbox)
     assert name not in [each.name for each in dynamodb.tables.all()]
     assert sandbox.undone()[-1] == "aws.dynamodb.create_table"
 
@@ -249,3 +283,196 @@ def test_deleting_a_table_is_irreversible(sandbox, table):
     with sandbox.failing_workflow():
         table.meta.client.delete_table(TableName=table.name)
     assert incident_kinds(sandbox) == ["irreversible"]
+
+
+@pytest.mark.parametrize(
+    ("expression", "values"),
+    [
+        ("SET #map.#inner.flag = :x, fresh = #name REMOVE #map.#inner.null1", {"x": 5}),
+        ("set #list = list_append(#list, :x), seen = if_not_exists(seen, :y)", {"x": [1], "y": 2}),
+        ("SET #list[1] = :x, #list[9] = :x", {"x": "x"}),
+        ("REMOVE #list[0]", {}),
+        ("DELETE ss :x ADD ns :y", {"x": {"a", "absent"}, "y": {9, 11}}),
+        ("DELETE bs :x ADD fresh :y", {"x": {b"\xff", b"\x01"}, "y": {"a"}}),
+        ("SET stock = if_not_exists(stock, :y) - :x", {"x": Decimal("0.1"), "y": 100}),
+    ],
+)
+def test_an_update_is_undone_and_other_attributes_keep_their_later_values(sandbox, table, expression, values):
+    [before] = items(table)
+    with sandbox.failing_workflow():
+        run(table, expression, **values)
+        assert items(table) != [before]
+        run_elsewhere(table, "SET flag = :x, #map.added = :x", x="later")
+    expected = {**before, "flag": "later", "map": {**before["map"], "added": "later"}}
+    assert (items(table), sandbox.phase()) == ([expected], "COMPENSATED")
+
+
+def test_another_writers_members_stay_in_a_set(sandbox, table):
+    with sandbox.failing_workflow():
+        run(table, "ADD ss :x", x={"a", "ours"})
+        run_elsewhere(table, "ADD ss :x", x={"theirs"})
+    assert (items(table)[0]["ss"], sandbox.phase()) == ({"z", "a", "m1", "theirs"}, "COMPENSATED")
+
+
+@pytest.mark.parametrize("expression", ["ADD stock :x", "SET stock = stock + :x", "SET stock = :x + stock"])
+@pytest.mark.parametrize("theirs", [5, 2])  # 2 gives the counter its earlier value
+def test_a_counter_loses_only_what_the_call_added(sandbox, table, expression, theirs):
+    run_elsewhere(table, "SET stock = :x", x=10)
+    with sandbox.failing_workflow():
+        run(table, expression, x=-2)
+        run_elsewhere(table, "ADD stock :x", x=theirs)
+    assert (items(table)[0]["stock"], sandbox.phase()) == (10 + theirs, "COMPENSATED")
+
+
+def test_a_counter_that_another_writer_changes_during_the_call_keeps_that_change(sandbox, moto, table):
+    moto.faults.append((".UpdateItem", lambda: run_elsewhere(table, "ADD visits :x", x=5)))
+    with sandbox.failing_workflow():
+        run(table, "ADD visits :x", x=1)
+    assert (items(table)[0]["visits"], sandbox.phase()) == (5, "COMPENSATED")
+
+
+def test_a_credit_that_others_have_spent_is_taken_back_only_by_force(sandbox, table):
+    with sandbox.failing_workflow():
+        run(table, "ADD credit :x", x=100)
+        run_elsewhere(table, "ADD credit :x", x=-70)
+    assert (items(table)[0]["credit"], incident_kinds(sandbox)) == (30, ["changed_since"])
+    force(sandbox)
+    assert (items(table)[0]["credit"], sandbox.incidents()) == (-70, [])
+
+
+def test_a_counter_is_not_subtracted_from_again_after_a_lost_response(sandbox, table):
+    run_elsewhere(table, "SET visits = :x", x=5)
+    sandbox.lose_undo_answer("aws.dynamodb.update_item")
+    with sandbox.failing_workflow():
+        run(table, "ADD visits :x", x=1)
+        run_elsewhere(table, "ADD visits :x", x=1)
+    assert (items(table)[0]["visits"], len(sandbox.incidents())) == (6, 1)
+
+
+def test_a_counter_that_a_hidden_retry_changed_twice_goes_to_an_operator(sandbox, moto, connect, table):
+    moto.faults.append((".UpdateItem", LOSE_RESPONSE))
+    with sandbox.failing_workflow():
+        run(connect("dynamodb", tries=2, resource=True).Table(table.name), "ADD visits :x", x=1)
+    assert (items(table)[0]["visits"], incident_kinds(sandbox)) == (2, ["changed_since"])
+
+
+def test_a_new_item_keeps_the_attributes_that_others_have_added(sandbox, table):
+    with sandbox.failing_workflow():
+        upsert(table)
+        run_elsewhere(table, "SET theirs = :x", OTHER, x=1)
+    assert (items(table)[1], sandbox.phase()) == ({**OTHER, "theirs": 1}, "COMPENSATED")
+
+
+def test_a_write_right_after_the_call_is_not_taken_for_part_of_it(sandbox, connect, table):
+    hooked = connect("dynamodb", resource=True).Table(table.name)
+    later = lambda **_: run_elsewhere(table, "SET #name = :x", x="theirs")  # noqa: E731
+    hooked.meta.client.meta.events.register("response-received.dynamodb.UpdateItem", later)
+    with sandbox.failing_workflow():
+        rename(hooked)
+    assert (items(table)[0]["name"], incident_kinds(sandbox)) == ("theirs", ["changed_since"])
+
+
+def test_a_forced_restore_changes_only_the_attributes_of_the_call(sandbox, table):
+    [before] = items(table)
+    with sandbox.failing_workflow():
+        rename(table)
+        run_elsewhere(table, "SET #name = :x, flag = :x", x="theirs")
+    force(sandbox)
+    assert (items(table), sandbox.incidents()) == ([{**before, "flag": "theirs"}], [])
+
+
+def test_only_earlier_writes_of_the_same_item_wait_behind_an_incident(sandbox, table):
+    run_elsewhere(table, "SET x = :x", OTHER, x=0)
+    with sandbox.failing_workflow():
+        overwrite(table)
+        run(table, "SET added = :x", x="ours")
+        run(table, "SET x = :x", OTHER, x=1)
+        run_elsewhere(table, "SET added = :x", x="theirs")
+    assert (items(table)[1]["x"], incident_kinds(sandbox)) == (0, ["changed_since"])
+    force(sandbox)
+    assert (items(table), sandbox.incidents()) == ([{**KEY, **every_type(1)}, {**OTHER, "x": 0}], [])
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda table: table.put_item(Item={**KEY, **every_type(1)}),
+        lambda table: run(table, "SET flag = :x", x=True),
+        lambda table: table.delete_item(Key=OTHER),
+    ],
+    ids=["put", "update", "delete"],
+)
+def test_a_write_that_changes_nothing_has_nothing_to_undo(sandbox, table, call):
+    with sandbox.failing_workflow():
+        call(table)
+        change(table)
+        run_elsewhere(table, "SET x = :x", OTHER, x=1)
+        later = items(table)
+    assert (items(table), sandbox.phase()) == (later, "COMPENSATED")
+
+
+@pytest.mark.parametrize(
+    ("call", "operation"), [(insert, ".PutItem"), (delete, ".DeleteItem"), (upsert, ".UpdateItem")]
+)
+def test_another_writers_equal_insert_or_delete_is_not_taken_for_a_lost_one(sandbox, moto, table, call, operation):
+    moto.faults.append((operation, LOSE_REQUEST))
+    with sandbox.failing_workflow():
+        with pytest.raises(ConnectionClosedError):
+            call(table)
+        with elsewhere():
+            call(table)
+        theirs = items(table)
+    assert (items(table), len(sandbox.incidents())) == (theirs, 1)
+
+
+def replay_token(moto):
+    """Answer the next transaction as DynamoDB answers a token that it has seen. moto ignores tokens."""
+    moto.faults.append((".TransactWriteItems", Response("{}")))
+
+
+def test_a_replayed_transaction_is_not_undone(sandbox, moto, table):
+    run_elsewhere(table, "ADD visits :x", x=7)
+    replay_token(moto)
+    with sandbox.failing_workflow():
+        transact_updates(table, "ADD visits :x", ClientRequestToken="order-1")
+    assert (items(table)[0]["visits"], sandbox.phase()) == (7, "COMPENSATED")
+
+
+def test_a_replayed_transaction_that_was_undone_is_an_error(sandbox, moto, table):
+    with sandbox.failing_workflow("first"):
+        transact_updates(table, ClientRequestToken="order-1")
+    replay_token(moto)
+    with sandbox.failing_workflow(), pytest.raises(Rejected, match="has since been undone"):
+        transact_updates(table, ClientRequestToken="order-1")
+    assert (items(table)[0]["flag"], sandbox.incidents()) == (True, [])
+
+
+def test_an_update_with_the_whole_images_of_release_0_3_0_is_undone(moto, table):
+    old, before = contract("aws.dynamodb.update_item", effect="compensable"), items(table)
+
+    @old.capture
+    def read(**call):
+        if dynamodb_items.current_sender.get() is None:
+            return dynamodb_items.read_items(**call)
+        return [{"Item": item} for item in dynamodb_items._read(call, dynamodb_items._list_writes(call))[1]]
+
+    @old.restore
+    def restore(step: Step):
+        return dynamodb_items.restore_items(step)
+
+    with Sandbox() as sandbox, intercept(contracts=[old]):
+        with sandbox.failing_workflow():
+            update(table)
+        assert (items(table), sandbox.phase()) == (before, "COMPENSATED")
+
+
+def test_a_table_that_another_writer_has_tagged_is_deleted_only_by_force(sandbox, connect, name):
+    client = connect("dynamodb")
+    with sandbox.failing_workflow():
+        created = client.create_table(TableName=name, Tags=[{"Key": "ours", "Value": "a"}], **SCHEMA)
+        with elsewhere():
+            client.tag_resource(ResourceArn=created["TableDescription"]["TableArn"], Tags=[{"Key": "b", "Value": "c"}])
+    assert "the tag 'b'" in sandbox.incidents()[0].detail
+    assert "the tag 'ours'" not in sandbox.incidents()[0].detail
+    force(sandbox)
+    assert name not in client.list_tables()["TableNames"]

@@ -1,14 +1,17 @@
 """The EC2 contracts against moto: each call is made, rolled back, and the region compared."""
 
 import itertools
+import time
 
 import pytest
 from botocore.exceptions import ConnectionClosedError
-from tests.support.aws_checks import elsewhere, incident_kinds
+from tests.support.aws_checks import elsewhere, force, incident_kinds
 from tests.support.moto_server import LOSE_REQUEST, LOSE_RESPONSE
+from werkzeug.wrappers import Response
 
 from amends.integrations.gate import Gate, GateRejected
 from amends.producers import workflow
+from amends.tools.errors import Rejected
 
 REGION = "eu-west-1"  # not the compensator's default
 LAUNCH = {"ImageId": "ami-12345678", "MinCount": 2, "MaxCount": 2}
@@ -91,6 +94,9 @@ def test_a_call_without_a_response_is_probed(sandbox, moto, ec2, instances, acti
     if action in ANONYMOUS and fault == LOSE_RESPONSE:
         assert (region(ec2) != before, incident_kinds(sandbox)) == (True, ["unknown"])
     else:
+        if action != "RunInstances" and fault == LOSE_RESPONSE:  # another caller may have done the same
+            assert (region(ec2) != before, incident_kinds(sandbox)) == (True, ["undo_withheld"])
+            force(sandbox)
         assert (region(ec2), sandbox.phase()) == (before, "COMPENSATED")
 
 
@@ -155,6 +161,8 @@ def test_the_callers_token_is_kept_and_its_earlier_instances_too(sandbox, moto, 
     with sandbox.failing_workflow(), pytest.raises(ConnectionClosedError):
         ec2.run_instances(**LAUNCH, ClientToken=name)  # moto launches again, where EC2 would not
     assert [f"ClientToken={name}" in each for each in moto.requests if "RunInstances" in each] == [True]
+    assert (region(ec2) != before, incident_kinds(sandbox)) == (True, ["undo_withheld"])  # others may use the token
+    force(sandbox)
     assert (region(ec2), sandbox.undone()) == (before, ["aws.ec2.run_instances"])
 
 
@@ -163,3 +171,148 @@ def test_a_termination_is_irreversible(sandbox, moto, ec2, instances):
     with sandbox.failing_workflow(), pytest.raises(ConnectionClosedError):
         ec2.terminate_instances(InstanceIds=instances)
     assert incident_kinds(sandbox) == ["irreversible"]
+
+
+def launch(ec2, **options):
+    return ec2.run_instances(**{**LAUNCH, "MinCount": 1, "MaxCount": 1}, **options)["Instances"][0]["InstanceId"]
+
+
+def create_volume(ec2, **options):
+    return ec2.create_volume(AvailabilityZone=f"{REGION}a", Size=3, **options)["VolumeId"]
+
+
+def create_group(ec2, **options):
+    return ec2.create_security_group(GroupName=f"g{next(PORTS)}", Description="web", **options)["GroupId"]
+
+
+def allocate(ec2, **options):
+    return ec2.allocate_address(Domain="vpc", **options)["AllocationId"]
+
+
+def tag(ec2, resource):
+    ec2.create_tags(Resources=[resource], Tags=[{"Key": "owner", "Value": "b"}])
+
+
+def refer_to(ec2, group):
+    rule = {"IpProtocol": "tcp", "FromPort": 1, "ToPort": 1, "UserIdGroupPairs": [{"GroupId": group}]}
+    ec2.authorize_security_group_ingress(GroupId=create_group(ec2), IpPermissions=[rule])
+
+
+USES = {
+    "a volume on an instance": (
+        launch,
+        lambda ec2, own: ec2.attach_volume(InstanceId=own, VolumeId=create_volume(ec2), Device="/dev/sdf"),
+    ),
+    "an address on an instance": (
+        launch,
+        lambda ec2, own: ec2.associate_address(InstanceId=own, AllocationId=allocate(ec2)),
+    ),
+    "a stop of an instance": (launch, lambda ec2, own: ec2.stop_instances(InstanceIds=[own])),
+    "a tag on an instance": (launch, tag),
+    "an attachment of a volume": (
+        create_volume,
+        lambda ec2, own: ec2.attach_volume(InstanceId=launch(ec2), VolumeId=own, Device="/dev/sdf"),
+    ),
+    "a snapshot of a volume": (create_volume, lambda ec2, own: ec2.create_snapshot(VolumeId=own)),
+    "a rule in a group": (
+        create_group,
+        lambda ec2, own: ec2.authorize_security_group_ingress(**new_rule(ec2) | {"GroupId": own}),
+    ),
+    "a reference to a group": (create_group, refer_to),
+    "an instance in a group": (create_group, lambda ec2, own: launch(ec2, SecurityGroupIds=[own])),
+    "a tag on an address": (allocate, tag),
+}
+
+
+@pytest.mark.parametrize("use", USES)
+def test_a_resource_that_others_have_built_on_is_kept(sandbox, ec2, use):
+    create, build_on = USES[use]
+    with sandbox.failing_workflow():
+        own = create(ec2)
+        with elsewhere():
+            build_on(ec2, own)
+        later = region(ec2)
+    assert (region(ec2), incident_kinds(sandbox)) == (later, ["changed_since"])
+
+
+def test_an_operator_can_terminate_an_instance_that_others_use(sandbox, ec2):
+    with sandbox.failing_workflow():
+        own = launch(ec2)
+        with elsewhere():
+            tag(ec2, own)
+    force(sandbox)
+    assert (own in region(ec2)["instances"], sandbox.incidents()) == (False, [])
+
+
+def test_the_workflows_own_tags_rules_and_volumes_are_no_obstacle(sandbox, ec2):
+    def tagged(kind):
+        return {"TagSpecifications": [{"ResourceType": kind, "Tags": [{"Key": "ours", "Value": "a"}]}]}
+
+    before, disk = region(ec2), {"DeviceName": "/dev/sdg", "Ebs": {"VolumeSize": 1, "DeleteOnTermination": True}}
+    with sandbox.failing_workflow():
+        group = create_group(ec2, **tagged("security-group"))
+        ec2.authorize_security_group_ingress(**new_rule(ec2) | {"GroupId": group})
+        refer_to(ec2, group)
+        instance = launch(ec2, SecurityGroupIds=[group], BlockDeviceMappings=[disk], **tagged("instance"))
+        for each in (group, instance, create_volume(ec2, **tagged("volume")), allocate(ec2, **tagged("elastic-ip"))):
+            tag(ec2, each)
+    assert (region(ec2), sandbox.incidents()) == (before, [])
+
+
+def test_a_later_stop_counts_only_if_it_is_not_the_workflows_own(sandbox, ec2):
+    with elsewhere():
+        ours, theirs = launch(ec2), launch(ec2)
+    with sandbox.failing_workflow():
+        for each in (ours, theirs):
+            ec2.stop_instances(InstanceIds=[each])
+        time.sleep(3.1)  # EC2's times are in whole seconds
+        ec2.start_instances(InstanceIds=[ours])
+        with elsewhere():
+            ec2.start_instances(InstanceIds=[theirs])
+            ec2.stop_instances(InstanceIds=[theirs])
+    found = region(ec2)["instances"]
+    assert (found[ours], found[theirs]) == (("running", {}), ("stopped", {}))
+    assert incident_kinds(sandbox) == ["changed_since"]
+
+
+def test_calls_that_find_their_effect_there_have_nothing_to_undo(sandbox, ec2, instances):
+    with sandbox.failing_workflow():
+        ec2.start_instances(InstanceIds=instances[:1])
+        ec2.stop_instances(InstanceIds=instances[1:])
+        ec2.create_tags(Resources=instances, Tags=[{"Key": "team", "Value": "a"}])
+        ec2.delete_tags(Resources=instances, Tags=[{"Key": "missing"}])
+        later = region(ec2)
+    assert (region(ec2), sandbox.undone(), sandbox.phase()) == (later, [], "COMPENSATED")
+
+
+@pytest.mark.parametrize(("create", "action"), [(launch, "RunInstances"), (create_volume, "CreateVolume")])
+@pytest.mark.parametrize("is_undone", [False, True])
+def test_a_replayed_token_makes_nothing(sandbox, moto, ec2, name, monkeypatch, create, action, is_undone):
+    monkeypatch.setattr("amends.integrations.catalog.aws.ec2_resources.DELAY_S", 0)
+    bodies = []
+    ec2.meta.events.register(
+        f"after-call.ec2.{action}", lambda http_response, **_: bodies.append(http_response.content)
+    )
+    with sandbox.failing_workflow("first") if is_undone else elsewhere():
+        own = create(ec2, ClientToken=name)
+    before = region(ec2)
+    moto.faults.append((f"Action={action}", Response(bodies[0])))  # moto ignores tokens
+    with sandbox.failing_workflow():
+        if is_undone:
+            with pytest.raises(Rejected, match="has since been undone"):
+                create(ec2, ClientToken=name)
+        else:
+            assert create(ec2, ClientToken=name) == own
+    assert (region(ec2), sandbox.incidents()) == (before, [])
+
+
+@pytest.mark.parametrize("tries", [1, 2])
+def test_a_retry_with_the_callers_token_may_have_found_anothers_launch(sandbox, moto, connect, name, tries):
+    ec2 = connect("ec2", tries=tries, region_name=REGION)
+    moto.faults.append(("Action=RunInstances", LOSE_REQUEST))
+    with sandbox.failing_workflow():
+        if tries == 1:
+            with pytest.raises(ConnectionClosedError):
+                launch(ec2, ClientToken=name)
+        own = launch(ec2, ClientToken=name)
+    assert (own in region(ec2)["instances"], incident_kinds(sandbox)) == (True, ["undo_withheld"])

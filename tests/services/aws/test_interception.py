@@ -176,7 +176,9 @@ def test_a_call_is_refused_only_if_every_try_was(sandbox, moto, connect, bucket,
     moto.faults += [("PUT /", each) for each in responses]
     with sandbox.failing_workflow(), pytest.raises(ClientError):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-    assert (steps(sandbox), read_object(s3, bucket, "k")) == ([f"put_object {status}"], None)
+    was_written = LOSE_RESPONSE in responses
+    assert (steps(sandbox), read_object(s3, bucket, "k")) == ([f"put_object {status}"], b"x" if was_written else None)
+    assert incident_kinds(sandbox) == ["undo_withheld"] * was_written
 
 
 def test_a_region_redirect_is_one_step(sandbox, moto, connect, bucket):

@@ -1,11 +1,12 @@
 """The S3 contracts against moto: each call is made, rolled back, and the bucket compared."""
 
 import io
+import time
 
 import pytest
 from boto3.s3.transfer import TransferConfig
 from botocore.exceptions import ConnectionClosedError
-from tests.support.aws_checks import elsewhere, incident_kinds, open_workflow, read_object, steps
+from tests.support.aws_checks import elsewhere, force, incident_kinds, open_workflow, read_object, steps
 from tests.support.moto_server import LOSE_REQUEST, LOSE_RESPONSE
 
 from amends.producers import workflow
@@ -82,7 +83,23 @@ def test_a_call_without_a_response_is_probed(sandbox, moto, s3, bucket, call, fa
     moto.faults.append((REQUESTS[call], fault))
     with sandbox.failing_workflow(), pytest.raises(ConnectionClosedError):
         call(s3, bucket)
+    if call is not complete and history(s3, bucket) != before:  # only an upload's id shows who wrote an object
+        assert (fault, incident_kinds(sandbox)) == (LOSE_RESPONSE, ["undo_withheld"])
+        force(sandbox)
     assert (history(s3, bucket), sandbox.phase()) == (before, "COMPENSATED")
+
+
+@pytest.mark.parametrize("call", [put, copy, delete])
+def test_another_writers_equal_call_is_not_taken_for_a_lost_one(sandbox, moto, s3, bucket, call):
+    prepare(s3, bucket, "Enabled", earlier=True)
+    moto.faults.append((REQUESTS[call], LOSE_REQUEST))
+    with sandbox.failing_workflow():
+        with pytest.raises(ConnectionClosedError):
+            call(s3, bucket)
+        with elsewhere():
+            call(s3, bucket)
+        theirs = history(s3, bucket)
+    assert (history(s3, bucket), incident_kinds(sandbox)) == (theirs, ["undo_withheld"])
 
 
 @pytest.mark.parametrize("call", [put, delete])
@@ -102,7 +119,7 @@ def test_destroyed_content_becomes_an_incident(sandbox, s3, bucket, call, versio
     prepare(s3, bucket, versioning, earlier=True)
     with sandbox.failing_workflow():
         call(s3, bucket)
-    [incident] = sandbox.incidents()
+    [incident] = [each for each in sandbox.incidents() if each.tool_name != "aws.s3.create_multipart_upload"]
     assert "cannot be restored" in incident.detail
     assert read_object(s3, bucket, KEY) == (None if call is delete else b"new")
 
@@ -199,17 +216,19 @@ def test_the_callers_own_retry_leaves_nothing_behind(sandbox, moto, s3, bucket, 
             put(s3, bucket)
         put(s3, bucket)
         assert read_object(s3, bucket, KEY) == b"new"
-    has_overwritten = not versioning and fault == LOSE_RESPONSE  # the retry is a step of its own
-    assert (history(s3, bucket), incident_kinds(sandbox)) == (before, ["undo_failed"] * has_overwritten)
+    if fault == LOSE_RESPONSE:  # the retry is a step of its own, and the first object may be another writer's
+        force(sandbox)
+    assert (history(s3, bucket), sandbox.phase()) == (before, "COMPENSATED")
 
 
-def test_the_call_of_a_killed_agent_is_undone(sandbox, s3, bucket):
+def test_the_call_of_a_killed_agent_is_undone_on_an_operators_word(sandbox, s3, bucket):
     before = prepare(s3, bucket, "Enabled", earlier=True)
     sandbox.kill_in("aws.s3.put_object")
     with pytest.raises(AgentKilled), workflow("test"):
         put(s3, bucket)
     assert history(s3, bucket) != before
     sandbox.settle()
+    force(sandbox)
     assert history(s3, bucket) == before
 
 
@@ -224,10 +243,12 @@ def test_a_new_bucket_is_deleted_after_its_objects(sandbox, s3):
     assert ("plain" in buckets(s3), sandbox.undone()) == (False, ["aws.s3.put_object", "aws.s3.create_bucket"])
 
 
-def test_a_bucket_whose_response_was_lost_is_deleted(sandbox, moto, s3, name):
+def test_a_bucket_whose_response_was_lost_is_deleted_on_an_operators_word(sandbox, moto, s3, name):
     moto.faults.append(("PUT /", LOSE_RESPONSE))
     with sandbox.failing_workflow(), pytest.raises(ConnectionClosedError):
         s3.create_bucket(Bucket=name)
+    assert name in buckets(s3)
+    force(sandbox)
     assert (name in buckets(s3), sandbox.undone()) == (False, ["aws.s3.create_bucket"])
 
 
@@ -250,3 +271,86 @@ def test_irreversible_calls_become_incidents(sandbox, s3, bucket):
         s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": KEY}]})
         s3.delete_bucket(Bucket=bucket)
     assert incident_kinds(sandbox) == ["irreversible"] * 2
+
+
+@pytest.mark.parametrize("call", [put, copy])
+def test_an_equal_write_has_nothing_to_undo(sandbox, s3, bucket, call):
+    prepare(s3, bucket, "", earlier=False)
+    with elsewhere():
+        put(s3, bucket)
+    with sandbox.failing_workflow():
+        call(s3, bucket)
+    assert (read_object(s3, bucket, KEY), sandbox.phase()) == (b"new", "COMPENSATED")
+
+
+@pytest.mark.parametrize("lost", [{"Metadata": {"owner": "a"}}, {"ContentType": "text/csv"}, {"Tagging": "a=b"}])
+def test_an_equal_body_that_replaces_other_attributes_is_a_loss(sandbox, s3, bucket, lost):
+    with elsewhere():
+        s3.put_object(Bucket=bucket, Key=KEY, Body=b"new", **lost)
+    with sandbox.failing_workflow():
+        put(s3, bucket)
+    assert (read_object(s3, bucket, KEY), incident_kinds(sandbox)) == (b"new", ["undo_failed"])
+
+
+def test_an_object_with_its_own_metadata_and_tags_and_its_copy_are_undone(sandbox, s3, bucket):
+    with sandbox.failing_workflow():
+        s3.put_object(Bucket=bucket, Key=f"{KEY}.source", Body=b"x", Metadata={"Owner": "a"}, Tagging="a=b&c=")
+        copy(s3, bucket)
+    assert (history(s3, bucket), sandbox.phase()) == (([], []), "COMPENSATED")
+
+
+def put_later(s3, bucket):
+    time.sleep(3.1)  # S3's times are in whole seconds
+    put(s3, bucket)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        lambda s3, bucket: s3.put_object(Bucket=bucket, Key=KEY, Body=b"new", Metadata={"reviewed": "yes"}),
+        lambda s3, bucket: s3.put_object_tagging(
+            Bucket=bucket, Key=KEY, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]}
+        ),
+        lambda s3, bucket: s3.put_object(Bucket=bucket, Key=KEY, Body=b"later"),
+        put_later,
+    ],
+    ids=["metadata", "tags", "content", "equal content"],
+)
+def test_an_object_that_another_writer_has_edited_is_deleted_only_by_force(sandbox, s3, bucket, edit):
+    with sandbox.failing_workflow():
+        put(s3, bucket)
+        with elsewhere():
+            edit(s3, bucket)
+    assert (read_object(s3, bucket, KEY) is None, incident_kinds(sandbox)) == (False, ["changed_since"])
+    force(sandbox)
+    assert (read_object(s3, bucket, KEY), sandbox.incidents()) == (None, [])
+
+
+@pytest.mark.parametrize("call", [put, delete])
+def test_a_key_that_was_deleted_in_a_suspended_bucket_stays_deleted(sandbox, s3, bucket, call):
+    prepare(s3, bucket, "Enabled", earlier=True)
+    with elsewhere():
+        s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Suspended"})
+        delete(s3, bucket)
+    with sandbox.failing_workflow():
+        call(s3, bucket)
+    assert (read_object(s3, bucket, KEY), sandbox.phase()) == (None, "COMPENSATED")
+
+
+@pytest.mark.parametrize(
+    ("method", "parameters"),
+    [
+        ("put_bucket_tagging", {"Tagging": {"TagSet": [{"Key": "team", "Value": "b"}]}}),
+        ("put_bucket_versioning", {"VersioningConfiguration": {"Status": "Enabled"}}),
+        ("put_bucket_website", {"WebsiteConfiguration": {"IndexDocument": {"Suffix": "index.html"}}}),
+        ("create_multipart_upload", {"Key": KEY}),
+    ],
+)
+def test_a_bucket_that_another_writer_has_configured_is_deleted_only_by_force(sandbox, s3, name, method, parameters):
+    with sandbox.failing_workflow():
+        s3.create_bucket(Bucket=name)
+        with elsewhere():
+            getattr(s3, method)(Bucket=name, **parameters)
+    assert (name in buckets(s3), incident_kinds(sandbox)) == (True, ["changed_since"])
+    force(sandbox)
+    assert name not in buckets(s3)

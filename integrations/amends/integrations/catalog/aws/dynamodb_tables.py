@@ -6,8 +6,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.integrations.catalog.aws.api import Api
-from amends.integrations.catalog.service import ChangedSince
-from amends.tools import Absent, AlreadyUndone, Present, Step, StillThere, Undone
+from amends.integrations.catalog.aws.ownership import check_unused, list_foreign_tags
+from amends.tools import Absent, AlreadyUndone, InUse, Present, Step, StillThere, Undone, Unknown
+
+_MAY_BE_ELSEWHERE = "it is missing, or these credentials belong to another account"
 
 
 def read_table(**call: Any) -> dict[str, bool]:
@@ -15,19 +17,26 @@ def read_table(**call: Any) -> dict[str, bool]:
     return {"existed": _describe(call) is not None}
 
 
-def find_table(step: Step) -> Present | Absent:
-    """Probe the creation of a table."""
-    table = None if step.captured["existed"] else _describe(step.input)
-    return Absent("there is no new table of this name") if table is None else Present({"TableDescription": table})
+def find_table(step: Step) -> Present | Absent | Unknown:
+    """Probe the creation of a table. Nothing shows who created it."""
+    if step.captured["existed"]:
+        return Absent("a table of this name existed before the call")
+    if (table := _describe(step.input)) is not None:
+        return Present({"TableDescription": table}, origin="unclear")
+    if step.input["aws"]["account"] is None:
+        return Unknown("there is no table of this name, but these credentials may be another account's")
+    return Absent("there is no table of this name")
 
 
-def delete_table(step: Step) -> Undone | AlreadyUndone:
-    """Delete the table that the call created, if it is empty."""
+def delete_table(step: Step) -> Undone | AlreadyUndone | InUse:
+    """Delete the table that the call created, unless it holds items or has been extended."""
     if not _is_there(step):
+        if step.input["aws"]["account"] is None:
+            return check_unused("the table", lambda: [_MAY_BE_ELSEWHERE], may_lag=False) or AlreadyUndone()
         return AlreadyUndone("the table no longer exists")
     api, name = Api("dynamodb", step.input["aws"]), step.input["TableName"]
-    if api("scan", TableName=name, Limit=1, Select="COUNT", ConsistentRead=True)["Count"]:
-        raise ChangedSince(f"the table {name} holds items, so it was kept")
+    if in_use := check_unused(f"the table {name}", lambda: _list_uses(api, step.input), may_lag=False):
+        return in_use
     api("delete_table", TableName=name)
     return Undone()
 
@@ -35,6 +44,27 @@ def delete_table(step: Step) -> Undone | AlreadyUndone:
 def is_table_deleted(step: Step) -> Undone | StillThere:
     """Verify `delete_table`."""
     return StillThere() if _is_there(step) else Undone()
+
+
+def _list_uses(api: Api, call: Mapping[str, Any]) -> list[str]:
+    table = _describe(call) or {}
+    if table.get("TableStatus") == "CREATING":  # it cannot be read or changed yet
+        return []
+    name = {"TableName": call["TableName"]}
+    indexes = [{each["IndexName"] for each in source.get("GlobalSecondaryIndexes", ())} for source in (table, call)]
+    streams = [source.get("StreamSpecification", {}).get("StreamEnabled", False) for source in (table, call)]
+    # Emulators such as DynamoDB Local have no tags.
+    tags = api.find("list_tags_of_resource", "UnknownOperationException", ResourceArn=table["TableArn"]) or {}
+    uses = {
+        "it holds items": api("scan", **name, Limit=1, Select="COUNT", ConsistentRead=True)["Count"],
+        "it has a new index": indexes[0] - indexes[1],
+        "it has a new stream": streams[0] > streams[1],
+        "it has replicas": table.get("Replicas"),
+        "it has an expiry attribute": api("describe_time_to_live", **name)["TimeToLiveDescription"].get(
+            "AttributeName"
+        ),
+    }
+    return [text for text, is_so in uses.items() if is_so] + list_foreign_tags(tags, {}, call)
 
 
 def _is_there(step: Step) -> bool:

@@ -2,21 +2,44 @@
 
 from __future__ import annotations
 
+import functools
+import time
 from collections.abc import Mapping
 from typing import Any
 
 from amends.integrations.catalog.aws.api import Api
-from amends.integrations.catalog.aws.visibility import note_time, read_settled
-from amends.integrations.catalog.service import ChangedSince
-from amends.tools import Absent, NothingToUndo, NotUndone, Present, Step, StillThere, Undone, Unknown
+from amends.integrations.catalog.aws.ownership import check_unused, count_lost_tries, list_foreign_tags, review_response
+from amends.integrations.catalog.aws.visibility import DELAY_S, note_time, read_settled
+from amends.integrations.outgoing.boto.locations import Finding, current_sender
+from amends.tools import Absent, InUse, NothingToUndo, NotUndone, Present, Step, StillThere, Undone, Unknown
 
 _CLOCK_SKEW_S = 300  # AWS rejects a request whose signature is further off
+_DELETED = ("deleting", "deleted")
+_RULE_FIELDS = ("IpProtocol", "FromPort", "ToPort", "CidrIpv4", "CidrIpv6", "PrefixListId", "Description")
 
 
 def read_volumes(**call: Any) -> dict[str, Any]:
     """Capture the recent volumes that the call could be confused with."""
-    image = note_time()
-    return {**image, "existing": _list_recent_volumes(call, image["at"])}
+    image, sender = note_time(), current_sender.get()
+    image["existing"] = _list_recent_volumes(call, image["at"])
+    if sender is not None and sender.token:
+        review_response(functools.partial(_review_volume, call, image))
+    return image
+
+
+def _review_volume(call: Mapping[str, Any], image: Mapping[str, Any], volume: Mapping[str, Any]) -> Finding:
+    """Find out whether the caller's token returned an earlier volume. EC2 does not say so."""
+    is_older = _is_older_volume(image, volume)
+    deadline = time.monotonic() + (0 if is_older else DELAY_S)
+    while volume["State"] not in _DELETED:
+        if found := _list(call, "describe_volumes", "Volumes", {"volume-id": volume["VolumeId"]}):
+            if found[0]["State"] in _DELETED:
+                break
+            return Finding.EXISTED if is_older else Finding.OWN
+        if time.monotonic() >= deadline:
+            return Finding.UNDONE
+        time.sleep(1)
+    return Finding.UNDONE
 
 
 def find_volume(step: Step) -> Absent | Unknown:
@@ -24,28 +47,42 @@ def find_volume(step: Step) -> Absent | Unknown:
     return _find_among(_list_recent_volumes(step.input, step.captured["at"]), step, "volume")
 
 
-def delete_volume(step: Step) -> Undone | NothingToUndo:
-    """Delete the volume that the call created. EC2 refuses while it is attached."""
-    if _is_older_volume(step):
+def delete_volume(step: Step) -> Undone | NothingToUndo | InUse:
+    """Delete the volume that the call created, unless others use it."""
+    own = step.output["VolumeId"]
+    if _is_older_volume(step.captured, step.output):
         return NothingToUndo("the caller's client token returned a volume that existed before the call")
     if read_settled(step, lambda: _read_volume(step)):
-        Api("ec2", step.input["aws"])("delete_volume", VolumeId=step.output["VolumeId"])
+        if in_use := check_unused(f"the volume {own}", lambda: _list_volume_uses(step)):
+            return in_use
+        Api("ec2", step.input["aws"])("delete_volume", VolumeId=own)
     return Undone()
 
 
 def is_volume_deleted(step: Step) -> Undone | StillThere:
     """Verify `delete_volume`."""
-    return StillThere() if not _is_older_volume(step) and _read_volume(step) else Undone()
+    return StillThere() if not _is_older_volume(step.captured, step.output) and _read_volume(step) else Undone()
 
 
-def _is_older_volume(step: Step) -> bool:
-    is_old = step.output["CreateTime"].timestamp() < step.captured["at"] - _CLOCK_SKEW_S
-    return bool(is_old or step.output["VolumeId"] in step.captured["existing"])
+def _list_volume_uses(step: Step) -> list[str]:
+    snapshots = _list(step.input, "describe_snapshots", "Snapshots", {"volume-id": step.output["VolumeId"]})
+    uses = [f"the snapshot {each['SnapshotId']}" for each in snapshots]
+    for volume in _read_volume(step):
+        uses += (f"an attachment to {each.get('InstanceId')}" for each in volume.get("Attachments", ()))
+        modified = (name for name in ("Size", "VolumeType") if step.output.get(name) not in (None, volume.get(name)))
+        uses += (f"a new {name}" for name in modified)
+        uses += list_foreign_tags(volume, step.input, step.output)
+    return uses
+
+
+def _is_older_volume(image: Mapping[str, Any], volume: Mapping[str, Any]) -> bool:
+    is_old = volume["CreateTime"].timestamp() < image["at"] - _CLOCK_SKEW_S
+    return bool(is_old or volume["VolumeId"] in image["existing"])
 
 
 def _read_volume(step: Step) -> list[dict[str, Any]]:
     found = _list(step.input, "describe_volumes", "Volumes", {"volume-id": step.output["VolumeId"]})
-    return [each for each in found if each["State"] not in ("deleting", "deleted")]
+    return [each for each in found if each["State"] not in _DELETED]
 
 
 def _list_recent_volumes(call: Mapping[str, Any], at: float) -> list[str]:
@@ -60,17 +97,44 @@ def read_groups(**call: Any) -> dict[str, Any]:
 
 
 def find_group(step: Step) -> Present | Absent | Unknown:
-    """Probe the creation of a security group, whose name is unique in its VPC."""
+    """Probe the creation of a security group, whose name is unique in its VPC. Nothing shows who created it."""
     added = [each for each in _list_namesakes(step.input) if each["GroupId"] not in step.captured["existing"]]
     if len(added) == 1 and added[0]["Description"] == step.input["Description"]:
-        return Present({"GroupId": added[0]["GroupId"]})
+        return Present({"GroupId": added[0]["GroupId"]}, origin="unclear")
     return _find_among([each["GroupId"] for each in added], step, "security group")
 
 
-def delete_group(step: Step) -> None:
-    """Delete the security group that the call created. EC2 refuses while it is in use."""
+def delete_group(step: Step) -> Undone | InUse:
+    """Delete the security group that the call created, unless others have added to it or use it."""
+    own = step.output["GroupId"]
     if read_settled(step, lambda: _read_group(step)):
-        Api("ec2", step.input["aws"])("delete_security_group", GroupId=step.output["GroupId"])
+        if in_use := check_unused(f"the security group {own}", lambda: _list_group_uses(step)):
+            return in_use
+        Api("ec2", step.input["aws"])("delete_security_group", GroupId=own)
+    return Undone()
+
+
+def _list_group_uses(step: Step) -> list[str]:
+    call, own = step.input, step.output["GroupId"]
+    uses = [tag for group in _read_group(step) for tag in list_foreign_tags(group, call, step.output)]
+    rules = _describe_rules({**call, "GroupId": own})
+    uses += (f"the rule {each['SecurityGroupRuleId']}" for each in rules if not _is_default_rule(each))
+    for group in _list(call, "describe_security_groups", "SecurityGroups", {}):
+        permissions = [*group.get("IpPermissions", ()), *group.get("IpPermissionsEgress", ())]
+        if any(pair.get("GroupId") == own for each in permissions for pair in each.get("UserIdGroupPairs", ())):
+            uses.append(f"a reference in {group['GroupId']}")
+    reservations = _list(call, "describe_instances", "Reservations", {"instance.group-id": own})
+    states = {each["InstanceId"]: each["State"]["Name"] for found in reservations for each in found["Instances"]}
+    uses += (f"the instance {name}" for name, state in states.items() if state not in ("shutting-down", "terminated"))
+    interfaces = _list(call, "describe_network_interfaces", "NetworkInterfaces", {"group-id": own})
+    apart = (each for each in interfaces if each.get("Attachment", {}).get("InstanceId") not in states)
+    return [*uses, *(f"the network interface {each['NetworkInterfaceId']}" for each in apart)]
+
+
+def _is_default_rule(rule: Mapping[str, Any]) -> bool:
+    """Return whether this is the rule that allows all outbound traffic, which every new group has."""
+    is_open = rule.get("CidrIpv4") == "0.0.0.0/0" or rule.get("CidrIpv6") == "::/0"
+    return bool(rule["IsEgress"] and rule["IpProtocol"] == "-1" and is_open)
 
 
 def is_group_deleted(step: Step) -> Undone | StillThere:
@@ -98,12 +162,27 @@ def find_rules(step: Step) -> Absent | Unknown:
     return _find_among(_list_rules(step.input), step, "rule")
 
 
-def revoke_rules(step: Step) -> None:
-    """Revoke the rules that the call added."""
+def revoke_rules(step: Step) -> Undone | InUse:
+    """Revoke the rules that the call added, unless others have modified one."""
     added = step.output["SecurityGroupRules"]
     if left := read_settled(step, lambda: _list_own_rules(step), lambda found: len(found) == len(added)):
+        group = added[0]["GroupId"]
+        if in_use := check_unused(f"the security group {group}", lambda: _list_rule_changes(step, left)):
+            return in_use
         method = "revoke_security_group_egress" if added[0]["IsEgress"] else "revoke_security_group_ingress"
-        Api("ec2", step.input["aws"])(method, GroupId=added[0]["GroupId"], SecurityGroupRuleIds=left)
+        Api("ec2", step.input["aws"])(method, GroupId=group, SecurityGroupRuleIds=left)
+    return Undone()
+
+
+def _list_rule_changes(step: Step, ids: list[str]) -> list[str]:
+    added = {each["SecurityGroupRuleId"]: each for each in step.output["SecurityGroupRules"]}
+    changes: list[str] = []
+    for rule in _describe_rules(step.input):
+        if (name := rule["SecurityGroupRuleId"]) in ids:
+            fields = (each for each in _RULE_FIELDS if (rule.get(each) or None) != (added[name].get(each) or None))
+            changes += (f"a new {each} of the rule {name}" for each in fields)
+            changes += list_foreign_tags(rule, step.input, added[name])
+    return changes
 
 
 def are_rules_revoked(step: Step) -> Undone | StillThere:
@@ -117,9 +196,13 @@ def _list_own_rules(step: Step) -> list[str]:
 
 
 def _list_rules(call: Mapping[str, Any]) -> list[str]:
+    return [each["SecurityGroupRuleId"] for each in _describe_rules(call)]
+
+
+def _describe_rules(call: Mapping[str, Any]) -> list[dict[str, Any]]:
     groups = [call["GroupId"]] if "GroupId" in call else [each["GroupId"] for each in _list_namesakes(call)]
     listings = (_list(call, "describe_security_group_rules", "SecurityGroupRules", {"group-id": id}) for id in groups)
-    return [each["SecurityGroupRuleId"] for listing in listings for each in listing]
+    return [each for listing in listings for each in listing]
 
 
 def read_addresses(**call: Any) -> dict[str, Any]:
@@ -132,13 +215,13 @@ def find_address(step: Step) -> Absent | Unknown:
     return _find_among(list(_list_addresses(step.input)), step, "address")
 
 
-def release_address(step: Step) -> Undone | NotUndone:
+def release_address(step: Step) -> Undone | NotUndone | InUse:
     """Release the address that the call allocated, unless it is in use."""
     own = step.output["AllocationId"]
     addresses = read_settled(step, lambda: _list_addresses(step.input), lambda found: own in found)
     if own in addresses:
-        if addresses[own].get("AssociationId"):  # in a default VPC, a release would disassociate it
-            raise ChangedSince(f"the address {own} has been associated since the call, so it was kept")
+        if in_use := check_unused(f"the address {own}", lambda: _list_address_uses(step)):
+            return in_use
         Api("ec2", step.input["aws"])("release_address", AllocationId=own)
     if others := _list_possible_twins(step, addresses):
         return NotUndone(
@@ -157,8 +240,14 @@ def is_address_released(step: Step) -> Undone | StillThere:
     )
 
 
+def _list_address_uses(step: Step) -> list[str]:
+    address = _list_addresses(step.input).get(step.output["AllocationId"], {})
+    uses = ["an association"] if address.get("AssociationId") else []  # in a default VPC, a release would end it
+    return uses + list_foreign_tags(address, step.input, step.output)
+
+
 def _list_possible_twins(step: Step, addresses: Mapping[str, Any]) -> list[str]:
-    if not step.output.get("_response", {}).get("uncertain_tries"):
+    if not count_lost_tries(step):
         return []
     return sorted(addresses.keys() - {step.output["AllocationId"], *step.captured["existing"]})
 

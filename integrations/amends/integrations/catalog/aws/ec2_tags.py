@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.integrations.catalog.aws.api import Api, RefusedError
-from amends.integrations.catalog.service import ChangedSince
-from amends.tools import Present, Step, StillThere, Undone, Unknown
+from amends.integrations.catalog.aws.ownership import is_forced
+from amends.integrations.catalog.aws.visibility import read_confirmed
+from amends.tools import InUse, NothingToUndo, Present, Step, StillThere, Undone, Unknown
 
 _FILTER_VALUES_MAX = 200
 
@@ -35,21 +36,29 @@ def read_before_delete(**call: Any) -> list[dict[str, Any]]:
 
 
 def find_tags(step: Step) -> Present | Unknown:
-    """Probe either call."""
-    return Unknown("the tags are not as the call leaves them") if _differing(step, "after") else Present({})
+    """Probe either call. Nothing shows who set or deleted a tag."""
+    if _differing(step, "after"):
+        return Unknown("the tags are not as the call leaves them")
+    return Present({}, origin="unclear" if step.captured else "existed")
 
 
-def restore_tags(step: Step, changes: list[dict[str, Any]]) -> None:
+def restore_tags(step: Step, changes: list[dict[str, Any]]) -> Undone | NothingToUndo | InUse:
     """Give each tag its earlier value, unless one of them has changed since the call."""
-    api = Api("ec2", step.input["aws"])
-    not_written = _differing(step, "after")
-    changed = [each for each in _differing(step, "before") if each in not_written]
-    if changed:
+    api, forced = Api("ec2", step.input["aws"]), is_forced()
+    if not step.output_known and not _differing(step, "before"):
+        return NothingToUndo("the tags have the values that they had before the call")
+    if not forced and not step.output_known:
+        return InUse("the call's response was lost, and another writer may have made the same change to the tags")
+    if not forced and (changed := read_confirmed(lambda: _list_changed(step))):
         names = ", ".join(f"{each['key']!r} of {each['resource']}" for each in changed)
-        raise ChangedSince(f"these tags have changed since the call, so no tag was restored: {names}")
+        return InUse(f"these tags have changed since the call, so no tag was restored: {names}")
     for resource in dict.fromkeys(each["resource"] for each in changes):
         own = [each for each in changes if each["resource"] == resource]
-        added = [{"Key": each["key"], "Value": each["after"]} for each in own if each["before"] is None]
+        added = [
+            {"Key": each["key"]} if forced else {"Key": each["key"], "Value": each["after"]}
+            for each in own
+            if each["before"] is None
+        ]
         earlier = [{"Key": each["key"], "Value": each["before"]} for each in own if each["before"] is not None]
         if added:  # with a value, the delete is conditional
             try:
@@ -59,11 +68,17 @@ def restore_tags(step: Step, changes: list[dict[str, Any]]) -> None:
                     raise
         if earlier:
             api("create_tags", Resources=[resource], Tags=earlier)
+    return Undone()
 
 
 def are_tags_restored(step: Step) -> Undone | StillThere:
     """Verify `restore_tags`."""
     return StillThere() if _differing(step, "before") else Undone()
+
+
+def _list_changed(step: Step) -> list[dict[str, Any]]:
+    tags = _read_tags(step.input)
+    return [e for e in step.captured if tags.get((e["resource"], e["key"])) not in (e["before"], e["after"])]
 
 
 def _differing(step: Step, image: str) -> list[dict[str, Any]]:

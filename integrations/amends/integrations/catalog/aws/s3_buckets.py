@@ -6,43 +6,96 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.integrations.catalog.aws.api import Api, RefusedError
-from amends.integrations.catalog.service import ChangedSince
-from amends.tools import Absent, NothingToUndo, Present, Step, StillThere, Undone, Unknown
+from amends.integrations.catalog.aws.ownership import check_unused
+from amends.integrations.outgoing.boto.locations import current_sender, find_account
+from amends.tools import Absent, InUse, NothingToUndo, Present, Step, StillThere, Undone, Unknown
+
+_CONFIGURATIONS = {  # the request that reads each, and the error code if the bucket has none
+    "a policy": ("get_bucket_policy", "NoSuchBucketPolicy"),
+    "tags": ("get_bucket_tagging", "NoSuchTagSet"),
+    "versioning": ("get_bucket_versioning", ""),
+    "lifecycle rules": ("get_bucket_lifecycle_configuration", "NoSuchLifecycleConfiguration"),
+    "CORS rules": ("get_bucket_cors", "NoSuchCORSConfiguration"),
+    "a website": ("get_bucket_website", "NoSuchWebsiteConfiguration"),
+    "notifications": ("get_bucket_notification_configuration", ""),
+    "logging": ("get_bucket_logging", ""),
+    "encryption with KMS": ("get_bucket_encryption", "ServerSideEncryptionConfigurationNotFoundError"),
+    "unfinished uploads": ("list_multipart_uploads", ""),
+}
 
 
-def read_bucket(**call: Any) -> dict[str, bool]:
-    """Capture whether the bucket exists. In us-east-1, creating a bucket that you already own succeeds."""
+def read_bucket(**call: Any) -> dict[str, Any]:
+    """Capture whether the bucket exists. In us-east-1, creating a bucket that you already own succeeds.
+
+    At other providers than AWS, each account may have its own bucket names, so the account is captured too.
+    """
+    sender = current_sender.get()
+    account = find_account(sender.client) if sender is not None and call["aws"]["endpoint"] else None
     try:
-        return {"existed": _bucket_exists(call)}
+        return {"existed": _bucket_exists(call), "account": account}
     except RefusedError as error:
         if error.code != "403":
             raise
-        return {"existed": True}
+        return {"existed": True, "account": account}
 
 
 def find_bucket(step: Step) -> Present | Absent:
-    """Probe the creation of a bucket."""
-    if step.captured["existed"] or not _bucket_exists(step.input):
+    """Probe the creation of a bucket. Nothing shows who in the account created it."""
+    if step.captured["existed"] or not _bucket_exists(_locate(step)):
         return Absent("there is no new bucket of this name")
-    return Present({"Location": f"/{step.input['Bucket']}"})
+    return Present({"Location": f"/{step.input['Bucket']}"}, origin="unclear")
 
 
-def delete_bucket(step: Step) -> Undone | NothingToUndo:
-    """Delete the bucket that the call created, if it is empty."""
+def delete_bucket(step: Step) -> Undone | NothingToUndo | InUse:
+    """Delete the bucket that the call created, unless it holds objects or has been configured."""
     if step.captured["existed"]:
         return NothingToUndo("the bucket existed before the call")
+    api, name = Api("s3", _locate(step)["aws"]), step.input["Bucket"]
+    if in_use := check_unused(f"the bucket {name}", lambda: _list_configurations(api, step.input), may_lag=False):
+        return in_use
     try:
-        Api("s3", step.input["aws"]).find("delete_bucket", "NoSuchBucket", Bucket=step.input["Bucket"])
+        api.find("delete_bucket", "NoSuchBucket", Bucket=name)
     except RefusedError as error:
         if error.code == "BucketNotEmpty":
-            raise ChangedSince(f"the bucket {step.input['Bucket']} holds objects, so it was kept") from None
+            return InUse(f"the bucket {name} holds objects, so it was kept. S3 deletes only an empty bucket")
         raise
     return Undone()
 
 
 def is_bucket_deleted(step: Step) -> Undone | StillThere:
     """Verify `delete_bucket`."""
-    return StillThere() if not step.captured["existed"] and _bucket_exists(step.input) else Undone()
+    return StillThere() if not step.captured["existed"] and _bucket_exists(_locate(step)) else Undone()
+
+
+def _locate(step: Step) -> dict[str, Any]:
+    return {**step.input, "aws": {**step.input["aws"], "account": step.captured.get("account")}}
+
+
+def _list_configurations(api: Api, call: Mapping[str, Any]) -> list[str]:
+    """Name the settings that the bucket has and that its creation did not give it."""
+    found = []
+    for name, (method, missing) in _CONFIGURATIONS.items():
+        response = api.find(method, missing or "NoSuchBucket", "NoSuchBucket", "NotImplemented", Bucket=call["Bucket"])
+        if response is not None and _is_configured(method, response, call):
+            found.append(name)
+    return found
+
+
+def _is_configured(method: str, response: Mapping[str, Any], call: Mapping[str, Any]) -> bool:
+    match method:
+        case "get_bucket_tagging":
+            own = call.get("CreateBucketConfiguration", {}).get("Tags", ())
+            return any(each not in own for each in response["TagSet"])
+        case "get_bucket_versioning":  # Object Lock turns it on
+            return "Status" in response and not call.get("ObjectLockEnabledForBucket")
+        case "get_bucket_encryption":
+            rules = response.get("ServerSideEncryptionConfiguration", {}).get("Rules", ())
+            return any(
+                "kms" in each.get("ApplyServerSideEncryptionByDefault", {}).get("SSEAlgorithm", "") for each in rules
+            )
+        case "list_multipart_uploads":
+            return bool(response.get("Uploads"))
+    return any(value not in ([], "") for name, value in response.items() if name != "ResponseMetadata")
 
 
 def _bucket_exists(call: Mapping[str, Any]) -> bool:
@@ -52,7 +105,9 @@ def _bucket_exists(call: Mapping[str, Any]) -> bool:
 def list_uploads(**call: Any) -> list[str]:
     """Capture the ids of the key's unfinished uploads."""
     api = Api("s3", call["aws"])
-    pages = api.pages("list_multipart_uploads", "NoSuchBucket", Bucket=call["Bucket"], Prefix=call["Key"])
+    is_conclusive = current_sender.get() is not None or not call["aws"]["endpoint"]  # see `read_bucket`
+    missing = ["NoSuchBucket"] if is_conclusive else []
+    pages = api.pages("list_multipart_uploads", *missing, Bucket=call["Bucket"], Prefix=call["Key"])
     return [each["UploadId"] for page in pages for each in page.get("Uploads", ()) if each["Key"] == call["Key"]]
 
 

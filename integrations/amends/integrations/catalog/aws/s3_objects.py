@@ -7,58 +7,81 @@ that content, and the undo then removes nothing.
 
 from __future__ import annotations
 
-import hashlib
 import logging
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import unquote
 
 from amends.integrations.catalog.aws.api import Api, RefusedError
-from amends.integrations.catalog.service import ChangedSince
-from amends.tools import Absent, NothingToUndo, NotUndone, Present, Step, StillThere, Undone, Unknown
+from amends.integrations.catalog.aws.ownership import ROUNDING_S, check_unused, count_lost_tries, find_response_time
+from amends.integrations.catalog.aws.s3_buckets import list_uploads
+from amends.integrations.catalog.aws.s3_contents import address_bucket, is_same_object, list_edits, predict_content
+from amends.tools import Absent, InUse, NothingToUndo, NotUndone, Present, Step, StillThere, Undone, Unknown
 
 logger = logging.getLogger(__name__)
 
 Version = dict[str, Any]
-"""An entry of a key's history: `id`, `etag` (None for a delete marker) and `modified`."""
+"""An entry of a key's history: `id`, `etag` (None for a delete marker), `modified` and `is_latest`."""
 
 _NULL = "null"
 _REMEMBERED_MAX = 20  # of each kind
 
 
 def read_history(**call: Any) -> dict[str, Any]:
-    """Capture the key's newest versions and delete markers, and whether the call is about to destroy one."""
+    """Capture the key's history before a put, a copy or the completion of an upload, and what the call will write."""
+    api = Api("s3", call["aws"])
+    history, content = _list_history(api, call), predict_content(api, call)
+    latest = next((each for each in history if each["is_latest"]), None)
+    destroys = _replaces_content(api, call, history)
+    is_equal = destroys and latest is not None and (latest["id"], latest["etag"]) == (_NULL, content["etag"])
+    existed = is_equal and is_same_object(api, call, content)
+    return {**_build_image(call, history, destroys=destroys and not existed, existed=existed), "content": content}
+
+
+def read_before_delete(**call: Any) -> dict[str, Any]:
+    """Capture the key's history before a delete."""
     api = Api("s3", call["aws"])
     history = _list_history(api, call)
     if "VersionId" in call:
-        destroys = any(each["id"] == call["VersionId"] for each in history)
-    else:
-        has_null = any(each["id"] == _NULL and each["etag"] for each in history)
-        destroys = has_null and _read_versioning(api, call) != "Enabled"
-    if destroys:
-        logger.warning("a call destroys data in the bucket %r, which a rollback cannot restore", call["Bucket"])
-    objects, markers = _split(history)
-    return {"objects": objects[:_REMEMBERED_MAX], "markers": markers[:_REMEMBERED_MAX], "destroys": destroys}
+        named = [each for each in history if each["id"] == call["VersionId"]]
+        return _build_image(call, history, destroys=any(each["etag"] for each in named), existed=not named)
+    # With versioning enabled, even the delete of a missing key adds a marker.
+    adds_nothing = _is_hidden_by_null_marker(history) or not history
+    existed = adds_nothing and _read_versioning(api, call) in (("Suspended",) if history else (None,))
+    return _build_image(call, history, destroys=_replaces_content(api, call, history), existed=existed)
 
 
 def find_write(step: Step) -> Present | Absent | Unknown:
-    """Probe a put, a copy or the completion of a multipart upload."""
-    api = Api("s3", step.input["aws"])
-    objects, _ = _split(_list_history(api, step.input))
+    """Probe a put, a copy or the completion of an upload. Only the id of an upload shows who wrote an object."""
+    call, api = step.input, Api("s3", step.input["aws"])
+    if "UploadId" in call and call["UploadId"] in list_uploads(**call):
+        return Absent("the upload is still unfinished")
+    objects, _ = _split(_list_history(api, call, is_strict=True))
     added = _added(objects, step.captured["objects"])
-    if not added and not (step.captured["destroys"] and all(each["id"] != _NULL for each in objects)):
+    if step.captured.get("existed") and objects:
+        added = objects[:1]
+    elif not added and not (step.captured["destroys"] and all(each["id"] != _NULL for each in objects)):
         return Absent("the key has no new version")
-    if {each["etag"] for each in added} != {_predict_etag(api, step.input)}:
+    content = step.captured.get("content") or predict_content(api, call)
+    if {each["etag"] for each in added} != {content["etag"]}:
         return Unknown("the key has changed, but its ETag does not show that this call wrote it")
     version = {} if added[0]["id"] == _NULL else {"VersionId": added[0]["id"]}
     etag = {"ETag": f'"{added[0]["etag"]}"'}
-    result = {"CopyObjectResult": etag} if "CopySource" in step.input else etag
-    return Present({**result, **version, "_response": {"uncertain_tries": len(added) - 1}})
+    result = {"CopyObjectResult": etag} if "CopySource" in call else etag
+    output = {**result, **version, "_response": {"uncertain_tries": len(added) - 1, "at": added[0]["modified"]}}
+    if step.captured.get("existed"):
+        return Present(output, origin="existed")
+    if "UploadId" in call and len(added) == 1:
+        return Present(output)
+    return Present(
+        output, evidence="the key has the call's content, which another writer may have put", origin="unclear"
+    )
 
 
 def find_delete(step: Step) -> Present | Absent | Unknown:
-    """Probe a delete."""
-    history = _list_history(Api("s3", step.input["aws"]), step.input)
+    """Probe a delete. Nothing shows who deleted a key."""
+    if step.captured.get("existed"):
+        return Present({}, origin="existed")
+    history = _list_history(Api("s3", step.input["aws"]), step.input, is_strict=True)
     objects, markers = _split(history)
     if "VersionId" in step.input:
         is_there = any(each["id"] == step.input["VersionId"] for each in history)
@@ -66,67 +89,118 @@ def find_delete(step: Step) -> Present | Absent | Unknown:
     if _added(objects, step.captured["objects"]):
         return Unknown("the key has been written since")
     if added := _added(markers, step.captured["markers"]):
-        tries = {"uncertain_tries": len(added) - 1}
-        return Present({"DeleteMarker": True, "VersionId": added[0]["id"], "_response": tries})
+        output = {"DeleteMarker": True, "VersionId": added[0]["id"], "_response": {"uncertain_tries": len(added) - 1}}
+        return Present(output, evidence="the key has a new delete marker, which may be another's", origin="unclear")
     return Absent("the key has not changed") if history else Present({})
 
 
-def remove_version(step: Step) -> Undone | NothingToUndo | NotUndone:
+def remove_version(step: Step) -> Undone | NothingToUndo | NotUndone | InUse:
     """Remove the version or delete marker that the call added."""
     call = step.input
-    if step.captured["destroys"]:
-        why = "the call deleted a version permanently" if "VersionId" in call else "the bucket's versioning was off"
+    if why := _explain_loss(step):
         return _lost(call, why)
     api = Api("s3", call["aws"])
-    history = _list_history(api, call)
+    history = _list_history(api, call, is_strict=True)
     own = _find_own(step, history)
     if not own:
         return NothingToUndo("the key has no version from this call")
+    if in_use := check_unused(_name(call), lambda: _list_changes(api, step, own[0]), may_lag=False):
+        return in_use
     earlier = step.captured["objects"][:1]
     if earlier and all(each["id"] != earlier[0]["id"] for each in history):
         return _lost(call, f"its version {earlier[0]['id']} has been deleted since")
     for version in reversed(own):  # the newest goes last, because a repeated undo finds the others through it
-        is_only_copy = version["id"] == _NULL and _read_versioning(api, call) is None
-        which = {"IfMatch": f'"{version["etag"]}"'} if is_only_copy else {"VersionId": version["id"]}
         try:
-            api("delete_object", **_bucket(call), Key=call["Key"], **which)
+            api("delete_object", **address_bucket(call), Key=call["Key"], **_address_version(api, step, version))
         except RefusedError as error:
             if error.code == "PreconditionFailed":
-                raise _changed(call) from None
+                return InUse(f"{_name(call)} has been overwritten since the call, so it was kept")
             raise
     return Undone()
 
 
 def is_version_removed(step: Step) -> Undone | StillThere:
     """Verify `remove_version`."""
-    if step.captured["destroys"] or _find_own(step, _list_history(Api("s3", step.input["aws"]), step.input)):
+    history = _list_history(Api("s3", step.input["aws"]), step.input, is_strict=True)
+    if _explain_loss(step) or _find_own(step, history):
         return StillThere()
     return Undone("the key has no version from this call")
 
 
+def _build_image(call: Mapping[str, Any], history: list[Version], *, destroys: bool, existed: bool) -> dict[str, Any]:
+    if destroys:
+        logger.warning("a call destroys data in the bucket %r, which a rollback cannot restore", call["Bucket"])
+    objects, markers = (entries[:_REMEMBERED_MAX] for entries in _split(history))
+    return {"objects": objects, "markers": markers, "destroys": destroys, "existed": existed}
+
+
+def _replaces_content(api: Api, call: Mapping[str, Any], history: list[Version]) -> bool:
+    has_null = any(each["id"] == _NULL and each["etag"] for each in history)
+    return has_null and _read_versioning(api, call) != "Enabled"
+
+
+def _is_hidden_by_null_marker(history: list[Version]) -> bool:
+    return any(each["id"] == _NULL and not each["etag"] and each.get("is_latest") for each in history)
+
+
+def _explain_loss(step: Step) -> str:
+    """Return why the call cannot be undone, or ""."""
+    if "VersionId" in step.input:
+        has_deleted = step.captured["destroys"] or not step.captured.get("existed", True)
+        return "the call deleted a version permanently" if has_deleted else ""
+    return "the bucket's versioning was off" if step.captured["destroys"] else ""
+
+
 def _find_own(step: Step, history: list[Version]) -> list[Version]:
-    """Return the entries that the call added, newest first. Raises ChangedSince if its entry was overwritten."""
+    """Return the entries that the call added, newest first. Another writer may have overwritten the version "null"."""
     output, (objects, markers) = step.output, _split(history)
-    etag = output.get("CopyObjectResult", output).get("ETag", "").strip('"')
-    if "VersionId" in step.input or not (etag or output.get("DeleteMarker")):
+    is_write = bool(_read_etag(step))
+    if "VersionId" in step.input or step.captured.get("existed") or not (is_write or output.get("DeleteMarker")):
         return []
-    entries, known = (objects, step.captured["objects"]) if etag else (markers, step.captured["markers"])
+    entries, known = (objects, step.captured["objects"]) if is_write else (markers, step.captured["markers"])
     version = output.get("VersionId") or _NULL
     at = next((at for at, each in enumerate(entries) if each["id"] == version), None)
     if at is None:
         return []
-    if etag and entries[at]["etag"] != etag:
-        raise _changed(step.input)
     # Each of botocore's tries whose response was lost may have added an equal version just before this one.
     twins = [each for each in _added(entries[at + 1 :], known) if each["etag"] == entries[at]["etag"]]
-    return [entries[at], *twins[: output.get("_response", {}).get("uncertain_tries", 0)]]
+    return [entries[at], *twins[: count_lost_tries(step)]]
 
 
-def _list_history(api: Api, call: Mapping[str, Any]) -> list[Version]:
-    """Return the key's versions, then its delete markers, each newest first. Unlike a HEAD, this needs no SSE-C key."""
+def _read_etag(step: Step) -> str:
+    return str(step.output.get("CopyObjectResult", step.output).get("ETag", "")).strip('"')
+
+
+def _list_changes(api: Api, step: Step, version: Version) -> list[str]:
+    """Describe what others have done to the call's version."""
+    if (version["etag"] or "") != _read_etag(step):
+        return ["it has been overwritten"]
+    if version["id"] == _NULL and (at := find_response_time(step)) and version["modified"] > at + ROUNDING_S:
+        return ["it has been written again"]
+    content = step.captured.get("content")
+    return list_edits(api, step.input, version["id"], content) if content else []
+
+
+def _address_version(api: Api, step: Step, version: Version) -> dict[str, str]:
+    """Return the parameters of the delete that removes a version."""
+    if version["id"] == _NULL and version["etag"]:
+        versioning = _read_versioning(api, step.input)
+        # In a suspended bucket, the call replaced a marker that hid older versions, and a plain delete restores it.
+        restores_marker = versioning == "Suspended" and _is_hidden_by_null_marker(step.captured["markers"])
+        if versioning is None or restores_marker:
+            return {"IfMatch": f'"{version["etag"]}"'}
+    return {"VersionId": version["id"]}
+
+
+def _list_history(api: Api, call: Mapping[str, Any], *, is_strict: bool = False) -> list[Version]:
+    """Return the key's versions, then its delete markers, each newest first. Unlike a HEAD, this needs no SSE-C key.
+
+    With `is_strict`, a missing bucket is an error at other providers than AWS, where each account may have its own.
+    """
     found: list[Version] = []
-    listing = {**_bucket(call), "Prefix": call["Key"], "PaginationConfig": {"PageSize": 100}}
-    for page in api.pages("list_object_versions", "NoSuchBucket", **listing):
+    listing = {**address_bucket(call), "Prefix": call["Key"], "PaginationConfig": {"PageSize": 100}}
+    missing = () if is_strict and call["aws"]["endpoint"] else ("NoSuchBucket",)
+    for page in api.pages("list_object_versions", *missing, **listing):
         entries = [*page.get("Versions", ()), *page.get("DeleteMarkers", ())]
         found += (_describe(each) for each in entries if each["Key"] == call["Key"])
         if any(each["Key"] != call["Key"] for each in entries):  # the key sorts before all that it is a prefix of
@@ -136,7 +210,8 @@ def _list_history(api: Api, call: Mapping[str, Any]) -> list[Version]:
 
 def _describe(entry: Mapping[str, Any]) -> Version:
     etag = entry.get("ETag", "").strip('"') or None
-    return {"id": entry.get("VersionId") or _NULL, "etag": etag, "modified": entry["LastModified"].timestamp()}
+    version, modified = entry.get("VersionId") or _NULL, entry["LastModified"].timestamp()
+    return {"id": version, "etag": etag, "modified": modified, "is_latest": entry.get("IsLatest", False)}
 
 
 def _split(history: list[Version]) -> tuple[list[Version], list[Version]]:
@@ -145,39 +220,25 @@ def _split(history: list[Version]) -> tuple[list[Version], list[Version]]:
 
 def _added(entries: list[Version], known: list[Version]) -> list[Version]:
     """Return the entries that are newer than all the captured ones."""
-    return entries[: next((at for at, each in enumerate(entries) if each in known), len(entries))]
+    seen = {_identify(each) for each in known}
+    return entries[: next((at for at, each in enumerate(entries) if _identify(each) in seen), len(entries))]
 
 
-def _predict_etag(api: Api, call: Mapping[str, Any]) -> str | None:
-    """Return the ETag that the call produces, unless the object is encrypted with KMS or a customer's key."""
-    if "UploadId" in call:
-        if not isinstance(upload := call.get("MultipartUpload"), Mapping):
-            return None
-        digests = b"".join(bytes.fromhex(part["ETag"].strip('"')) for part in upload["Parts"])
-        return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(upload['Parts'])}"
-    if "CopySource" in call:
-        path, _, version = call["CopySource"].lstrip("/").partition("?versionId=")
-        bucket, _, key = unquote(path).partition("/")
-        source = api.find("head_object", "404", Bucket=bucket, Key=key, **({"VersionId": version} if version else {}))
-        return None if source is None else str(source["ETag"]).strip('"')
-    return str(call["Body"].digest) if "Body" in call else hashlib.md5(usedforsecurity=False).hexdigest()
+def _identify(version: Version) -> tuple[object, ...]:
+    return version["id"], version["etag"], version["modified"]
 
 
 def _read_versioning(api: Api, call: Mapping[str, Any]) -> str | None:
-    return api("get_bucket_versioning", Bucket=call["Bucket"]).get("Status")
+    return (api.find("get_bucket_versioning", "NoSuchBucket", Bucket=call["Bucket"]) or {}).get("Status")
 
 
-def _bucket(call: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: call[name] for name in ("Bucket", "ExpectedBucketOwner", "RequestPayer") if name in call}
+def _name(call: Mapping[str, Any]) -> str:
+    return f"s3://{call['Bucket']}/{call['Key']}"
 
 
 def _lost(call: Mapping[str, Any], why: str) -> NotUndone:
     return NotUndone(
-        f"the earlier content of s3://{call['Bucket']}/{call['Key']} cannot be restored, because {why}. The key was "
-        "left as it is. Restore it from a backup, or accept the loss",
+        f"the earlier content of {_name(call)} cannot be restored, because {why}. The key was left as it is. Restore "
+        "it from a backup, or accept the loss",
         retryable=False,
     )
-
-
-def _changed(call: Mapping[str, Any]) -> ChangedSince:
-    return ChangedSince(f"s3://{call['Bucket']}/{call['Key']} has been overwritten since the call, so it was kept")

@@ -11,6 +11,7 @@ from amends.tools import Step
 T = TypeVar("T")
 
 DELAY_S = 15.0
+REMOVAL_DELAY_S = 3.0
 
 
 def note_time(**image: Any) -> dict[str, Any]:
@@ -22,5 +23,13 @@ def read_settled(step: Step, read: Callable[[], T], is_complete: Callable[[T], b
     """Repeat `read` until it shows what the call created, or until the call is too old for a delay to explain that."""
     deadline = time.monotonic() + min(DELAY_S, step.captured["at"] + DELAY_S - time.time())
     while not is_complete(found := read()) and time.monotonic() < deadline:
+        time.sleep(1)
+    return found
+
+
+def read_confirmed(read: Callable[[], T]) -> T:
+    """Repeat `read` for a short time while it finds something, because that may just have been removed."""
+    deadline = time.monotonic() + REMOVAL_DELAY_S
+    while (found := read()) and time.monotonic() < deadline:
         time.sleep(1)
     return found

@@ -54,8 +54,13 @@ async def _make_request(original: Callable[..., Any], client: Any, operation: An
         twin = await _find_twin(client)
         location = await asyncio.to_thread(locate, twin, tool)
     call = build_call(tool, location, exchange, request, send)
-    with sending_with(None if twin is None else Sender(twin, call.own_key)):
-        return await make_call_async(replace(call, replay=partial(_replay, call.replay)))
+    with sending_with(None if twin is None else Sender(twin, call.own_key, tool.name)):
+        return await make_call_async(replace(call, replay=partial(_replay, call.replay), is_undone=_is_undone))
+
+
+async def _is_undone(_output: Any) -> bool:
+    """Confirm a replay, which `build_call` reports only if its effect has been undone."""
+    return True
 
 
 def _replay(replay: Callable[[Any], Response], output: Any) -> Response:

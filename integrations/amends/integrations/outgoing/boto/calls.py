@@ -8,17 +8,28 @@ from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations.outgoing.boto.coverage import find_interceptions, find_policy_for_write
-from amends.integrations.outgoing.boto.locations import Sender, find_account, find_endpoint, sending_with
+from amends.integrations.outgoing.boto.locations import (
+    Finding,
+    Sender,
+    current_sender,
+    find_account,
+    find_endpoint,
+    sending_with,
+)
 from amends.integrations.outgoing.boto.operations import build_token, is_read, replace_token
+from amends.integrations.outgoing.boto.origins import read_time, review_success
 from amends.integrations.outgoing.boto.outcomes import read_error_code, read_status
 from amends.integrations.outgoing.boto.records import record_input, record_output
 from amends.integrations.outgoing.steps import Outcome, OutgoingCall, Verdict, is_exempt, make_call, unclassified_tool
 from amends.schemas.contract import Effect
+from amends.schemas.facts import Origin
 from amends.tools.contracts.catalog import Catalog, ToolEntry
 from amends.tools.definition.tool import Tool
 
 Response = tuple[Any, dict[str, Any]]
 """botocore's HTTP response, and the parsed response."""
+
+_ORIGINS = {Finding.OWN: Origin.OWN, Finding.UNCLEAR: Origin.UNCLEAR}
 
 
 @dataclass(slots=True, repr=False)  # botocore logs its request context
@@ -48,7 +59,7 @@ def send_as_step(client: Any, exchange: Exchange, request: dict[str, Any], send:
     if tool is None:
         return send()
     call = build_call(tool, locate(client, tool), exchange, request, send)
-    with sending_with(Sender(client, call.own_key)):
+    with sending_with(Sender(client, call.own_key, tool.name)):
         response: Response = make_call(call)
     return response
 
@@ -101,9 +112,10 @@ def build_call(
         tool=tool,
         arguments={**record_input(operation.input_shape, given), "aws": location},
         send=send_with_key,
-        judge=functools.partial(_judge, exchange),
+        judge=functools.partial(_judge, exchange, tool),
         replay=functools.partial(_replay, request["url"]),
         own_key=next((given[name] for name in operation.idempotent_members if name in given), ""),
+        is_undone=lambda _: True,  # `_judge` reports a replay only if its effect has been undone
     )
 
 
@@ -112,13 +124,16 @@ def _resolve(catalog: Catalog, name: str) -> ToolEntry:
     return catalog.resolve(name)
 
 
-def _judge(exchange: Exchange, result: Response | None, error: Exception | None) -> Outcome:
+def _judge(exchange: Exchange, tool: Tool, result: Response | None, error: Exception | None) -> Outcome:
     """Classify a call by all its tries. Only an error's code is recorded, because its message can quote parameters."""
     if result is None:
         reason = type(error).__name__
     elif result[0].status_code < 300:
         output = record_output(exchange.operation.output_shape, result[1])
-        return Outcome(Verdict.SUCCEEDED, output={**output, "_response": {"uncertain_tries": exchange.open_tries - 1}})
+        output["_response"] = {"uncertain_tries": exchange.open_tries - 1, "at": read_time(result[1])}
+        found = review_success(current_sender.get(), tool, result[1], exchange.open_tries - 1)
+        origin = _ORIGINS.get(found, Origin.EXISTED)
+        return Outcome(Verdict.SUCCEEDED, output, origin=origin, is_replay=found is Finding.UNDONE)
     else:
         reason = f"AWS answered {read_status(result[1])} {read_error_code(result[1])}"
     if exchange.open_tries == 0:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -16,12 +17,28 @@ from amends.tools.calling.exemption import exempt
 logger = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
+class Finding(Enum):
+    """Which call made the effect that a successful response reports."""
+
+    OWN = auto()
+    EXISTED = auto()
+    UNCLEAR = auto()
+    UNDONE = auto()  # an earlier call with the same token, whose effect is no longer there
+
+
+@dataclass(slots=True)
 class Sender:
-    """The application's client, and the idempotency token that the application gave it, or ""."""
+    """The call that the application is making.
+
+    Attributes:
+        token: The idempotency token that the application gave its client, or "".
+        review: Examines a successful response. A capture can set it.
+    """
 
     client: Any
     token: str
+    tool_name: str = ""
+    review: Callable[[Mapping[str, Any]], Finding] | None = None
 
 
 current_sender: ContextVar[Sender | None] = ContextVar("amends_aws_sender", default=None)

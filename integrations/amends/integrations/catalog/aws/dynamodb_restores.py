@@ -1,0 +1,147 @@
+"""Build the conditional writes that undo a write of one DynamoDB item. No I/O.
+
+Each write is conditional on the attributes that it changes, so it cannot overwrite a change made after they were read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from decimal import Decimal
+from typing import Any
+
+from amends.integrations.catalog.aws.dynamodb_updates import (
+    EXACT,
+    Item,
+    Path,
+    Update,
+    Value,
+    as_number,
+    find_value,
+    label,
+)
+
+Request = tuple[str, dict[str, Any]]
+"""The kind of a write ("Put", "Update" or "Delete") and its parameters, without the table."""
+
+_ATTRIBUTES_MAX = 100  # an expression may have 4 KB and 300 operators
+_EXISTS = "attribute_exists({})"
+
+
+class _Builder:
+    """The expressions of one write, with their placeholders."""
+
+    def __init__(self) -> None:
+        self._names: dict[str, str] = {}
+        self._values: dict[str, Value] = {}
+        self._conditions: list[str] = []
+        self._clauses: dict[str, list[str]] = {}
+
+    def require(self, template: str, path: Path, value: Value | None = None) -> None:
+        if len(self._conditions) < _ATTRIBUTES_MAX:
+            self._conditions.append(self._fill(template, path, value))
+
+    def require_value(self, path: Path, value: Value | None) -> None:
+        self.require("attribute_not_exists({})" if value is None else "{} = {}", path, value)
+
+    def change(self, verb: str, path: Path, value: Value | None = None) -> None:
+        template = {"SET": "{} = {}", "REMOVE": "{}"}.get(verb, "{} {}")
+        self._clauses.setdefault(verb, []).append(self._fill(template, path, value))
+
+    def replace(self, path: Path, current: Value | None, wanted: Value | None) -> None:
+        self.require_value(path, current)
+        self.change("REMOVE" if wanted is None else "SET", path, wanted)
+
+    def build(self, kind: str, **parameters: Any) -> Request | None:
+        """Return the write, or None for an update that changes nothing."""
+        if kind == "Update" and not self._clauses:
+            return None
+        expressions = {
+            "UpdateExpression": " ".join(f"{verb} {', '.join(parts)}" for verb, parts in self._clauses.items()),
+            "ConditionExpression": " AND ".join(self._conditions),
+            "ExpressionAttributeNames": {placeholder: name for name, placeholder in self._names.items()},
+            "ExpressionAttributeValues": self._values,
+        }
+        return kind, {**parameters, **{name: each for name, each in expressions.items() if each}}
+
+    def _fill(self, template: str, path: Path, value: Value | None) -> str:
+        placeholder = f":v{len(self._values)}"
+        if value is not None:
+            self._values[placeholder] = value
+        names = (self._names.setdefault(name, f"#n{len(self._names)}") for name in path)
+        return template.format(".".join(names), placeholder)
+
+
+def build_restore(key: Item, before: Item | None, after: Item | None) -> Request | None:
+    """Return the write that turns the whole item `after` into `before`, or None if they are equal."""
+    if before == after:
+        return None
+    builder, old, new = _Builder(), before or {}, after or {}
+    changed = sorted(name for name in {*old, *new} - {*key} if old.get(name) != new.get(name))
+    for name in key:
+        builder.require_value((name,), new.get(name))
+    if before is None or after is None or len(changed) > _ATTRIBUTES_MAX:
+        for name in changed:
+            builder.require_value((name,), new.get(name))
+        return builder.build("Delete", Key=key) if before is None else builder.build("Put", Item=before)
+    for name in changed:  # unlike a put, an update keeps an attribute that another writer is just adding
+        builder.replace((name,), new.get(name), old.get(name))
+    return builder.build("Update", Key=key)
+
+
+def build_reversal(
+    key: Item, update: Update, image: Mapping[str, Any], item: Item | None, *, forced: bool
+) -> Request | None:
+    """Return the write that takes an update out of `item`, as that is now, or None if nothing is left to take out.
+
+    Args:
+        image: The update's before-image.
+        forced: Whether to overwrite other writers' values in the attributes that the update changed.
+    """
+    before, builder = image["Attributes"], _Builder()
+    if item is None and before is None:
+        return None
+    old, written = before or {}, update.predict(before)
+    changed = [path for path in update.compared if old.get(label(path)) != written.get(label(path))]
+    expected = (update.project(item) or {}) if forced else written
+    for name, value in key.items():
+        builder.require_value((name,), None if forced and item is None else value)
+    removed = set()
+    for path in changed:
+        was, now = old.get(label(path)), expected.get(label(path))
+        if path in update.members:
+            _restore_members(builder, path, was, written.get(label(path)))
+            is_emptied = find_value(item, path) == now
+        else:
+            builder.replace(path, now, was)
+            is_emptied = True
+        if was is None and is_emptied:
+            removed.add(path)
+    for path, counter in update.counters.items():
+        was, now = image["Counters"].get(label(path)), find_value(item, path)
+        if was is None and now == as_number(EXACT.add(counter.initial, counter.delta)):
+            builder.replace(path, now, None)
+            removed.add(path)
+        elif now is not None or not forced:
+            is_covered = not forced and counter.delta > 0 and read_number(was, counter.initial) >= 0
+            # Below zero, other writers would have spent what the call added.
+            builder.require(*(("{} >= {}", path, as_number(counter.delta)) if is_covered else (_EXISTS, path)))
+            builder.change("ADD", path, as_number(counter.delta.copy_negate()))
+    if before is None and item is not None and all(name in key or (name,) in removed for name in item):
+        return build_restore(key, None, item if forced else {**item, **_whole_values(update, written)})
+    return builder.build("Update", Key=key)
+
+
+def read_number(value: Value | None, default: Decimal) -> Decimal:
+    """Return the number in an attribute value, or `default` if there is none."""
+    return default if value is None or "N" not in value else Decimal(value["N"])
+
+
+def _whole_values(update: Update, written: Item) -> Item:
+    return {path[0]: written[label(path)] for path in update.whole if label(path) in written}
+
+
+def _restore_members(builder: _Builder, path: Path, before: Value | None, after: Value | None) -> None:
+    """Delete the members that the update added, or add those that it deleted. Neither affects other members."""
+    [kind] = before or after or {}
+    old, new = ({*(each or {}).get(kind, ())} for each in (before, after))
+    builder.change("DELETE" if new - old else "ADD", path, {kind: sorted(old ^ new)})

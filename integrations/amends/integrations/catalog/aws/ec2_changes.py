@@ -1,0 +1,126 @@
+"""Find what others have done to an EC2 instance since a call launched, started or stopped it.
+
+EC2 shows when an instance was last started or stopped, but not by whom. If a workflow stops an instance and starts it
+again, the undo of the start stops it, which looks like somebody else's stop to the undo of the first call. So that undo
+leaves a note with its time in a tag, and the undo of the workflow's first start or stop removes the tag.
+"""
+
+from __future__ import annotations
+
+import re
+import threading
+from collections import OrderedDict
+from collections.abc import Collection, Iterable, Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+from amends.integrations.catalog.aws.api import Api
+from amends.integrations.catalog.aws.ownership import OWN_TAG, ROUNDING_S, list_foreign_tags
+from amends.producers.execution.tool_runner import ScopeRunner
+from amends.schemas.rules.data_flow import id_digest
+from amends.tools import Step
+from amends.tools.calling.blocks import find_owner
+
+Instance = Mapping[str, Any]
+
+_STOP_TIME = re.compile(r"\((\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)")  # as in "User initiated (2025-01-31 08:00:00 GMT)"
+_REMEMBERED_MAX = 10_000
+_switches: OrderedDict[tuple[str, str], float] = OrderedDict()
+"""In the agent: when each workflow last started or stopped each instance."""
+_switches_lock = threading.Lock()
+
+
+def list_additions(api: Api, step: Step, instance: Instance) -> list[str]:
+    """Describe what others have attached to or changed on an instance that the call launched."""
+    name = instance["InstanceId"]
+    launched = next(each for each in step.output["Instances"] if each["InstanceId"] == name)
+    addresses = api("describe_addresses", Filters=[{"Name": "instance-id", "Values": [name]}])["Addresses"]
+    found = [
+        *list_foreign_tags(instance, step.input, launched),
+        *(f"the volume {each}" for each in _list_attached_volumes(api, step.input, instance)),
+        *(f"the address {each.get('PublicIp')}" for each in addresses),
+    ]
+    if len(instance.get("NetworkInterfaces", ())) > max(1, len(launched.get("NetworkInterfaces", ()))):
+        found.append("a network interface")
+    if launched.get("InstanceType") not in (None, instance.get("InstanceType")):
+        found.append("a new type")
+    is_stopped = instance["State"]["Name"] in ("stopping", "stopped")
+    if is_stopped and instance.get("StateReason", {}).get("Code") == "Client.UserInitiatedShutdown":
+        found.append("a stop")
+    return [f"{each} on {name}" for each in found]
+
+
+def remember_switch(ids: Iterable[str], at: float | None) -> None:
+    """In the agent: note that the current workflow has started or stopped instances."""
+    if at is None:
+        return
+    with _switches_lock:
+        for key in ((_find_workflow(), each) for each in ids):
+            _switches[key] = at
+            _switches.move_to_end(key)
+        while len(_switches) > _REMEMBERED_MAX:
+            _switches.popitem(last=False)
+
+
+def follows_own_switch(instance: Instance) -> bool:
+    """In the agent: return whether the instance's last start or stop was a call of the current workflow."""
+    at = _switches.get((_find_workflow(), instance["InstanceId"]))
+    return at is not None and _find_last_switch(instance) <= at + ROUNDING_S
+
+
+def is_switched_by_others(step: Step, instance: Instance, since: float) -> bool:
+    """Return whether the instance was last started or stopped after a time, and not by an undo of this workflow."""
+    workflow, _, at = _read_note(instance).partition(" ")
+    if workflow == id_digest(step.workflow_id) and at.isdecimal():
+        since = max(since, int(at))
+    return _find_last_switch(instance) > since + ROUNDING_S
+
+
+def leave_note(
+    api: Api, step: Step, instances: list[dict[str, Any]], following: Collection[str], at: float | None
+) -> None:
+    """After an undo's start or stop, tag the instances in `following`, and remove the tag from the others."""
+    workflow = id_digest(step.workflow_id)
+    if noted := [each["InstanceId"] for each in instances if each["InstanceId"] in following and at is not None]:
+        api("create_tags", Resources=noted, Tags=[{"Key": OWN_TAG, "Value": f"{workflow} {int(at or 0)}"}])
+    others = (each for each in instances if each["InstanceId"] not in noted)
+    if finished := [each["InstanceId"] for each in others if _read_note(each).startswith(workflow)]:
+        api("delete_tags", Resources=finished, Tags=[{"Key": OWN_TAG}])
+
+
+def _find_workflow() -> str:
+    owner = find_owner()
+    return owner.scope.terms.workflow_id if isinstance(owner, ScopeRunner) else ""
+
+
+def _read_note(instance: Instance) -> str:
+    return next((str(each.get("Value", "")) for each in instance.get("Tags", ()) if each["Key"] == OWN_TAG), "")
+
+
+def _find_last_switch(instance: Instance) -> float:
+    """Return when the instance was last started or stopped."""
+    started: float = instance["LaunchTime"].timestamp()
+    if (stopped := _STOP_TIME.search(instance.get("StateTransitionReason", ""))) is None:
+        return started
+    return max(started, datetime.fromisoformat(stopped[1]).replace(tzinfo=UTC).timestamp())
+
+
+def _list_attached_volumes(api: Api, call: Mapping[str, Any], instance: Instance) -> list[str]:
+    """Return the volumes at devices that neither the call nor its image or launch template names."""
+    own = {instance.get("RootDeviceName"), *_list_devices(call)}
+    volumes = {
+        each["DeviceName"]: each.get("Ebs", {}).get("VolumeId") for each in instance.get("BlockDeviceMappings", ())
+    }
+    if volumes.keys() - own:
+        filters = [{"Name": "image-id", "Values": [instance["ImageId"]]}]
+        own.update(name for image in api("describe_images", Filters=filters)["Images"] for name in _list_devices(image))
+    if volumes.keys() - own and "LaunchTemplate" in call:
+        template = {name: value for name, value in call["LaunchTemplate"].items() if name != "Version"}
+        versions = [call["LaunchTemplate"].get("Version", "$Default")]
+        for each in api("describe_launch_template_versions", **template, Versions=versions)["LaunchTemplateVersions"]:
+            own.update(_list_devices(each["LaunchTemplateData"]))
+    return [volume for device, volume in volumes.items() if device not in own]
+
+
+def _list_devices(source: Mapping[str, Any]) -> list[str]:
+    return [each.get("DeviceName") for each in source.get("BlockDeviceMappings", ())]

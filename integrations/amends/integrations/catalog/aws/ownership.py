@@ -1,0 +1,61 @@
+"""What the handlers share to tell a call's own work from that of others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from amends.integrations.catalog.aws.visibility import read_confirmed
+from amends.integrations.outgoing.boto.locations import Finding, current_sender
+from amends.tools import InUse, Step, current_step
+
+ROUNDING_S = 2
+"""How far two of AWS's timestamps for one event can be apart."""
+
+OWN_TAG = "amends:switched-back"
+"""The tag that one undo leaves on an instance for the undo of an earlier start or stop in the same workflow."""
+
+_NAMED_MAX = 10
+
+
+def is_forced() -> bool:
+    """Return whether an operator wants the running undo to disregard other callers' work."""
+    return current_step().forced
+
+
+def review_response(review: Callable[[Mapping[str, Any]], Finding]) -> None:
+    """From a capture in the agent: have `review` decide who made the effect if the call succeeds."""
+    if (sender := current_sender.get()) is not None:
+        sender.review = review
+
+
+def count_lost_tries(step: Step) -> int:
+    """Return how many of botocore's tries before the successful one may have taken effect too."""
+    return int((step.output or {}).get("_response", {}).get("uncertain_tries", 0))
+
+
+def find_response_time(step: Step) -> float | None:
+    """Return the Unix time of the call's response by AWS's clock, or None if it was not recorded."""
+    at: float | None = (step.output or {}).get("_response", {}).get("at")
+    return at
+
+
+def check_unused(what: str, list_uses: Callable[[], list[str]], *, may_lag: bool = True) -> InUse | None:
+    """Return `InUse` if others use a resource, unless an operator has forced the undo.
+
+    Args:
+        list_uses: Describes each use.
+        may_lag: Whether the list may still show what the undo of a later step has just removed.
+    """
+    if is_forced() or not (uses := read_confirmed(list_uses) if may_lag else list_uses()):
+        return None
+    more = f" and {len(uses) - _NAMED_MAX} more" if len(uses) > _NAMED_MAX else ""
+    return InUse(f"{what} was left as it is, because of changes since the call: {', '.join(uses[:_NAMED_MAX])}{more}")
+
+
+def list_foreign_tags(resource: Mapping[str, Any], call: Mapping[str, Any], created: Mapping[str, Any]) -> list[str]:
+    """Describe the tags of an EC2 resource that neither its creation nor AWS gave it."""
+    given: Iterable[Mapping[str, Any]] = [created, *call.get("TagSpecifications", ())]
+    own = {(tag["Key"], tag.get("Value", "")) for each in given for tag in each.get("Tags", ())}
+    tags = {(tag["Key"], tag.get("Value", "")) for tag in resource.get("Tags", ())} - own
+    return sorted(f"the tag {key!r}" for key, _ in tags if not key.startswith("aws:") and key != OWN_TAG)
