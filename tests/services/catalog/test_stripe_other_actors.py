@@ -228,6 +228,21 @@ def test_a_confirmation_that_waits_for_the_customer_is_taken_back_alone(then, st
     assert (kinds(sandbox), shop.get(intent)["status"], shop.double.kept()) == ([], status, kept)
 
 
+def test_a_confirmation_that_waits_for_the_customer_gives_back_the_payment_method(shop, protected):
+    intent = shop.get(shop.other("payment_intents", **CARD))
+    with protected(shop) as sandbox, sandbox.failing_workflow():
+        shop.api.payment_intents.confirm(intent["id"], {"payment_method": "pm_card_authenticationRequired"})
+    assert (kinds(sandbox), shop.get(intent["id"])) == ([], intent)
+
+
+def test_a_lost_update_back_to_the_first_amount_is_not_taken_as_absent(shop, protected):
+    intent = shop.other("payment_intents", **CARD)
+    shop.other(f"payment_intents/{intent}", amount=5)
+    with protected(shop) as sandbox, sandbox.failing_workflow():
+        shop.lose("answer", shop.api.payment_intents.update, intent, {"amount": CARD["amount"]})
+    assert kinds(sandbox) == ["undo_withheld"]
+
+
 def test_a_disputed_payment_is_not_refunded(shop, protected):
     with protected(shop) as sandbox, sandbox.failing_workflow():
         shop.double.dispute(shop.api.payment_intents.create(PAID).latest_charge)

@@ -23,7 +23,7 @@ KEY_TTL = "24h"
 _SETTLES_IN = "90s"  # Stripe goes on after the caller has lost its connection, and its SDK allows a request 80 seconds
 _STAMPED = {"key_field": f"metadata[{KEY_FIELD}]"}
 _STATEMENT = "the payment and its refund on the customer's statement, Stripe's fees, and any receipts"
-_SPENT_HOLD = f"the part of the authorization that the capture used or released; {_STATEMENT}"
+_SPENT_HOLD = f"the part of the authorization that the capture used or released, and any metadata it set; {_STATEMENT}"
 _NOTICES = "the webhook events of the change"
 
 
@@ -150,7 +150,7 @@ _PAYMENTS = {
         "POST",
         "payment_intents/{id}/confirm",
         "payment_intents/confirm",
-        _before("payment_intents", _STATE)
+        _before("payment_intents", (*_STATE, "payment_method"))
         | _on_payment_replay("output.status == 'requires_action' && body.status == 'requires_confirmation'"),
         existed_when="captured.status == 'requires_action' && output.status == 'requires_action'"
         " && !input.body.payment_method",
@@ -231,8 +231,7 @@ _BILLING = {
         _updating("customers", CUSTOMER, "body.deleted"),
         residue=_NOTICES,
         resources=["input.path.id"],
-        **python_undo("stripe.updates:CUSTOMER.undo", "stripe.updates:CUSTOMER.verify", deletes_data=True),
-        probe=python("stripe.updates:CUSTOMER.probe"),
+        **edit_handlers("stripe.updates:CUSTOMER", deletes_data=True),
     ),
     "customers.delete": _call(
         "irreversible",

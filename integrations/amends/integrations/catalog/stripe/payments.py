@@ -56,8 +56,9 @@ def undo_confirmation(step: Step) -> Reversal:
     if not _is_own_attempt(step, intent):
         return Undone(f"nothing is left of the call's attempt to pay {intent['id']}")
     if intent["status"] == "requires_action":  # setting the payment method asks for a new confirmation
-        path, fields = build_path("v1", "payment_intents", intent["id"]), {"payment_method": _method_of(intent)}
-        if stripe.send_form("POST", path, fields)["status"] in UNCONFIRMED:
+        before = step.captured if isinstance(step.captured, dict) and "payment_method" in step.captured else intent
+        fields = {"payment_method": _method_of(before) or ""}
+        if stripe.send_form("POST", build_path("v1", "payment_intents", intent["id"]), fields)["status"] in UNCONFIRMED:
             return Undone(f"{intent['id']} has to be confirmed again")
         if not current_step().forced:
             return InUse(f"{intent['id']} still waits for the customer, and only cancelling it would stop that")

@@ -29,7 +29,7 @@ from amends.tools.step import Step
 _MERGED = ("metadata", "invoice_settings")
 """The hashes whose keys Stripe updates one by one. Each key is a field of its own, such as `metadata[order]`."""
 
-_DESCRIPTIVE = ("metadata", "description", "receipt_email", "shipping")
+_DESCRIPTIVE = ("metadata", "description")
 _EDITABLE = ("requires_payment_method", "requires_confirmation", "requires_action")
 _BILLED = ("items", "default_tax_rates", "pause_collection")
 _NOT_STORED = ("expand", "proration_behavior", "proration_date", "payment_behavior", "off_session", "validate")
@@ -91,12 +91,16 @@ class StripeEdit(Edit):
         is_as_before = current == self.fields(step, self.before_image(step))
         if is_as_before and "balance" not in current:  # an invoice may have spent exactly what the call credited
             return answer
-        change = find_change(step, found, [self.event], lambda shown: self.fields(step, shown) == current)
+        change = find_change(step, found, [self.event], lambda shown: self.is_result(step, shown, current))
         if change.left is not None and not isinstance(answer, Present):
             return present(change.left)
         if not is_as_before and (change.author is Author.OTHER or isinstance(answer, Present)):
             return change.answer(found)
         return answer
+
+    def is_result(self, step: Step, shown: Json, current: Json) -> bool:
+        """Return whether an event, with this copy of the object, shows the update that gave it its current fields."""
+        return self.fields(step, shown) == current
 
     def changed_by_call(self, step: Step) -> set[str]:
         """Return the names of the fields in which the before-image and the after-image differ."""
@@ -119,8 +123,15 @@ class CustomerEdit(StripeEdit):
         return not found.get("deleted")
 
     def find_lasting_use(self, step: Step) -> str | None:
-        invoice = self._find_spending(step)
-        return None if invoice is None else f"the invoice {invoice} has used the balance that the call set"
+        """Return what has brought the balance back to its previous value, unless that was a restore."""
+        if "balance" not in self.changed_by_call(step):
+            return None
+        if self.read(step).get("balance") != self.before_image(step)["balance"]:
+            return None
+        newest = next(iter(self._transactions(step)), None)
+        if newest is None or (newest["type"], newest["amount"]) == ("adjustment", -self._balance_change(step)):
+            return None
+        return f"{id_of(newest.get('invoice')) or newest['id']} has used up the balance that the call set"
 
     def undo(self, step: Step) -> None:
         if current_step().forced and "balance" in self.changed_by_call(step):
@@ -139,20 +150,11 @@ class CustomerEdit(StripeEdit):
     def _take_back_balance(self, step: Step) -> None:
         found, change = self.read(step), self._balance_change(step)
         if found.get("deleted") or (
-            found["balance"] == self.before_image(step)["balance"] and not self._find_spending(step)
+            found["balance"] == self.before_image(step)["balance"] and not self.find_lasting_use(step)
         ):
             return
         own = next((each for each in self._transactions(step) if self._is_of_call(step, each)), {})
         adjust_balance(stripe_of(step), found["id"], -change, own.get("currency") or found["currency"], step.key)
-
-    def _find_spending(self, step: Step) -> str | None:
-        """Return the invoice that has brought the balance back to its previous value, which looks like a restore."""
-        if "balance" not in self.changed_by_call(step):
-            return None
-        if self.read(step).get("balance") != self.before_image(step)["balance"]:
-            return None
-        newest = next(iter(self._transactions(step)), {})
-        return id_of(newest.get("invoice")) if newest.get("type") == "applied_to_invoice" else None
 
     def _is_of_call(self, step: Step, transaction: Json) -> bool:
         written = self._balance_change(step), self.after_image(step)["balance"]
@@ -168,16 +170,17 @@ class CustomerEdit(StripeEdit):
 class IntentEdit(StripeEdit):
     """Restores a payment intent. Once it is paid or cancelled, only its descriptive fields can be changed."""
 
-    event = "payment_intent.created"  # an update has no event, so nothing shows who made one
+    event = "payment_intent.created"
+
+    def is_result(self, step: Step, shown: Json, current: Json) -> bool:
+        return False  # an update of a payment intent has no event, so nothing shows who made it
 
     def matters(self, field: str, found: Json) -> bool:
         return found["status"] in _EDITABLE or field.startswith(_DESCRIPTIVE)
 
     def find_lasting_use(self, step: Step) -> str | None:
-        terms, found = (
-            sorted(name for name in self.changed_by_call(step) if not name.startswith(_DESCRIPTIVE)),
-            self.read(step),
-        )
+        terms = sorted(name for name in self.changed_by_call(step) if not name.startswith(_DESCRIPTIVE))
+        found = self.read(step)
         if terms and self.after_image(step)["status"] in _EDITABLE and is_paid_or_held(stripe_of(step), found):
             before, current = self.fields(step, self.before_image(step)), self.fields(step, found)
             if any(before.get(name) != current.get(name) for name in terms):

@@ -42,7 +42,7 @@ _CUSTOMER_FILLED = (
 _SUBSCRIPTION_AS_SENT = ("description", "metadata")
 _SUBSCRIPTION_FILLED = (
     *("cancel_at", "cancel_at_period_end", "collection_method", "days_until_due", "default_source", "discounts"),
-    *("pause_collection", "schedule", "trial_end"),
+    *("default_payment_method", "pause_collection", "schedule", "trial_end"),
 )
 
 
