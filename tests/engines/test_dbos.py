@@ -115,6 +115,27 @@ class TestDbos(Promises):
         eventually(lambda: engine.phase(of_success), "SUCCEEDED")
         assert order.releases() == [("a", 1), ("a", 0), ("b", 0), ("b", 0)]
 
+    def test_a_workflow_that_is_recovered_after_an_operators_rollback_fails_without_a_further_step(self, engine, order):
+        run = engine.start(order, "reserve:a", "wait")
+        eventually(order.is_waiting)
+        engine.amends.command("workflows", "undo", engine.prefix + run, "--reason", "test", "--yes")
+        eventually(lambda: engine.status(run).attributes, {"amends_rolled_back": run})
+        engine.app.kill()
+        engine.start_app()
+        engine.wake(order)
+        eventually(lambda: "was rolled back" in engine.failure(run))
+
+    def test_work_that_is_joined_by_its_deduplication_id_goes_on_after_its_first_caller_has_failed(self, engine, order):
+        work = ["deduplicated", "reserve:a", "wait", "reserve:b"]
+        first = engine.start(order, work, "sleep")
+        eventually(order.is_waiting)
+        second = engine.start(order, work)
+        eventually(lambda: engine.status(second).status, "SUCCESS")
+        engine.cancel(first)
+        eventually(lambda: engine.phase(first), "COMPENSATED")
+        engine.wake(order)
+        eventually(order.releases, [("a", 0), ("b", 0)])
+
     def test_a_watcher_in_another_process_works_while_the_application_is_down(self, engine, order):
         run = engine.start(order, "reserve:a", "wait")
         eventually(order.is_waiting)

@@ -5,11 +5,12 @@ import time
 
 import pytest
 from dbos import DBOS, SetWorkflowID, SQLAlchemyDatasource, _core
+from dbos._sys_db import SystemDatabase
 
 from amends.integrations.dbos import _hooks, protect
 from amends.testing import Sandbox
 from amends.tools import contract
-from amends.tools.errors import Rejected
+from amends.tools.errors import Rejected, WorkflowTurned
 
 
 @pytest.fixture
@@ -22,7 +23,9 @@ def launch(tmp_path):
 
     yield launch
     DBOS.destroy(destroy_registry=True)
-    vars(_core).update(_hooks._ORIGINALS)
+    originals = dict(_hooks._ORIGINALS)
+    SystemDatabase.record_get_result = originals.pop("record_get_result")
+    vars(_core).update(originals)
 
 
 def test_a_method_with_an_opaque_argument_is_undone(launch):
@@ -53,6 +56,45 @@ def test_a_method_with_an_opaque_argument_is_undone(launch):
         asyncio.run(watcher.check())
         box.settle()
         assert (box.phase("dbos/shop/trip/1"), seats) == ("COMPENSATED", [])
+
+
+@pytest.mark.parametrize("joins_first", [True, False])
+def test_code_outside_workflows_that_runs_a_child_by_its_id_keeps_it_or_is_refused(launch, joins_first):
+    seats = []
+    booking = contract("book", effect="compensable")
+    booking.undo(arguments={"seat": "input.seat"})(lambda seat: seats.remove(seat))
+
+    @DBOS.step(name="book")
+    def book(seat):
+        seats.append(seat)
+
+    @DBOS.workflow()
+    def ticket():
+        book("12A")
+
+    def buy():
+        with SetWorkflowID("ticket-1"):
+            ticket()
+
+    @DBOS.workflow()
+    def trip():
+        buy()
+        raise RuntimeError("no hotel")
+
+    with Sandbox(contracts=[booking]) as box:
+        watcher = launch(contracts=[booking])
+        with pytest.raises(RuntimeError, match="no hotel"):
+            trip()
+        if joins_first:
+            buy()
+        for _ in range(3):
+            asyncio.run(watcher.check())
+            box.settle()
+        kinds = sorted(incident.kind for incident in box.incidents())
+        assert (seats, kinds) == ((["12A"], ["child_waits", "shared_work"]) if joins_first else ([], []))
+        if not joins_first:
+            with pytest.raises(WorkflowTurned, match="has been rolled back"):
+                buy()
 
 
 def test_a_blocked_step_is_neither_run_nor_retried(launch):

@@ -111,8 +111,10 @@ class TestRestate(Promises):
 
     def test_a_restart_from_the_beginning_is_a_new_workflow(self, engine, order):
         run = engine.start(order, "reserve:a", "fail once")
-        eventually(order.releases, [("a", 1)])
+        eventually(lambda: engine.read(run, "status"), "completed")
         again = engine.manage(run, "restart-as-new")["new_invocation_id"]
+        eventually(order.requests, ["a", "a"])
+        assert order.releases()[0] == ("a", 1)  # the restart waited for the undo
         eventually(lambda: engine.phase(again), "SUCCEEDED")
         assert order.releases() == [("a", 1), ("a", 0)]
 
@@ -124,6 +126,32 @@ class TestRestate(Promises):
         again = engine.manage(run, f"restart-as-new?from={row['index']}")["new_invocation_id"]
         eventually(lambda: "from the beginning" in engine.failure(again))
         assert order.requests() == ["a"]
+
+    def test_an_invocation_that_is_resumed_after_its_rollback_fails_without_a_further_action(self, engine, order):
+        run = engine.start(order, "reserve:a", "wait")
+        eventually(order.is_waiting)
+        eventually(lambda: engine.read(run, "status"), "suspended")
+        engine.amends.command("workflows", "undo", engine.prefix + run, "--reason", "test", "--yes")
+        eventually(order.releases, [("a", 1)])
+        engine.wake(order)
+        eventually(lambda: "rolled back" in engine.failure(run))
+
+    @pytest.mark.parametrize("kind", ["public", "keyed"])
+    def test_an_operator_decides_on_work_that_clients_can_join_by_its_key(self, engine, order, kind):
+        run = engine.start(order, "reserve:a", [kind, "reserve:b"], "fail")
+        eventually(order.releases, [("a", 1), ("b", 0)])
+        [child] = engine.server.query(f"SELECT id FROM sys_invocation_status WHERE invoked_by_id = '{run}'")
+        assert engine.incidents(child["id"]) == ["shared_work"]
+
+    def test_a_child_without_a_key_stays_if_an_invocation_that_attached_to_it_has_succeeded(self, engine, order):
+        first = engine.start(order, ["reserve:a"], "wait", "fail")
+        eventually(order.is_waiting)
+        [child] = engine.server.query(f"SELECT id FROM sys_invocation_status WHERE invoked_by_id = '{first}'")
+        second = engine.start(order, f"attach:{child['id']}")
+        eventually(lambda: engine.read(second, "completion_result"), "success")
+        engine.wake(order)
+        eventually(lambda: engine.phase(first), "COMPENSATED")
+        assert order.releases() == [("a", 0)]
 
     def test_a_client_cannot_name_a_parent(self, engine, order):
         other = engine.start(order, "reserve:a", "wait", "fail")

@@ -5,7 +5,7 @@ import contextlib
 import sys
 import threading
 
-from dbos import DBOS
+from dbos import DBOS, SetEnqueueOptions, SetWorkflowID
 from dbos._serialization import DBOSDefaultSerializer
 from tests.engines.orders import harness, warehouse
 
@@ -27,6 +27,12 @@ def act(order, action):
     if isinstance(action, list):
         if action[0] == "detached":
             DBOS.start_workflow(follow, order, action[1:])
+        elif action[0] == "shared":
+            with SetWorkflowID(f"shared-{order}"):
+                follow(order, action[1:])
+        elif action[0] == "deduplicated":
+            with SetEnqueueOptions(deduplication_id=order, duplication_policy="return-existing"):
+                DBOS.enqueue_workflow("orders", follow, order, action[1:])
         else:
             follow(order, action)
         return

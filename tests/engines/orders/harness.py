@@ -2,7 +2,8 @@
 
 A plan is a list of actions. `reserve:ITEM`, `async:ITEM`, `hold:ITEM` and `pack:ITEM` are steps. `try:ITEM` ignores its
 step's failure, `wait` waits for a message, `sleep` outlasts several leases, `fail` raises, and `fail once` raises only
-the first time. A nested list is a child that is awaited, or only started if it begins with `detached`.
+the first time. A nested list is a child that is awaited, or only started if it begins with `detached`. If it
+begins with `shared`, its id or key is the order's, so that a second caller joins it.
 """
 
 import json

@@ -84,6 +84,34 @@ class Promises:
         engine.wake(order)
         eventually(order.releases, [("a", 0), ("b", 1), ("c", 1)])
 
+    def test_shared_work_stays_if_its_second_caller_has_succeeded(self, engine, order):
+        first = engine.start(order, "reserve:a", ["shared", "reserve:b"], "wait", "fail")
+        eventually(order.is_waiting)
+        second = engine.start(order, ["shared", "reserve:b"], "reserve:c")
+        eventually(lambda: engine.phase(second), "SUCCEEDED")
+        engine.wake(order)
+        eventually(lambda: engine.phase(first), "COMPENSATED")
+        assert order.releases() == [("a", 1), ("b", 0), ("c", 0)]
+
+    def test_shared_work_is_undone_once_its_last_caller_has_failed(self, engine, order):
+        first = engine.start(order, ["shared", "reserve:a"], "wait")
+        eventually(order.is_waiting)
+        second = engine.start(order, ["shared", "reserve:a"], "reserve:b", "wait")
+        eventually(order.requests, ["a", "b"])
+        engine.cancel(first)
+        eventually(lambda: engine.phase(first), "COMPENSATED")
+        assert order.releases() == [("a", 0), ("b", 0)]
+        engine.cancel(second)
+        eventually(order.releases, [("a", 1), ("b", 1)])
+
+    def test_shared_work_of_one_caller_is_undone_with_it_and_a_later_caller_fails(self, engine, order):
+        first = engine.start(order, ["shared", "reserve:a"], "fail")
+        eventually(lambda: engine.phase(first), "COMPENSATED")
+        assert order.releases() == [("a", 1)]
+        later = engine.start(order, ["shared", "reserve:a"])
+        eventually(lambda: "has been rolled back" in engine.failure(later))
+        assert order.requests() == ["a"]
+
     def test_an_operators_rollback_fails_the_workflow_at_its_next_step(self, engine, order):
         run = engine.start(order, "reserve:a", "wait", "reserve:b")
         eventually(order.is_waiting)

@@ -28,6 +28,11 @@ async def act(ctx, order, action):
     if isinstance(action, list):
         if action[0] == "detached":
             ctx.service_send(follow, {"order": order, "plan": action[1:]})
+        elif action[0] in ("shared", "public"):
+            handler = follow_privately if action[0] == "shared" else follow
+            await ctx.service_call(handler, {"order": order, "plan": action[1:]}, idempotency_key=order)
+        elif action[0] == "keyed":
+            await ctx.workflow_call(run, order, {"order": order, "plan": action[1:]})
         else:
             await ctx.service_call(follow, {"order": order, "plan": action})
         return
@@ -50,6 +55,8 @@ async def act(ctx, order, action):
         await message
     elif verb == "sleep":
         await ctx.sleep(timedelta(seconds=harness.SLEEP_S))
+    elif verb == "attach":
+        await ctx.attach_invocation(item)
     elif verb == "time":
         await ctx.time()
     elif verb == "bug":
@@ -62,6 +69,11 @@ async def act(ctx, order, action):
 async def follow(ctx: restate.Context, request: dict) -> None:
     for action in request["plan"]:
         await act(ctx, request["order"], action)
+
+
+@orders.handler(ingress_private=True)
+async def follow_privately(ctx: restate.Context, request: dict) -> None:
+    await follow(ctx, request)
 
 
 @checkout.main()

@@ -45,6 +45,8 @@ def protect(
         interval=interval,
         lease=options.get("lease"),
         runtime=options.get("runtime"),
+        find_callers=workflows.find_callers,
+        note_rollback=workflows.note_rollback,
     )
     install_hooks(activities, workflows)
     return watcher

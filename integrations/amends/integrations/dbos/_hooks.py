@@ -1,6 +1,6 @@
-"""Wraps the two functions through which DBOS runs every step and stores every workflow's outcome.
+"""Wraps the functions through which DBOS runs every step, stores every workflow's outcome and hands it to a caller.
 
-DBOS has no interceptors. Both functions are private, so their signatures are checked first.
+DBOS has no interceptors. The functions are private, so their signatures are checked first.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ from collections.abc import Callable
 from typing import Any
 
 from dbos import _core
+from dbos._context import get_local_dbos_context
+from dbos._sys_db import SystemDatabase
 
 from amends.integrations.core import NotProtected
-from amends.integrations.dbos._status import Workflows
+from amends.integrations.dbos._status import Workflows, is_shared
 from amends.integrations.durable import Activities, Activity, is_retryable
 from amends.integrations.durable.named_call import NamedCall
 from amends.tools.errors import AmendsError
@@ -27,8 +29,11 @@ Function = Callable[..., Any]
 _PARAMETERS = {
     "invoke_step": {"dbos", "step_ctx", "func", "args", "kwargs", "step_name", "should_retry"},
     "_get_wf_invoke_func": {"dbos", "status"},
+    "record_get_result": {"result_workflow_id", "output", "error", "serialization", "ctx"},
 }
-_ORIGINALS: dict[str, Any] = {name: getattr(_core, name, None) for name in _PARAMETERS}
+_ORIGINALS: dict[str, Any] = {
+    name: getattr(SystemDatabase if name == "record_get_result" else _core, name, None) for name in _PARAMETERS
+}
 
 
 def install_hooks(activities: Activities, workflows: Workflows) -> None:
@@ -38,6 +43,7 @@ def install_hooks(activities: Activities, workflows: Workflows) -> None:
             raise NotProtected(f"this release of DBOS has changed `{name}`, so amends cannot record its steps.")
     hooks = _Hooks(activities, workflows)
     vars(_core).update(invoke_step=hooks.invoke_step, _get_wf_invoke_func=hooks.build_finisher)
+    setattr(SystemDatabase, "record_get_result", hooks.build_result_recorder())  # noqa: B010 - it is not assignable
 
 
 class _Hooks:
@@ -48,6 +54,7 @@ class _Hooks:
     def invoke_step(self, dbos: Any, step_ctx: Any, func: Function, args: Any, kwargs: Any, **options: Any) -> Any:
         def describe(call: NamedCall) -> Activity:
             lineage = self._workflows.admit(step_ctx.workflow_id)
+            self._workflows.await_originals(lineage)
             return Activity(
                 self._workflows.prefix + step_ctx.workflow_id,
                 str(step_ctx.function_id),
@@ -56,6 +63,7 @@ class _Hooks:
                 call.function,
                 parents=tuple(self._workflows.prefix + parent.workflow_id for parent in lineage[:-1]),
                 began_ms=(lineage[-1].created_at or 0) if lineage else 0,
+                shared=frozenset(self._workflows.prefix + each.workflow_id for each in lineage if is_shared(each)),
             )
 
         def attempt() -> Any:
@@ -78,9 +86,29 @@ class _Hooks:
         def checked(run: Function) -> Any:
             output = dbos._background_event_loop.submit_coroutine(run()) if inspect.iscoroutinefunction(run) else run()
             self._workflows.admit(status["workflow_uuid"])
+            self._workflows.join_unawaited(status["workflow_uuid"])
             return output
 
         return lambda run: persist(functools.partial(checked, run))
+
+    def build_result_recorder(self) -> Function:
+        """Return the method that DBOS calls whenever it gives a workflow's result to a caller, even a stored result."""
+
+        def record(
+            database: Any,
+            result_workflow_id: str,
+            output: Any,
+            error: Any,
+            serialization: Any,
+            ctx: Any = None,
+            **rest: Any,
+        ) -> None:
+            _ORIGINALS["record_get_result"](database, result_workflow_id, output, error, serialization, ctx, **rest)
+            if error is None:
+                caller = ctx or get_local_dbos_context()
+                self._workflows.join(result_workflow_id, (caller and caller.workflow_id) or None)
+
+        return record
 
     def _warn_of_datasources(self, dbos: Any) -> None:
         if not self._has_warned and dbos._registry.datasources and self._activities.is_recording:

@@ -6,7 +6,7 @@ it. A `Watcher` asks the engine about each open workflow, and renews its lease o
 
 from amends.integrations.durable.activities import Activities, is_retryable
 from amends.integrations.durable.arguments import name_arguments, split_arguments
-from amends.integrations.durable.model import Activity, Execution, State
+from amends.integrations.durable.model import Activity, Callers, Execution, State
 from amends.integrations.durable.options import Options
 from amends.integrations.durable.reports import end_workflow
 from amends.integrations.durable.watcher import Watcher
@@ -14,6 +14,7 @@ from amends.integrations.durable.watcher import Watcher
 __all__ = [
     "Activities",
     "Activity",
+    "Callers",
     "Execution",
     "Options",
     "State",

@@ -67,7 +67,28 @@ class Activities:
     @property
     def is_enforced(self) -> bool:
         """Whether the mode is enforce."""
-        return (runtime := self._runtime()) is not None and runtime.settings.mode == "enforce"
+        return self.enforcing_runtime is not None
+
+    @property
+    def enforcing_runtime(self) -> Runtime | None:
+        """The runtime if the mode is enforce, or else None."""
+        runtime = self._runtime()
+        return runtime if runtime is not None and runtime.settings.mode == "enforce" else None
+
+    def confirm(self, activity: Activity) -> None:
+        """Enter and leave an activity's workflow without running anything. Blocks.
+
+        Raises:
+            WorkflowTurned: The workflow has been rolled back, or may have been.
+        """
+        if (runtime := self.enforcing_runtime) is None:
+            return
+        entry = self._resolve(activity.name, None)[0]
+        attempt = Attempt(activity, entry, runtime, {**self._of_workflow, "gate": None}, is_undeclared=False)
+        if attempt.must_look_back():
+            attempt.look_back()
+        with attempt.open():
+            drive(attempt.join_flow(), attempt.scope.perform)
 
     def declare(self, functions: Mapping[str, Function]) -> None:
         """Check the contracts of the activities that are known at the start, and warn of those that have none.

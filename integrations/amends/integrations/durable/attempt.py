@@ -33,6 +33,7 @@ from amends.producers.model.outcome import Call
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, Contract
 from amends.schemas.contract import Effect as EffectClass
+from amends.schemas.rules.shared_work import SHARED
 from amends.schemas.serialization.codec import encode
 from amends.tools.contracts.catalog import ToolEntry
 from amends.tools.errors import LedgerUnavailable, Rejected, WorkflowTurned
@@ -85,7 +86,7 @@ class Attempt:
         activity = self._activity
         if self._may_be_evicted() and self._recall(activity.workflow_id):
             return
-        for parent_id in activity.parents:
+        for parent_id in self._find_parents_to_enter():
             known = self._joined.get(parent_id) is not None or self._recall(parent_id)
             opened = self._build_workflow(parent_id, "" if known else self._parent, None)
             with opened:
@@ -95,6 +96,14 @@ class Attempt:
                     self._parent = str(drive(scope.build_reference_flow(), scope.perform))
                 except Rejected:  # the parent has succeeded, so the child that outlives it stands alone
                     self._parent = ""
+
+    def _find_parents_to_enter(self) -> tuple[str, ...]:
+        """Return the parents, up to the innermost shared workflow that has begun. It can outlive its own parent."""
+        activity = self._activity
+        for at, id in reversed(list(enumerate((*activity.parents, activity.workflow_id)))):
+            if id in activity.shared and (self._joined.get(id) is not None or self._recall(id)):
+                return activity.parents[at:]
+        return activity.parents
 
     def _recall(self, workflow_id: str) -> bool:
         """Remember the run that the status topic has for a workflow, and return whether there is one."""
@@ -116,7 +125,9 @@ class Attempt:
         options = {**self._options, "parent": parent, "gate": gate}
         opened = workflow(workflow_id, on_existing="resume", undo_abandoned=True, **options)
         # A gate reads from the history whether the workflow has already had an effect.
-        opened._session.joining = Joining(call_id_prefix(self._activity.id), skips_history=gate is None)
+        is_shared = workflow_id in self._activity.shared and not self._runtime.is_upgrading
+        attributes = ((SHARED, "true"),) if is_shared else ()
+        opened._session.joining = Joining(call_id_prefix(self._activity.id), gate is None, attributes)
         return opened
 
     def join_flow(self) -> Flow:

@@ -29,6 +29,7 @@ class Activity:
         first_until_ms: The Unix time until which no other attempt can have begun, which saves a read of the ledger.
         began_ms: The Unix time at which the engine's workflow began. If it is recent, no earlier run is looked for.
         revived: The engine may have restarted the workflow after its end, so the ledger is searched for an earlier run.
+        shared: Those of `workflow_id` and `parents` that callers other than their parent can join.
     """
 
     workflow_id: str
@@ -40,6 +41,7 @@ class Activity:
     first_until_ms: int = 0
     began_ms: int = 0
     revived: bool = False
+    shared: frozenset[str] = frozenset()
 
 
 class State(Enum):
@@ -63,6 +65,21 @@ class Execution:
     state: State
     reason: str = ""
     received: Mapping[str, bool] = field(default_factory=dict[str, bool])
+
+
+@dataclass(frozen=True, slots=True)
+class Callers:
+    """An engine's answer about the workflows that rely on one workflow. The ids are those of amends.
+
+    Attributes:
+        parent: The caller whose rollback includes the workflow, or "" if the workflow is independent.
+        others: The other callers that the engine can list. Those that recorded their joining need not be among them.
+        unlisted: Why there may be further callers, or "" if there are none.
+    """
+
+    parent: str = ""
+    others: tuple[str, ...] = ()
+    unlisted: str = ""
 
 
 def unrecorded_key(activity: Activity) -> str:

@@ -6,25 +6,30 @@ import asyncio
 import inspect
 import logging
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Self, TypeVar
 
-from amends.integrations.durable.model import Execution, State
+from amends.integrations.durable.model import Callers, Execution, State
 from amends.integrations.durable.reports import Reporter
+from amends.integrations.durable.shared_work import Judge, awaits_verdict, build_verdict
 from amends.integrations.durable.statuses import Statuses
 from amends.producers import Runtime
 from amends.producers.execution import clock
 from amends.producers.execution.session import recording_runtime
+from amends.producers.model.error_messages import TURNED_PHASES
 from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.rules.shared_work import SHARED, Verdict
 from amends.tools.definition.durations import Duration, duration_ms
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 Ask = Callable[[str], Execution | Awaitable[Execution | None] | None]
+FindCallers = Callable[[str], Callers | Awaitable[Callers]]
 
 AT_ONCE_MAX = 16
 ASK_WITHIN_S = 120
@@ -33,7 +38,7 @@ IDLE_SHARE = 10  # a workflow that has been idle for ten seconds is asked about 
 RETAIN_EVERY_MS = 300_000
 WARN_EVERY_MS = 60_000
 
-_ROLLED_BACK = (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS)
+_Key = tuple[str, int, Phase, bool]
 
 
 @dataclass(slots=True)
@@ -60,6 +65,8 @@ class Watcher:
             times per lease.
         lease: The lease that a renewal grants. Default: the producer setting `lease_ms`.
         runtime: The settings and ledger to use. Defaults to `default_runtime()`.
+        find_callers: Returns the callers of a workflow id. Without it, an operator decides on all shared work.
+        note_rollback: Stores in the engine that a workflow has been rolled back. It runs in a thread, at least once.
     """
 
     def __init__(
@@ -70,10 +77,14 @@ class Watcher:
         interval: Duration = "1s",
         lease: Duration | None = None,
         runtime: Runtime | None = None,
+        find_callers: FindCallers | None = None,
+        note_rollback: Callable[[str], None] | None = None,
     ) -> None:
         if not prefix:
             raise ValueError("a watcher needs a prefix, or it would judge the workflows of other agents")
         self._prefix, self._ask, self._given = prefix, ask, runtime
+        self._find_callers, self._note_rollback = find_callers, note_rollback
+        self._statuses: Mapping[str, WorkflowEcho] = {}
         self._interval_ms = duration_ms(interval)
         self._lease_ms = None if lease is None else duration_ms(lease)
         self._warned_at_ms: dict[str, int] = {}
@@ -85,13 +96,13 @@ class Watcher:
         if (runtime := recording_runtime(self._given)) is None:
             await asyncio.Event().wait()
             return
-        statuses, schedules = Statuses(runtime, self._prefix), dict[tuple[str, int, Phase], _Schedule]()
+        statuses, schedules = Statuses(runtime, self._prefix), dict[_Key, _Schedule]()
         slots, longest_ms = asyncio.Semaphore(AT_ONCE_MAX), self._renew_every_ms(runtime)
         try:
             async with asyncio.TaskGroup() as tasks:
                 while True:
                     try:
-                        found = {_key(each): each for each in await _read(statuses)}
+                        found = {_key(each): each for each in await self._read(statuses)}
                     except Exception as error:
                         self._warn("cannot read the status topic", error)
                     else:
@@ -109,10 +120,15 @@ class Watcher:
             return
         statuses, slots = Statuses(runtime, self._prefix), asyncio.Semaphore(AT_ONCE_MAX)
         try:
-            found = await _read(statuses)
+            found = await self._read(statuses)
         finally:
             statuses.close()
         await asyncio.gather(*(self._serve(runtime, status, _Schedule(), slots) for status in found))
+
+    async def _read(self, statuses: Statuses) -> list[WorkflowEcho]:
+        """Return the workflows that run or await a verdict, and rolled back ones, which the engine may still run."""
+        self._statuses = {each.workflow_id: each for each in await statuses.read()}
+        return [each for each in self._statuses.values() if _is_open(each) or each.phase in TURNED_PHASES]
 
     def _renew_every_ms(self, runtime: Runtime) -> int:
         return (self._lease_ms or runtime.settings.lease_ms) // RENEWALS_PER_LEASE
@@ -124,8 +140,14 @@ class Watcher:
             schedule.asked_at_ms = clock.elapsed_ms()
             try:
                 async with asyncio.timeout(ASK_WITHIN_S):
-                    answer = await _in_thread(self._ask, status.workflow_id)
-                    execution = await answer if inspect.isawaitable(answer) else answer
+                    if status.phase in TURNED_PHASES and self._note_rollback is not None:
+                        await _in_thread(self._note_rollback, status.workflow_id)
+                    if awaits_verdict(status):
+                        await self._judge(runtime, status)
+                    if status.phase in (Phase.FINISHING, Phase.SUCCEEDED, Phase.TURNED):
+                        schedule.is_over = status.phase is Phase.TURNED
+                        return
+                    execution = await _call(self._ask, status.workflow_id)
             except Exception as error:
                 self._warn("cannot ask the engine", error, status.workflow_id)
                 return
@@ -135,6 +157,15 @@ class Watcher:
             except Exception as error:
                 schedule.written_at_ms = None
                 self._warn("cannot write to the ledger", error, status.workflow_id)
+
+    async def _judge(self, runtime: Runtime, status: WorkflowEcho) -> None:
+        """Give the verdict on shared work. If it is not written, the status stays the same and is served again."""
+        finding = Verdict.UNKNOWN, "its other callers cannot be listed"
+        if self._find_callers is not None:
+            judge = Judge(partial(_call, self._ask), partial(_call, self._find_callers), self._statuses)
+            finding = await judge.judge(status.workflow_id, status.parent_workflow_id or "")
+        if finding[0] != status.attributes[SHARED]:
+            await _in_thread(runtime.ledger.write, build_verdict(status, finding))
 
     def _choose_write(
         self, runtime: Runtime, status: WorkflowEcho, execution: Execution | None, schedule: _Schedule
@@ -207,18 +238,22 @@ async def _in_thread(function: Callable[..., T], *arguments: object) -> T:
         executor.shutdown(wait=False)
 
 
-async def _read(statuses: Statuses) -> list[WorkflowEcho]:
-    """Return the workflows that are running, and the rolled back ones, which the engine may still be running."""
-    return [each for each in await statuses.read() if each.phase in (Phase.RUNNING, *_ROLLED_BACK)]
+async def _call(function: Callable[[str], T | Awaitable[T]], workflow_id: str) -> T:
+    answer = await _in_thread(function, workflow_id)
+    return await answer if inspect.isawaitable(answer) else answer
 
 
-def _key(status: WorkflowEcho) -> tuple[str, int, Phase]:
-    return status.workflow_id, status.workflow_offset, status.phase
+def _is_open(status: WorkflowEcho) -> bool:
+    return status.phase is Phase.RUNNING or awaits_verdict(status)
+
+
+def _key(status: WorkflowEcho) -> _Key:
+    return status.workflow_id, status.workflow_offset, status.phase, awaits_verdict(status)
 
 
 def _is_due(status: WorkflowEcho, schedule: _Schedule, longest_ms: int) -> bool:
     if schedule.is_over or (schedule.task is not None and not schedule.task.done()):
         return False
     idle_ms = clock.wall_ms() - status.timestamp_ms
-    every_ms = min(idle_ms // IDLE_SHARE, longest_ms) if status.phase is Phase.RUNNING else RETAIN_EVERY_MS
+    every_ms = min(idle_ms // IDLE_SHARE, longest_ms) if _is_open(status) else RETAIN_EVERY_MS
     return schedule.asked_at_ms is None or clock.elapsed_ms() - schedule.asked_at_ms >= every_ms

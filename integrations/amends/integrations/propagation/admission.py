@@ -27,6 +27,7 @@ from amends.producers.model.rollback_report import is_rollback_over
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent
+from amends.schemas.rules.shared_work import SHARED
 from amends.tools.errors import LedgerUnavailable, Rejected, WorkflowTurned
 
 LATE_MS = 10 * 60_000
@@ -108,7 +109,7 @@ def _require_caller(caller: ParentReference, position: int) -> Generator[Request
     for _ in range(ANCESTORS_MAX):
         if status.phase in TURNED_PHASES:
             raise _caller_rolled_back(status)
-        if not status.parent_workflow_id:
+        if not status.parent_workflow_id or SHARED in status.attributes:  # shared work can outlive its parent
             break
         offset = status.parent_workflow_offset
         status = yield AskStatus(status.parent_workflow_id, offset)

@@ -182,7 +182,7 @@ class Delivery:
         """Wrap the entry of a workflow. The list receives its status if it has been rolled back."""
         options = {**self._service.options, "runtime": self._runtime}
         if self._caller_undoes:
-            options["policy"] = without_rollback(options.get("policy"), is_upgrading=self._runtime.beside_older_agents)
+            options["policy"] = without_rollback(options.get("policy"), is_upgrading=self._runtime.is_upgrading)
             options["undo_abandoned"] = self._checks_calls  # for `resolve_calls`
         self.workflow = workflow(
             request.workflow_id,

@@ -7,6 +7,7 @@ belongs to no epoch, so it does not renew the lease of an agent that has died.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 
 from amends.integrations.propagation.admission import AskStatus
 from amends.producers.execution import clock
@@ -29,8 +30,8 @@ class StatusQuery:
     A 0.2.0 processor does not answer, and no processor answers for a run whose id has been reused.
     """
 
-    def __init__(self, runtime: Runtime, asked: AskStatus) -> None:
-        self._runtime, self._asked = runtime, asked
+    def __init__(self, runtime: Runtime, asked: AskStatus, attributes: Mapping[str, str] | None = None) -> None:
+        self._runtime, self._asked, self._attributes = runtime, asked, attributes or {}
         self._changes = SharedCondition()
         self._latest: WorkflowEcho | None = None
         self._offset = 0
@@ -69,7 +70,7 @@ class StatusQuery:
             status=WorkflowStatus.HEARTBEAT,
             workflow_offset=self._asked.workflow_offset,
             timestamp_ms=clock.wall_ms(),
-            attributes={RESOLVE: ""},
+            attributes={RESOLVE: "", **self._attributes},
         )
 
     def _written(self, write: Write) -> None:

@@ -56,7 +56,14 @@ def protect(
         _check(service)
     prefix, admin, runtime = build_prefix("restate", name), Admin(admin_url, admin_headers), options.get("runtime")
     interceptor = Interceptor(prefix, Activities(options), admin, runtime)
-    watcher = Watcher(prefix, admin.find_execution, interval=interval, lease=options.get("lease"), runtime=runtime)
+    watcher = Watcher(
+        prefix,
+        admin.find_execution,
+        interval=interval,
+        lease=options.get("lease"),
+        runtime=runtime,
+        find_callers=admin.find_callers,
+    )
     for service in dict.fromkeys(chosen):
         # The service's own list covers the handlers that are registered later.
         service.context_managers = [interceptor, *(service.context_managers or ())]

@@ -1,4 +1,4 @@
-"""The worker interceptor, which passes each attempt of an activity through `Activities`."""
+"""The worker interceptor, which passes each attempt of an activity through `Activities`, and checks reruns."""
 
 from __future__ import annotations
 
@@ -6,21 +6,34 @@ import inspect
 import itertools
 import logging
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 
 from temporalio import activity, worker, workflow
-from temporalio.exceptions import ApplicationError
+from temporalio.exceptions import ActivityError, ApplicationError, WorkflowAlreadyStartedError
 
-from amends.integrations.durable import Activities, Activity, is_retryable, name_arguments, split_arguments
+from amends.integrations.durable import Activities, Activity, name_arguments, split_arguments
+from amends.integrations.temporal._checks import CHECK, Checks, convert_error
 from amends.integrations.temporal._ids import NUMBER_HEADER, build_activity_id, number_header
 from amends.integrations.temporal._runs import Runs
 from amends.schemas.contract import Effect
-from amends.tools.errors import AmendsError, WorkflowTurned
+from amends.tools.errors import AmendsError
 
 logger = logging.getLogger(__name__)
 
+CHECK_WITHIN = timedelta(minutes=2)
 
-class Interceptor(worker.Interceptor):
+
+class ReplayInterceptor(worker.Interceptor):
+    """Adds the commands that the plugin adds to workflows, so that their histories replay."""
+
+    def workflow_interceptor_class(
+        self, input: worker.WorkflowInterceptorClassInput
+    ) -> type[worker.WorkflowInboundInterceptor]:
+        return _Workflow
+
+
+class Interceptor(ReplayInterceptor):
     """Records the activities of one worker."""
 
     def __init__(self, activities: Activities, runs: Runs) -> None:
@@ -29,18 +42,16 @@ class Interceptor(worker.Interceptor):
     def intercept_activity(self, next: worker.ActivityInboundInterceptor) -> worker.ActivityInboundInterceptor:
         return _Recording(next, self._activities, self._runs)
 
-    def workflow_interceptor_class(
-        self, input: worker.WorkflowInterceptorClassInput
-    ) -> type[worker.WorkflowInboundInterceptor]:
-        return _Workflow
-
 
 class _Recording(worker.ActivityInboundInterceptor):
     def __init__(self, next: worker.ActivityInboundInterceptor, activities: Activities, runs: Runs) -> None:
         super().__init__(next)
-        self._activities, self._runs = activities, runs
+        self._activities, self._runs, self._checks = activities, runs, Checks(activities, runs)
 
     async def execute_activity(self, input: worker.ExecuteActivityInput) -> Any:
+        if activity.info().activity_type == CHECK:
+            return await self.next.execute_activity(input)
+
         async def invoke(arguments: dict[str, Any]) -> Any:
             args, _ = split_arguments(input.fn, arguments)
             return await self.next.execute_activity(replace(input, args=args))
@@ -48,8 +59,7 @@ class _Recording(worker.ActivityInboundInterceptor):
         try:
             return await self._activities.run_async(await self._describe(input), invoke)
         except AmendsError as error:
-            kind = type(error).__name__
-            raise ApplicationError(str(error), type=kind, non_retryable=not is_retryable(error)) from None
+            raise convert_error(error) from None
 
     async def _describe(self, input: worker.ExecuteActivityInput) -> Activity:
         """Return the attempt. It has no workflow id if it is not to be recorded."""
@@ -71,11 +81,9 @@ class _Recording(worker.ActivityInboundInterceptor):
                 raise  # Temporal retries the activity
             logger.warning("%s is not being recorded: cannot ask Temporal about its run: %s", info.activity_type, error)
             return alone
-        if activities.is_enforced and await self._runs.retries_a_continuation(run):
-            raise WorkflowTurned(
-                f"workflow {info.workflow_id!r} failed after it had continued as new, so the effects of its earlier "
-                "runs are rolled back and this retry cannot build on them; the activity was not run."
-            )
+        if activities.is_enforced:
+            await self._checks.refuse_retried_continuation(run)
+            await self._checks.await_failed_runs(run)
         is_reset = run.run_id != run.original_id
         return replace(
             alone,
@@ -110,7 +118,48 @@ def _with_types(input: worker.ExecuteActivityInput) -> list[Any]:
 
 class _Workflow(worker.WorkflowInboundInterceptor):
     def init(self, outbound: worker.WorkflowOutboundInterceptor) -> None:
-        super().init(_Numbering(outbound))
+        super().init(_Joining(_Numbering(outbound)))
+
+    async def execute_workflow(self, input: worker.ExecuteWorkflowInput) -> Any:
+        """Check a reset or retried run before it ends well, because it may have no activity left to refuse."""
+        try:
+            result = await super().execute_workflow(input)
+        except workflow.ContinueAsNewError:
+            await _check_rerun()
+            raise
+        await _check_rerun()
+        return result
+
+
+async def _check_rerun() -> None:
+    info = workflow.info()
+    is_rerun = info.run_id != info.original_execution_run_id or info.attempt > 1
+    # A replayer does not know a reset run's id. In a replay, `patched` is true only if the history has the check.
+    if (is_rerun or workflow.unsafe.is_replaying()) and workflow.patched("amends-rerun"):
+        await _check("")
+
+
+async def _check(joined_id: str) -> None:
+    try:
+        await workflow.execute_local_activity(CHECK, joined_id, start_to_close_timeout=CHECK_WITHIN)
+    except ActivityError as error:
+        if isinstance(error.cause, ApplicationError):
+            raise error.cause from None
+        raise
+
+
+class _Joining(worker.WorkflowOutboundInterceptor):
+    """Makes a workflow a caller of the child that it finds already started, since it may go on to rely on that one."""
+
+    async def start_child_workflow(
+        self, input: worker.StartChildWorkflowInput
+    ) -> workflow.ChildWorkflowHandle[Any, Any]:
+        try:
+            return await super().start_child_workflow(input)
+        except WorkflowAlreadyStartedError:
+            if workflow.patched("amends-join"):
+                await _check(input.id)
+            raise
 
 
 class _Numbering(worker.WorkflowOutboundInterceptor):

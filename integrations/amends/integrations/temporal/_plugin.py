@@ -9,13 +9,16 @@ from dataclasses import replace
 from typing import Unpack
 
 from temporalio import activity
-from temporalio.client import Client, WorkflowHistory
+from temporalio.client import Client, ClientConfig, WorkflowHistory
+from temporalio.client import Plugin as ClientPlugin
+from temporalio.service import ConnectConfig, ServiceClient
 from temporalio.worker import Plugin, Replayer, ReplayerConfig, Worker, WorkerConfig, WorkflowReplayResult
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
 from amends.integrations.durable import Activities, Options, Watcher
+from amends.integrations.temporal._checks import Checks, JoinInterceptor
 from amends.integrations.temporal._ids import namespace_prefix
-from amends.integrations.temporal._interceptors import Interceptor
+from amends.integrations.temporal._interceptors import Interceptor, ReplayInterceptor
 from amends.integrations.temporal._runs import Runs
 from amends.producers import Runtime
 from amends.producers.execution.session import recording_runtime
@@ -24,8 +27,11 @@ from amends.tools.definition.durations import Duration
 _Replay = AbstractAsyncContextManager[AsyncIterator[WorkflowReplayResult]]
 
 
-class AmendsPlugin(Plugin):
+class AmendsPlugin(Plugin, ClientPlugin):
     """Records a worker's activities by their contracts. Pass it in the `plugins` of every `Worker`.
+
+    Passed to `Client.connect` instead, it applies to all workers of that client, and also records the client's starts
+    that join an existing child workflow.
 
     Args:
         watch: Whether the worker also runs a watcher. If none does, run `watch(client)` in another process.
@@ -44,6 +50,18 @@ class AmendsPlugin(Plugin):
         """Return the name that the worker reports to Temporal."""
         return "amends"
 
+    def configure_client(self, config: ClientConfig) -> ClientConfig:
+        """Add the interceptor that records joins."""
+        others = (each for each in config["interceptors"] if not isinstance(each, JoinInterceptor))
+        config["interceptors"] = [*others, JoinInterceptor(self._activities)]
+        return config
+
+    async def connect_service_client(
+        self, config: ConnectConfig, next: Callable[[ConnectConfig], Awaitable[ServiceClient]]
+    ) -> ServiceClient:
+        """Connect unchanged."""
+        return await next(config)
+
     def configure_worker(self, config: WorkerConfig) -> WorkerConfig:
         """Check the contracts, and add the interceptor as the innermost one."""
         interceptors = list(config.get("interceptors", ()))
@@ -52,10 +70,13 @@ class AmendsPlugin(Plugin):
         recording_runtime(self._options.get("runtime"))  # wrong settings stop the worker, not only its watcher
         named = ((activity._Definition.must_from_callable(each).name, each) for each in config.get("activities", ()))
         self._activities.declare({name: function for name, function in named if name})
-        config["interceptors"] = [*interceptors, Interceptor(self._activities, Runs(config["client"]))]
-        if isinstance(runner := config.get("workflow_runner"), SandboxedWorkflowRunner):
-            restrictions = runner.restrictions.with_passthrough_modules("amends")
-            config["workflow_runner"] = replace(runner, restrictions=restrictions)
+        runs = Runs(config["client"])
+        config["interceptors"] = [*interceptors, Interceptor(self._activities, runs)]
+        if config.get("workflows"):
+            if not config.get("activities"):  # it must not begin to take the activities of other workers
+                config["no_remote_activities"] = True
+            config["activities"] = [*config.get("activities", ()), Checks(self._activities, runs).check]
+        _pass_through(config)
         return config
 
     async def run_worker(self, worker: Worker, next: Callable[[Worker], Awaitable[None]]) -> None:
@@ -71,7 +92,9 @@ class AmendsPlugin(Plugin):
             await asyncio.wait([watching])
 
     def configure_replayer(self, config: ReplayerConfig) -> ReplayerConfig:
-        """Change nothing, because a replay runs no activities."""
+        """Add the checks that the histories of reruns and joins contain."""
+        config["interceptors"] = [*config.get("interceptors", ()), ReplayInterceptor()]
+        _pass_through(config)
         return config
 
     def run_replayer(
@@ -82,6 +105,12 @@ class AmendsPlugin(Plugin):
     ) -> _Replay:
         """Run the replayer unchanged."""
         return next(replayer, histories)
+
+
+def _pass_through(config: WorkerConfig | ReplayerConfig) -> None:
+    if isinstance(runner := config.get("workflow_runner"), SandboxedWorkflowRunner):
+        restrictions = runner.restrictions.with_passthrough_modules("amends")
+        config["workflow_runner"] = replace(runner, restrictions=restrictions)
 
 
 async def watch(
@@ -95,5 +124,6 @@ async def watch(
         lease: The lease that a renewal grants. Default: the producer setting `lease_ms`.
         runtime: The settings and ledger to use. Defaults to `default_runtime()`.
     """
-    prefix = namespace_prefix(client.namespace)
-    await Watcher(prefix, Runs(client).ask, interval=interval, lease=lease, runtime=runtime).run()
+    prefix, runs = namespace_prefix(client.namespace), Runs(client)
+    watcher = Watcher(prefix, runs.ask, interval=interval, lease=lease, runtime=runtime, find_callers=runs.find_callers)
+    await watcher.run()

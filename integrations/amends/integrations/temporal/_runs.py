@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from datetime import UTC, timedelta
 
 from temporalio.api.enums.v1 import ContinueAsNewInitiator, ParentClosePolicy
-from temporalio.api.history.v1 import HistoryEvent
+from temporalio.api.history.v1 import HistoryEvent, WorkflowExecutionStartedEventAttributes
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
 from temporalio.client import WorkflowHistoryEventFilterType as Filter
 from temporalio.service import RPCError, RPCStatusCode
 
-from amends.integrations.durable import Execution, State
+from amends.integrations.durable import Callers, Execution, State
 from amends.integrations.temporal._ids import build_activity_id, build_workflow_id, parse_workflow_id
 
 RUNS_MAX = 10_000
@@ -48,6 +48,9 @@ class Run:
     can_start_over: bool  # it has a retry policy or a cron schedule
     parent: tuple[str, str] | None  # workflow id and run id
     began_ms: int
+    after_failure: str  # the failed run that it follows as a retry or a cron run, if any
+    initiated_event_id: int  # the event in which its parent started it
+    has_waited: bool = False  # the rollbacks of the failed runs before it are over
     first_id: str = ""  # the run that began its amends workflow, once that is known
     parents: tuple[str, ...] | None = None  # the amends ids of the workflows around it, once they are known
 
@@ -76,6 +79,8 @@ class Runs:
                 can_start_over=started.HasField("retry_policy") or bool(started.cron_schedule),
                 parent=(parent.workflow_id, parent.run_id) if has_parent else None,
                 began_ms=event.event_time.ToMilliseconds(),
+                after_failure=previous if _follows_failure(started) else "",
+                initiated_event_id=started.parent_initiated_event_id,
             )
             if len(self._runs) > RUNS_MAX:
                 self._runs.popitem(last=False)
@@ -88,6 +93,36 @@ class Runs:
             if error.status is not RPCStatusCode.NOT_FOUND:
                 raise
             return None
+
+    async def find_latest(self, workflow_id: str) -> Run | None:
+        """Return the latest run of a workflow id, or None if Temporal has none."""
+        found = await self._describe(workflow_id, None)
+        return None if found is None else await self.find(workflow_id, found.run_id)
+
+    async def find_failed_predecessors(self, run: Run) -> list[str]:
+        """Return the amends ids of the failed runs that a run and its ancestors follow."""
+        found: list[str] = []
+        at: Run | None = run
+        while at is not None:
+            if at.after_failure and (failed := await self._find_if_kept(at.workflow_id, at.after_failure)):
+                found.append(await self.amends_id(failed))
+            at = None if at.parent is None else await self._find_if_kept(*at.parent)
+        return found
+
+    async def find_callers(self, amends_id: str) -> Callers:
+        """Return a workflow's parent. Temporal does not keep the callers that joined it, so they record themselves."""
+        workflow_id, run_id = parse_workflow_id(self.client.namespace, amends_id)
+        workflow_id = workflow_id or await self._search(run_id)
+        run = await self._find_if_kept(workflow_id, run_id) if workflow_id else None
+        parent = None if run is None or run.parent is None else await self._find_if_kept(*run.parent)
+        if run is None or parent is None:
+            return Callers()
+        async for event in self._events(parent.workflow_id, parent.run_id):
+            if event.event_id == run.initiated_event_id:
+                policy = event.start_child_workflow_execution_initiated_event_attributes.parent_close_policy
+                if policy != ParentClosePolicy.PARENT_CLOSE_POLICY_ABANDON:
+                    return Callers(await self.amends_id(parent))
+        return Callers()
 
     async def amends_id(self, run: Run) -> str:
         """Return the id of the amends workflow that a run belongs to."""
@@ -187,6 +222,10 @@ class Runs:
     ) -> AsyncIterator[HistoryEvent]:
         handle = self.client.get_workflow_handle(workflow_id, run_id=run_id)
         return handle.fetch_history_events(page_size=page_size, event_filter_type=only, rpc_timeout=REQUEST_WITHIN)
+
+
+def _follows_failure(started: WorkflowExecutionStartedEventAttributes) -> bool:
+    return started.initiator == _RETRY or (started.initiator == _CRON and started.HasField("continued_failure"))
 
 
 def _holds(parent: WorkflowExecutionDescription, child_id: str) -> bool:

@@ -20,6 +20,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Origin
 from amends.schemas.rules.approvals import Approval
+from amends.schemas.rules.shared_work import Verdict
 
 NOWHERE = -1
 """An unknown or unset offset. Also used for unset step and attempt numbers."""
@@ -286,6 +287,14 @@ class ParentLink(NamedTuple):
     unborn: bool = False  # a placeholder: no STARTED was found, so the request's offset serves as its start
 
 
+class Sharing(NamedTuple):
+    """The state of a child that callers other than its parent can join (see `transitions.shared_children`)."""
+
+    callers: tuple[str, ...] = ()  # those that have recorded their joining
+    verdict: str = Verdict.NOT_ASKED.value
+    asked_at_ms: int = 0  # when its parent first requested a rollback
+
+
 class Header(Record, array_like=True, gc=False):
     """The state of a workflow as a whole."""
 
@@ -329,6 +338,7 @@ class Header(Record, array_like=True, gc=False):
     superseded_offset: int = NOWHERE  # the STARTED of the next run
     destroyed_by: str = ""  # as its parent last reported: a call outside it that destroyed data and is not undone
     is_reviewing: bool = False  # it has succeeded, and the outcome of a handled request is still being found out
+    sharing: Sharing | None = None
 
     @property
     def is_interrupted(self) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, OPEN, PAUSE, PRESENT, Step
 from amends.processors.model.step_notes import OUTCOME_WANTED, UNDONE_ALONE, has_note
@@ -9,6 +11,7 @@ from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
 from amends.schemas.rules.abandoned_calls import ABANDONED, Finding
+from amends.schemas.rules.shared_work import CALLERS, SHARED
 
 _TOOLS_MAX = 10
 
@@ -25,6 +28,8 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         for step in workflow.steps_with_incidents():
             if name := _listed_under(workflow, step):
                 found[name] = f"{found.get(name, '')} {step.step_id}".lstrip()
+    if header.sharing is not None:
+        found |= {SHARED: header.sharing.verdict, CALLERS: json.dumps(header.sharing.callers)}
     if header.is_reviewing:
         pending = (workflow.steps[number] for number in sorted(workflow.expected()))
         found[Finding.PENDING.value] = " ".join(step.step_id for step in pending if workflow.needs_outcome(step))

@@ -31,6 +31,7 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
+from amends.schemas.rules.shared_work import UNDECIDED
 
 _OF_STEPS = frozenset({StepEvent, UndoEvent})
 _OPEN = frozenset({Phase.RUNNING, Phase.FINISHING, Phase.TURNED})
@@ -54,6 +55,8 @@ def closed_at_ms(workflow: Workflow) -> int | None:
     if header.phase is Phase.NONE:
         return max((t.closed_at_ms or 0 for t in header.incidents), default=0)
     if header.phase not in CLOSED_PHASES or workflow.is_compensating or header.is_reviewing:
+        return None
+    if header.sharing is not None and header.sharing.verdict in UNDECIDED and not workflow.is_rolled_back:
         return None
     return header.closed_at_ms
 

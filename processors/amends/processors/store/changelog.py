@@ -29,6 +29,7 @@ from amends.processors.model.state import (
     ParentLink,
     ParentRequest,
     Savepoint,
+    Sharing,
     Step,
     StoredIncident,
     StoredRollback,
@@ -246,6 +247,7 @@ _read_header = _row_reader(
     savepoints=_rows(Savepoint),
     failed_calls=_pairs,
     family=_family,
+    sharing=lambda row: Sharing(tuple(row[0]), *row[1:]),
     unconfirmed=_rows(UnconfirmedDecision),
     resumptions=_pairs,
 )

@@ -6,6 +6,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_UNDO, Step, StoredIncident, replace, truncate_text
 from amends.processors.model.step_queries import find_open_incident
 from amends.processors.steps.call_attempts import without_incident
+from amends.processors.transitions.child_side import SHARED_WORK
 from amends.schemas.commands import Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, Decision, Resolution
 from amends.schemas.keys import incident_id
@@ -74,6 +75,8 @@ def close_obsolete_incidents(workflow: Workflow, at_ms: int, why: str) -> None:
         is_left_over = step.undo is not None and step.undo.state in CLOSED_UNDO  # its undo has missed the duplicate
         closed = step if is_left_over else without_incident(step, "duplicate_effect", at_ms, why)
         workflow.put(without_incident(closed, ABANDONED_CALL, at_ms, why))
+    if workflow.is_rolled_back and find_open_incident(workflow.header.incidents, SHARED_WORK) is not None:
+        workflow.without_incident(SHARED_WORK, at_ms, why)
     for kind in _MOOT if workflow.header.phase is Phase.RUNNING else (*_MOOT, "unfinished"):
         if find_open_incident(workflow.header.incidents, kind) is not None:
             workflow.without_incident(kind, at_ms, why)

@@ -6,6 +6,7 @@ The answer is stored, and sent again for every repeat of the request in case it 
 - The child's final phase, once it has closed.
 - TURNED, if everything that remains waits for an operator, or if a late effect reopened the child. The parent then
   stays open and continues with the steps that are not blocked by the child.
+- SUCCEEDED, if the child is kept for its other callers (see `shared_children`).
 
 If the child is not in memory, the ledger is replayed from the time at which the parent announced it (see
 `state_machine`). If no STARTED is found, a placeholder (`unborn`) is kept: a workflow that has no steps and is already
@@ -32,10 +33,12 @@ from amends.processors.steps.reconciliation import ReconciliationStage, next_rec
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Fact, Party, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.parent_child import AS_OF, CHILD_STARTED_OFFSET, SINCE_MS, UNBORN, int_attribute
+from amends.schemas.rules.shared_work import Verdict
 
 CLOCKS_MS = 60_000
 """The assumed maximum clock skew between brokers. The parent's and child's partitions may have different leaders."""
 CHILD_GONE = "child_gone"
+SHARED_WORK = "shared_work"
 ANNOUNCED_MAX = 64
 """How many CHILD_STARTED offsets are stored per child. The parent writes one each time it resumes the child."""
 
@@ -194,7 +197,8 @@ def build_answer(header: Header, family: ParentLink, ask: ParentRequest, now_ms:
 
 
 def _with_answer(ask: ParentRequest, said: str, folded_to: int) -> ParentRequest:
-    word = said or (Phase.TURNED.value if ask.answer else "")
+    is_reopened = ask.answer not in ("", Phase.SUCCEEDED.value)
+    word = said or (Phase.TURNED.value if is_reopened else ask.answer)
     return ask if word == ask.answer else ask._replace(answer=word, as_of=folded_to)
 
 
@@ -202,6 +206,10 @@ def _current_answer(workflow: Workflow) -> str:
     header = workflow.header
     if find_open_incident(header.incidents, CHILD_GONE) is not None:
         return Phase.TURNED.value
+    if header.sharing is not None and not workflow.is_rolled_back:
+        if find_open_incident(header.incidents, SHARED_WORK) is not None:
+            return Phase.TURNED.value
+        return "" if header.sharing.verdict == Verdict.PENDING else Phase.SUCCEEDED.value
     if header.phase in CLOSED_PHASES:
         return header.phase.value
     return Phase.TURNED.value if waits_for_operator(workflow) else ""

@@ -32,6 +32,8 @@ def close(workflow: Workflow, offset: int, at_ms: int) -> None:
     elif workflow.header.is_reviewing:  # a rollback has taken over
         _set_reviewing(workflow, False)
     if workflow.header.phase not in TURNED_PHASES:
+        if workflow.header.sharing is not None:  # an operator may have decided to keep it
+            child_side.answer(workflow)
         return
     phase = _closing_phase(workflow)
     if phase is not workflow.header.phase:

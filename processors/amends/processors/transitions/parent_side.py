@@ -18,6 +18,7 @@ against all other steps. Its undo is a request to the child, which answers with 
 - If no child started under an announcement, because its agent died or the id was taken, the undo closes as NOTHING.
   That answer can also arrive for a child that was resumed under the announcement, so an answer from a child that
   started always takes precedence.
+- A child that is kept for its other callers answers SUCCEEDED, which also closes the undo as NOTHING.
 - A child's own failure is not reported to the parent's processor: the parent's agent decides what it means. A parent's
   success does not wait for its children.
 """
@@ -54,6 +55,7 @@ _ENDS = {
     Phase.COMPENSATED.value: UndoState.UNDONE,
     Phase.CLOSED_WITH_LOSS.value: UndoState.LOSS,
     Phase.TURNED.value: UndoState.DEAD,
+    Phase.SUCCEEDED.value: UndoState.NOTHING,
 }
 
 
@@ -105,7 +107,8 @@ def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
         end = UndoState.NOTHING
     undo, before = step.undo or Undo(), step.child.closed_as
     was_unborn = undo.state is UndoState.NOTHING and before == Phase.COMPENSATED.value
-    has_begun, had_begun = end is not UndoState.NOTHING, bool(before) and not was_unborn
+    is_kept = event.closed_as == Phase.SUCCEEDED.value
+    has_begun, had_begun = is_kept or end is not UndoState.NOTHING, bool(before) and not was_unborn
     if (has_begun, as_of) < (had_begun, step.child.as_of):  # a child that started wins, then the newer answer
         return None
     said = replace(step, child=step.child._replace(closed_as=event.closed_as or "", as_of=as_of))
@@ -146,6 +149,8 @@ def _started_offset(step: Step) -> int:
 
 def _close_child_undo(step: Step, undo: Undo, end: UndoState, offset: int, at_ms: int) -> Step:
     text = {UndoState.UNDONE: "undone", UndoState.NOTHING: "never started"}.get(end, "closed with a loss")
+    if step.child is not None and step.child.closed_as == Phase.SUCCEEDED.value:
+        text = "kept for its other callers"
     closed = replace(undo, state=end, covered_before=offset + 1, version=undo.version + 1, evidence=f"it was {text}")
     return without_incident(replace(step, undo=closed), CHILD_WAITS, at_ms, f"it was {text}")
 

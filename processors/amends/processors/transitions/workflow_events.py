@@ -14,6 +14,7 @@ from amends.processors.model.state import (
     PAUSE,
     Header,
     ParentLink,
+    Sharing,
     replace,
     truncate_text,
 )
@@ -24,6 +25,7 @@ from amends.processors.transitions import (
     failure_policy,
     parent_side,
     rollback,
+    shared_children,
     unanswered_calls,
 )
 from amends.processors.transitions.compensation import put, renew_probes, review_deleting_undos
@@ -40,6 +42,7 @@ from amends.schemas.facts import (
 from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import RESOLVE
 from amends.schemas.rules.parent_child import int_attribute
+from amends.schemas.rules.shared_work import SHARED
 
 AGENT: Final = Party.AGENT
 RESUMPTIONS_MAX = 16
@@ -81,6 +84,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             observe=event.attributes.get("mode") == "observe",
             policy=policy_text_to_store(event.policy),
             family=child_side.parent_link_from(event),
+            sharing=Sharing() if SHARED in event.attributes and child_side.parent_link_from(event) else None,
             resumptions=status_shards.first_subscription(event),
         )
     )
@@ -121,6 +125,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         workflow.put_header(replace(workflow.header, lease_ms=max(event.lease_ms, at_least_ms)))
     if event.status is WorkflowStatus.HEARTBEAT and workflow.header.armed_offset == offset:
         _note_interruption(workflow, event)
+    if event.status is WorkflowStatus.HEARTBEAT and event.attributes:
+        shared_children.apply_heartbeat(workflow, event, offset, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:
         unanswered_calls.want_outcomes(workflow, event, offset, at_ms)
         status_shards.invite(workflow, event)
@@ -140,6 +146,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             return
         child_side.asked(workflow, event, offset)
         review_deleting_undos(workflow, offset, at_ms)
+        if shared_children.holds_request(workflow, offset, at_ms):
+            return
     found = failure_detection.classify_event(workflow.header, event)
     if found is None:
         if _waits_for_its_plan(event):

@@ -111,6 +111,7 @@ class Joining(Record):
 
     call_id_prefix: str
     skips_history: bool
+    attributes: tuple[tuple[str, str], ...] = ()
 
 
 class _Live(Record):
@@ -219,6 +220,7 @@ class Session:
         )
         if (joining := self.joining) is not None:
             opening = replace(opening, call_id_prefix=joining.call_id_prefix, skips_history=joining.skips_history)
+            opening = replace(opening, attributes=joining.attributes)
         scope = Scope(opening, runtime)
         self.live = _Live(scope, runtime, observe)
         scope.span = self.span

@@ -286,6 +286,16 @@ _KINDS = {
         decisions=_BY_HAND,
         is_notice=True,
     ),
+    "shared_work": IncidentKind(
+        title="Other callers may rely on a workflow whose parent failed",
+        happened="The parent of this workflow was rolled back. Other callers can join the workflow through its id or "
+        "key, and amends cannot tell whether one of them has succeeded on it.",
+        at_stake="Nothing of this workflow was undone, and its parent cannot close.",
+        check="Find out whether another order or request used the same workflow id or idempotency key.",
+        press="If none did, press `undo` on this workflow. Otherwise press `accept-loss`, which keeps the work.",
+        decisions=_BY_HAND,
+        is_notice=True,
+    ),
     "agent_failed": IncidentKind(
         title="An agent failed, and nothing was undone",
         happened="The agent failed, but the workflow's policy does not roll back for that.",

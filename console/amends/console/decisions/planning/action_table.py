@@ -185,7 +185,7 @@ _ROWS = {
         inputs=(_REASON, ActionInput("savepoint", "Only back to this savepoint")),
         is_destructive=True,
         on={Target.WORKFLOW: workflow_plans.plan_rollback},
-        kinds=("agent_failed", "agent_silent", "deadline_passed", "unfinished", "failed_after_success"),
+        kinds=("agent_failed", "agent_silent", "deadline_passed", "unfinished", "failed_after_success", "shared_work"),
     ),
     Action.ACKNOWLEDGE: ActionRow(
         label="Acknowledge",
