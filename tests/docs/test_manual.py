@@ -251,7 +251,7 @@ def test_modules_that_the_architecture_names_are_there() -> None:
 def test_every_guarantee_names_its_modules_its_tests_and_its_limit() -> None:
     text = prose(INTERNALS / "architecture.md")
     guarantees = dict(re.findall(r"^### (\d) .+?\n(.*?)(?=^#|\Z)", text, re.MULTILINE | re.DOTALL))
-    assert list(guarantees) == [str(number) for number in range(1, 9)]
+    assert list(guarantees) == [str(number) for number in range(1, 10)]
     for number, section in guarantees.items():
         assert re.search(rf"`({'|'.join(PARTS)})/[\w/]+\.py`", section), number
         assert "Tested by `tests/" in section, number

@@ -11,7 +11,7 @@ from amends.producers import workflow
 from amends.schemas.facts import UndoEvent
 from amends.schemas.payload.codec import decode_payload
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Absent, Present, Step, compensable, reversible
+from amends.tools import KEY, Absent, InUse, Present, Step, compensable, reversible
 
 
 class Bank:
@@ -173,3 +173,15 @@ def test_a_record_that_another_writer_changed_is_not_deleted_by_the_undo_of_its_
         bank.withdraw(open_account(), 9)
         bank.balances["acct_1001"] = 7
     assert (bank.balances["acct_1001"], kinds(sandbox)) == (7, ["changed_since"])
+
+
+@pytest.mark.parametrize(("overwrites", "left"), [(False, ["answered"]), (True, ["plain", "answered"])])
+def test_calls_on_one_resource_wait_for_each_other_only_if_they_overwrite_it(sandbox, overwrites, left):
+    messages = []
+    post = compensable("chat.post", resources=["input.channel"])(lambda channel, text: messages.append(text))
+    post.capture(overwrites=overwrites)(lambda: {"sent_at": 0})
+    post.undo(arguments={"text": "input.text"})(lambda text: InUse() if text == "answered" else messages.remove(text))
+    with sandbox.failing_workflow():
+        post("general", "plain")
+        post("general", "answered")
+    assert (messages, kinds(sandbox)) == (left, ["changed_since"])

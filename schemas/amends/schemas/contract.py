@@ -34,6 +34,9 @@ DECLARED = "declared"
 LANE = "lane"
 """Contract attribute: the lane of the probe of a tool that has no undo."""
 
+NO_BEFORE_IMAGE = "no_before_image"
+"""Contract attribute: the capture notes something for the probe, and not a value that the call overwrites."""
+
 REQUESTS = "requests"
 """Contract attribute: the contract has an HTTP or MCP handler, which release 0.1.0 cannot run."""
 

@@ -52,15 +52,12 @@ def test_a_lost_refusal_does_not_delete_an_older_branch(vendor, protected):
 
 def test_a_branch_that_has_moved_and_a_merged_pull_request_need_an_operator(vendor, protected):
     hub = vendor("github")
-    with protected(hub) as sandbox:
-        with sandbox.failing_workflow():
-            branch, pull = hub.repo.create_git_ref("refs/heads/fix", MAIN), hub.pull()
-            with exempt():
-                branch.edit(NEXT)
-                pull.merge()
-        assert kinds(sandbox) == ["undo_failed"]  # the earlier step in the repository waits behind it
-        sandbox.decide(sandbox.incidents()[0], "accept-loss")
-    assert (kinds(sandbox), hub.mock.refs["heads/fix"]) == (["changed_since"], NEXT)
+    with protected(hub) as sandbox, sandbox.failing_workflow():
+        branch, pull = hub.repo.create_git_ref("refs/heads/fix", MAIN), hub.pull()
+        with exempt():
+            branch.edit(NEXT)
+            pull.merge()
+    assert (sorted(kinds(sandbox)), hub.mock.refs["heads/fix"]) == (["changed_since", "undo_failed"], NEXT)
 
 
 def test_a_404_for_a_token_without_access_does_not_count_as_deleted(vendor, protected):

@@ -265,6 +265,7 @@ def _capture(tool: Tool, function: AnyCallable | None = None, /, **options: Unpa
     def declare(function: F) -> F:
         handler = _handler(tool, Role.CAPTURE, function)
         writes = parse_writes(tool.name, handler.shape, options)
+        handler = dataclasses.replace(handler, overwrites=options.get("overwrites", True))
         if isinstance(writes, str):
             tool.add_capture(handler, writes)
         else:

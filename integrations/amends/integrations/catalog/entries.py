@@ -36,7 +36,7 @@ def projection(fields: Iterable[str]) -> str:
 
 def creation_probe(probe: str) -> Json:
     """Return a probe that searches by the time of the call, and the capture that records that time."""
-    return {"capture": python("creations:note_time"), "probe": python(probe)}
+    return {"capture": python("creations:note_time", overwrites=False), "probe": python(probe)}
 
 
 def read_check(connection: str, path: str, **options: Any) -> Json:

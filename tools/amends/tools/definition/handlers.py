@@ -51,6 +51,7 @@ class Handler:
     """For a capture or preflight: the name of the tool's `**kwargs`, which is recorded as one argument."""
     injected: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)
     """For a capture or preflight of one call in the agent: that call's injected arguments."""
+    overwrites: bool = True  # For a capture: the call overwrites the value that it reads.
     predicts: Handler | None = None
     """For a capture: the function that predicts the after-image. It also receives the before-image as `captured`."""
 

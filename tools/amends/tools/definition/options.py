@@ -194,6 +194,9 @@ class CaptureOptions(TypedDict, total=False):
     """The value after the call: a JMESPath expression over `input`, `captured` and `output`, or a function that
     predicts it before the call, for example with a dry run. The function can take the call's arguments and `captured`,
     and must have no side effects. By default, or if it raises, the capture runs again after the call."""
+    overwrites: bool
+    """Whether the call overwrites the captured value. Set it to False if the capture only notes something for the
+    probe, such as the time, so that earlier calls on the same resource do not wait behind this one. Default: True."""
 
 
 class DataShape(Record):
@@ -363,6 +366,7 @@ def parse_writes(tool_name: str, shape: Shape, given: CaptureOptions) -> str | C
     """Validate a capture's options and return its `writes` expression or function, or "" if it has none."""
     where = f"{shape.location}: the capture handler of {tool_name!r}"
     _reject_unknown_options(where, given, CaptureOptions)
+    _plain(where, given, {"overwrites": bool})
     value: object = given.get("writes", "")
     if not isinstance(value, str) and not callable(value):
         raise ContractError(

@@ -17,6 +17,7 @@ from typing import Any, Self
 from amends.schemas.contract import (
     DECLARED,
     HAS_SECRETS,
+    NO_BEFORE_IMAGE,
     NO_RESEND,
     PLAIN,
     Contract,
@@ -192,6 +193,8 @@ class Tool:
             attributes[DECLARED] = self.effect.value
         if self.undo is not None and self.undo.needs_step:
             attributes[WHOLE_STEP] = "yes"
+        if self.capture is not None and not self.capture.overwrites:
+            attributes[NO_BEFORE_IMAGE] = "yes"
         if encrypted := validation.secrets_read(self, self._undo_terms):
             attributes[ENCRYPTED] = ",".join(encrypted)
         # These reasons are part of the encoded contract, so rewording them would change its digest.

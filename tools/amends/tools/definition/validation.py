@@ -288,6 +288,11 @@ def check_whole(tool: ToolDeclaration, contract: Contract) -> None:
             f'{where}: restores="compare" needs the values from before and after the call, but nothing reads them. '
             f"Add a `.capture` to {tool.name}."
         )
+    if compares and tool.capture is not None and not tool.capture.overwrites:
+        raise ContractError(
+            f"{tool.capture.location}: overwrites=False, but the undo of {tool.name} restores the captured value. "
+            "Remove the option."
+        )
     if compares and tool.capture is not None:
         _check_runs_in_compensator(tool, tool.capture)
     if tool.capture is not None and (contract.writes or tool.capture.predicts) and not compares:

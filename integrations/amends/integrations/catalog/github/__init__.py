@@ -159,7 +159,7 @@ _ENTRIES = {
         "git/refs#create-a-reference",
         {},
         residue=f"any CI runs, and {_NOTIFICATIONS}",
-        capture=python("creations:note_time"),
+        capture=python("creations:note_time", overwrites=False),
         **edit_handlers("github.references:REFERENCE", deletes_data=True),
     ),
     "refs.update": _call(

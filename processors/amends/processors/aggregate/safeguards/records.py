@@ -5,14 +5,14 @@ from __future__ import annotations
 from functools import lru_cache
 
 from amends.processors.model.state import Step
-from amends.schemas.contract import COMPARE, Contract, Effect
+from amends.schemas.contract import COMPARE, NO_BEFORE_IMAGE, Contract, Effect
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, newly_made
 
 
 def is_restorable(contract: Contract | None) -> bool:
     """Whether the undo puts back what the call replaced, from a before-image in the ledger."""
-    if contract is None or contract.undo is None or not contract.captures:
+    if contract is None or contract.undo is None or not contract.captures or NO_BEFORE_IMAGE in contract.attributes:
         return False
     if contract.restores == COMPARE or contract.effect is Effect.REVERSIBLE:
         return True
@@ -20,7 +20,9 @@ def is_restorable(contract: Contract | None) -> bool:
 
 
 def is_overwrite(step: Step, contract: Contract) -> bool:
-    """Whether a call changed a record that it had read before. A capture that names no record may only note a time."""
+    """Whether a call changed a record that it had read before, and says which record that is."""
+    if NO_BEFORE_IMAGE in contract.attributes:
+        return False
     if contract.restores == COMPARE or (step.flow is not None and step.flow.touches):
         return True
     return contract.undo is not None and any("captured" in text for text in contract.undo.arguments.values())
