@@ -17,6 +17,7 @@ from typing import Any
 
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.origins import KeyedResponses
+from amends.integrations.outgoing.responses import RESPONSE
 from amends.integrations.outgoing.responses import Verdict as Verdict
 from amends.integrations.outgoing.step_support import (
     await_probe,
@@ -187,7 +188,7 @@ def make_call(call: OutgoingCall) -> Any:
                     raise
                 await_probe(attempt.scope, unknown.step, call.tool.contract.call.settle_ms)
                 recorded = runner.call(bound)
-                attempt.check_probed(recorded)
+            attempt.check_probed(recorded)
     except (RequestRefused, RequestInconclusive):
         recorded = None
     return attempt.finish(recorded)
@@ -210,7 +211,7 @@ async def make_call_async(call: OutgoingCall) -> Any:
                     raise
                 await await_probe_async(attempt.scope, unknown.step, call.tool.contract.call.settle_ms)
                 recorded = await runner.call_async(bound)
-                await attempt.check_probed_async(recorded)
+            await attempt.check_probed_async(recorded)
     except (RequestRefused, RequestInconclusive):
         recorded = None
     return attempt.finish(recorded)
@@ -309,13 +310,18 @@ class _Attempt:
 
     def check_probed(self, recorded: Any) -> None:
         """Raise Rejected if a probe has found an object under a shared key, and that object is no longer in effect."""
-        if self._call.is_key_shared and not self._is_sent and (stale := self._find_stale(recorded)):
+        if self._is_probed(recorded) and (stale := self._find_stale(recorded)):
             raise _stale_replay(self._call, stale)
 
     async def check_probed_async(self, recorded: Any) -> None:
         """Async version of `check_probed`."""
-        if self._call.is_key_shared and not self._is_sent and (stale := await self._find_stale_async(recorded)):
+        if self._is_probed(recorded) and (stale := await self._find_stale_async(recorded)):
             raise _stale_replay(self._call, stale)
+
+    def _is_probed(self, recorded: Any) -> bool:
+        """Return whether a call with a shared key is answered with a probe's output, which has no response details."""
+        is_response = isinstance(recorded, dict) and RESPONSE in recorded
+        return self._call.is_key_shared and not self._is_sent and not is_response
 
     def _find_stale(self, output: Any) -> str:
         """Return why the caller cannot rely on a replayed output, or "". Observe mode rejects nothing."""

@@ -66,7 +66,7 @@ def test_a_retry_by_an_authentication_flow_is_reported(rig, caplog):
     with rig.sandbox.failing_workflow():
         httpx.post(f"{rig.service.url}/orders", json={}, auth=RetryingAuth(), verify=False)
     assert rig.service.created == 2
-    assert "the HTTP client retried orders.create" in caplog.text
+    assert "the client retried orders.create" in caplog.text
 
 
 def test_a_connection_error_from_a_hook_does_not_mean_that_nothing_was_sent(rig):

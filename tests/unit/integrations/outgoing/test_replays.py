@@ -11,6 +11,7 @@ from tests.support.payment_rig import payment_rig
 from tests.support.payment_service import KEYED, LOSE_REQUEST, LOSE_RESPONSE, REPLAYING, payment_contracts, probe
 
 from amends.integrations import intercept
+from amends.integrations.durable import Activities, Activity
 from amends.integrations.outgoing.origins import KeyedResponses
 from amends.producers import workflow
 from amends.schemas.commands import Phase
@@ -105,6 +106,18 @@ def test_a_probe_does_not_pass_off_a_refunded_payment_as_paid(sdk):
         sdk.client.v1.charges.create({"amount": 5}, {"idempotency_key": "cart-1"})
     assert "has since been undone" in str(raised.value.__cause__)
     assert len(sdk.service.refunds) == 1
+
+
+def test_a_retried_activity_is_not_told_that_a_refunded_payment_is_paid(sdk):
+    def attempt():
+        return Activities({}).run(Activity("test", "1", "pay", {}, sdk.pay), lambda _: sdk.pay("cart-1"))
+
+    sdk.service.refund(sdk.service.pay("cart-1")[1]["id"])
+    sdk.service.write_faults.append(LOSE_RESPONSE)
+    with pytest.raises(requests.ConnectionError):
+        attempt()
+    with pytest.raises(Rejected, match="has since been undone"):
+        attempt()
 
 
 @pytest.mark.parametrize("existed_when", ["body.note == 'old'", {"status": 201, "if": "body.note == 'old'"}])
