@@ -32,13 +32,17 @@ test-slow: $(STAMP)
 # real servers, all at pinned versions. A skipped test is a failure. ARGS="crewai temporal" selects some, and
 # ARGS=--newest uses the frameworks' newest releases.
 NAMED_FRAMEWORKS := $(filter $(basename $(notdir $(wildcard tests/frameworks/drivers/*.py))),$(ARGS))
-NAMED_ENGINES := $(filter temporal restate dbos,$(ARGS))
+ENGINES := temporal restate dbos
+NAMED_ENGINES := $(filter $(ENGINES),$(ARGS))
+# The engines' tests mostly wait for leases and timers, so all three run at once, each with its own servers.
+ENGINES_AT_ONCE := $(if $(filter 0,$(AT_ONCE)),1,3)
 test-frameworks: $(STAMP)
 ifneq ($(NAMED_FRAMEWORKS)$(if $(NAMED_ENGINES),,all),)
-	$(BIN)/python -m tests.frameworks.environments $(filter-out $(NAMED_ENGINES),$(ARGS))
+	$(BIN)/python -m tests.frameworks.environments $(filter-out $(ENGINES),$(ARGS))
 endif
 ifneq ($(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),)
-	$(BIN)/python -m tests.engines $(filter-out --newest $(NAMED_FRAMEWORKS),$(ARGS))
+	echo $(or $(NAMED_ENGINES),$(ENGINES)) | tr ' ' '\n' | xargs -P $(ENGINES_AT_ONCE) -I NAME \
+	  $(BIN)/python -m tests.engines NAME $(filter-out --newest $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
 endif
 
 # Locks the frameworks' environments again, for the releases in constraints.txt.
