@@ -1,6 +1,7 @@
 """Temporal's server with a worker in the test's process, and a `Sandbox` in place of Kafka."""
 
 import asyncio
+import contextlib
 import json
 import uuid
 from contextlib import asynccontextmanager
@@ -13,7 +14,7 @@ import pytest
 from temporalio import activity, workflow
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.common import RetryPolicy
-from temporalio.exceptions import ApplicationError
+from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 from tests.engines.orders import temporal_example as example
 from tests.engines.orders.harness import DEADLINE_S, ROOT
@@ -23,7 +24,7 @@ from amends.integrations import intercept
 from amends.integrations.temporal import AmendsPlugin
 from amends.producers import ProducerSettings
 from amends.testing import Sandbox
-from amends.tools import KEY, compensable, contract
+from amends.tools import KEY, Present, compensable, contract
 from amends.tools.errors import ContractError
 
 HELD = {}
@@ -54,6 +55,17 @@ class Calls:
         raise ApplicationError("it fails")
 
 
+@workflow.defn
+class Completes:
+    @workflow.run
+    async def run(self, name: str, argument: str) -> None:
+        with contextlib.suppress(ActivityError):
+            once = RetryPolicy(maximum_attempts=1)
+            await workflow.execute_activity(
+                name, argument, start_to_close_timeout=timedelta(seconds=60), retry_policy=once
+            )
+
+
 @pytest.fixture
 async def client(temporal_server):
     HELD.clear()
@@ -65,7 +77,7 @@ def build_worker(client, activities, *plugins):
     return Worker(
         client,
         task_queue=uuid.uuid4().hex,
-        workflows=[Calls],
+        workflows=[Calls, Completes],
         activities=activities,
         workflow_runner=UnsandboxedWorkflowRunner(),
         plugins=plugins,
@@ -161,6 +173,32 @@ async def test_intercepted_requests_join_the_workflow(client, own_key):
     assert keys[0] == keys[1]
     assert (len(keys), len(set(keys))) == ((2, 1) if is_shared else (3, 2))
     assert HELD == {}
+
+
+@pytest.mark.parametrize("is_handled", [True, False])
+async def test_the_effect_of_a_failed_request_stays_only_if_the_activity_handled_the_error(client, is_handled):
+    class Shop(BaseHTTPRequestHandler):
+        def do_POST(self):
+            HELD["row"] = "order"  # the connection closes without a response
+
+    @activity.defn
+    async def store(url: str) -> None:
+        async with httpx.AsyncClient(trust_env=False) as http:
+            with contextlib.suppress(*[httpx.TransportError] * is_handled):
+                await http.post(url)
+
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Shop)
+    url = f"http://127.0.0.1:{server.server_port}/rows"
+    storing = contract("shop.store", effect="compensable", request={"method": "POST", "url": url})
+    storing.undo(arguments={"held": "output.id"})(drop)
+    storing.probe(settles_in="1ms")(lambda: Present({"id": "row"}))
+    with server, served(server), Sandbox(contracts=[storing]) as box, intercept(contracts=[storing]):
+        async with started(build_worker(client, [store], AmendsPlugin()), "Completes", "store", url) as handle:
+            await handle.result()
+            await until(lambda: phases(box) != ["RUNNING"])
+        box.advance("10m")
+        assert phases(box) == ["SUCCEEDED"]
+        assert (list(HELD), len(box.incidents())) == ((["row"], 1) if is_handled else ([], 0))
 
 
 @pytest.mark.parametrize(("mode", "expected"), [("observe", ["CLOSED_WITH_LOSS"]), ("off", [])])

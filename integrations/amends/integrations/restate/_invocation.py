@@ -161,7 +161,10 @@ class _Attempt:
         return self._attach(*args, **kwargs)
 
     def _is_read_only(self, name: str, action: Function) -> bool:
-        entry = self._activities.find(name, NamedCall(action, (), {}).function)
+        try:
+            entry = self._activities.find(name, NamedCall(action, (), {}).function)
+        except AmendsError:  # the action reports its invalid contract when it runs
+            return False
         return entry.has_contract and entry.effect is Effect.NONE
 
     def _note_effect(self) -> None:

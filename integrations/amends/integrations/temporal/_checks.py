@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Any
 
 from temporalio import activity, client
@@ -16,6 +17,8 @@ from amends.integrations.temporal._runs import Run, Runs
 from amends.producers.execution import clock
 from amends.schemas.rules.shared_work import OUTSIDE, Verdict
 from amends.tools.errors import AmendsError, WorkflowTurned
+
+logger = logging.getLogger(__name__)
 
 CHECK = "amends-check"
 """The name of the local activity that makes a workflow's checks. It is stored in histories, so it must not change."""
@@ -76,8 +79,16 @@ class Checks:
             await self._confirm(run)
         if await asyncio.to_thread(join, runtime, amends_id, caller_id) or clock.wall_ms() - run.began_ms < RECENT_MS:
             return
-        if (await Judge(self._runs.ask, self._runs.find_callers, {}).judge(amends_id))[0] is Verdict.UNDO:
+        verdict, _ = await Judge(self._runs.ask, self._runs.find_callers, {}).judge(amends_id)
+        if verdict is Verdict.UNDO:
             raise build_undone_error(amends_id, "may have been rolled back with its parent")
+        if verdict is Verdict.IN_USE:
+            logger.warning(
+                "%s has no status record, so the join of %s is not recorded. If it had effects, they are undone when "
+                "its parent fails. Raise the processor's grace_ms above the parent's duration.",
+                amends_id,
+                caller_id,
+            )
 
     async def _confirm(self, run: Run) -> None:
         checked = Activity(

@@ -88,6 +88,14 @@ def test_work_follows_a_second_caller_that_runs_beyond_the_grace_period(engine, 
     assert (WORLD[5:], engine.incidents()) == (["-work"] if outcome is State.FAILED else [], {})
 
 
+def test_a_join_counts_although_the_work_has_been_evicted(engine):
+    engine.box.advance("3h")
+    assert join(engine.box.runtime, WORK, SECOND)
+    engine.end(SECOND, State.COMPLETED)
+    engine.end(FIRST, State.FAILED)
+    assert (WORLD[3:], engine.box.phase(FIRST), engine.incidents()) == (["-after", "-before"], "COMPENSATED", {})
+
+
 def test_the_success_of_a_second_caller_does_not_count_if_its_own_parent_fails(engine):
     engine.callers |= {WORK: Callers(FIRST, (SECOND,)), SECOND: Callers(ABOVE)}
     engine.end(SECOND, State.COMPLETED)

@@ -32,6 +32,7 @@ STORED = {
     "Family": state.ParentLink,
     "Ask": state.ParentRequest,
     "Child": state.Child,
+    "Sharing": state.Sharing,
     "DataFlow": state.DataFlow,
     "Unconfirmed": state.UnconfirmedDecision,
     "Approval": approvals.Approval,
@@ -47,7 +48,7 @@ RELEASED_NAMES = {
 }
 """The names that renamed fields had in layout 2. Renaming a field does not change the stored rows."""
 
-LAYOUTS = {2: "00df6b51720db515", 3: "df75827aeff01742"}
+LAYOUTS = {2: "00df6b51720db515", 3: "e421ddaa49cf01e5"}
 """A digest of the names of all fields, for each layout. Layout 2 was released with 0.2.0: never change its line."""
 
 RELEASED_STATE = [
