@@ -9,13 +9,14 @@ from amends.console.views.changed_values import Comparison, find_comparison
 from amends.console.views.run_detail import WaitingStep, find_steps_behind
 from amends.kafka.errors import AccessRefused
 from amends.schemas.commands import Incident, IncidentState
+from amends.schemas.rules.incident_decisions import DECISIONS
 
 WAITING_SHOWN_MAX = 40
 
 
 def read_values(backend: Backend, incident: Incident) -> tuple[Comparison | None, tuple[WaitingStep, ...]]:
     """Return an incident's comparison, if it has one, and the steps that wait behind it."""
-    if not incident.workflow_id or incident.step_id is None:
+    if incident.step_id is None or incident.kind not in DECISIONS:
         return None, ()
     try:
         entries = backend.ledger_entries(incident.workflow_id, max(0, incident.workflow_offset))

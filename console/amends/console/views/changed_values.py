@@ -26,6 +26,7 @@ TEXT_CHARACTERS_MAX = 160
 WHOLE, ABSENT, UNKNOWN = "(whole value)", "(absent)", "(not recorded)"
 
 _BEFORE_DIFFERENCE = 40
+_NESTING_MAX = 200
 _PLAIN_NAME = re.compile(r"\w+", re.ASCII)
 _NO_FIELD, _NO_VALUE = object(), object()
 
@@ -98,10 +99,20 @@ def compare_values(old: bytes | None, expected: bytes | None, current: bytes | N
 
 
 def _parse(payload: bytes | None) -> object:
+    if payload is None or is_cut(payload):
+        return _NO_VALUE
     try:
-        return _NO_VALUE if payload is None or is_cut(payload) else json.loads(payload)
+        value = json.loads(payload)
     except (ValueError, RecursionError):
         return _NO_VALUE
+    level = [value]
+    for _ in range(_NESTING_MAX):  # a value that only just parsed could overflow the stack when it is printed
+        level = [item for each in level for item in _items(each)]
+    return _NO_VALUE if level else value
+
+
+def _items(value: object) -> Iterable[object]:
+    return value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
 
 
 def _differences(path: str, values: tuple[object, ...], depth: int) -> Iterator[tuple[str, tuple[str, ...]]]:

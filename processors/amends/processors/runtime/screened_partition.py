@@ -15,6 +15,7 @@ from typing import NamedTuple
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import Headers, LedgerRecord, OutputRecord
 from amends.processors.output.outbox import Outbox
+from amends.processors.output.summaries import what_to_do
 from amends.processors.state_machine.partition import Partition
 from amends.processors.state_machine.replay_pass import ReplayPass
 from amends.schemas.commands import Incident, IncidentState
@@ -112,8 +113,7 @@ class ScreenedPartition:
             version=1,
             summary=f"{count} decision(s) in partition {self._number} had no valid signature and were ignored",
             detail=f"The latest, at offset {record.offset}, is {describe_decision(event)}: {why}. It had no effect.\n"
-            "To do: if that operator made the decision, repeat it through the console or with a valid key. Otherwise, "
-            "find out which process wrote it and revoke its Kafka credentials. Then acknowledge this incident.",
+            f"To do: {what_to_do(UNVERIFIED_DECISION)}",
             partition=self._number,
             folded_to=record.offset,
             opened_at_ms=record.appended_at_ms if before is None else before.opened_at_ms,

@@ -23,6 +23,7 @@ import json
 from dataclasses import astuple, dataclass
 
 from amends.processors.model.config import BreakerConfig
+from amends.processors.output.summaries import what_to_do
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.keys import incident_id
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN, BREAKER_WAITING
@@ -126,7 +127,7 @@ def build_breaker_incident(
         else f"undos of {tool} have resumed",
         detail=f"{what} The circuit breaker has paused this tool's undos, and waiting undos do not use up attempts. "
         "One trial undo runs after each pause, and the others resume when a trial succeeds.\n"
-        "To do: fix the tool or its service. Then wait for the next trial, or start one now:\n"
+        f"To do: {what_to_do(BREAKER_OPEN)}\n"
         f"amends incidents resolve {name[:8]} --decision retry --reason TEXT"
         if is_failing
         else f"An undo of {tool} succeeded, or an operator requested a retry. The waiting undos are resuming.",

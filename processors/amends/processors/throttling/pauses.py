@@ -16,6 +16,7 @@ from dataclasses import replace
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.state import CLOSED_UNDO, UNDO_DUE, truncate_text
+from amends.processors.output.summaries import what_to_do
 from amends.processors.store.shared_incidents import SharedIncidents
 from amends.schemas.commands import Command, Incident, IncidentState, UndoCommand
 from amends.schemas.contract import lane_of
@@ -85,7 +86,7 @@ class Pauses:
             summary=f"{subject} is paused by {escape_line(by)}",
             detail=f"{escape_line(by)} paused {subject}: {escape_line(reason) or 'no reason given'}. No undo, probe or "
             "re-send starts for it. Agents can still make calls, and undo windows keep closing.\n"
-            f"To do: resume the {target.kind} when the reason no longer applies.",
+            f"To do: {what_to_do(PAUSED_KIND)}",
             tool_name=target.name if target.kind == TOOL else "",
             lane=target.name if target.kind == LANE else "",
             partition=self._partition,

@@ -10,6 +10,7 @@ import json
 from dataclasses import replace
 
 from amends.processors.model.state import truncate_text
+from amends.processors.output.summaries import what_to_do
 from amends.processors.store.shared_incidents import SharedIncidents
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution
@@ -51,8 +52,7 @@ class UnreadableCommands:
             summary=f"a compensator of lane {lane} could not read a command",
             detail=f"{escape_line(truncate_text(event.by))} dead-lettered a record of lane {lane} without running it: "
             f"{escape_line(truncate_text(event.reason))}.\n"
-            "To do: upgrade the compensator if it is older than the processors, or find out who else writes to the "
-            "lane. Then redrive the dead letter, which sends fresh commands and closes this incident. To find it:\n"
+            f"To do: {what_to_do(UNREADABLE_COMMAND)} To find the dead letter:\n"
             f"amends dead-letters list --lane {lane}",
             lane=lane,
             partition=self._partition,

@@ -1,7 +1,7 @@
 """The kinds of incident: what each one means, which decisions it accepts, and what an operator should do.
 
-This table is the only source of that advice. The processor puts it into an incident's `To do` line, and the console,
-the CLI and the manual show it as the runbook. After a change, run `python -m tests.docs.runbook`.
+The processor puts this advice into an incident's `To do` line, unless it knows a narrower cause. The console, the CLI
+and the manual show it as the runbook. After a change, run `python -m tests.docs.runbook`.
 """
 
 from __future__ import annotations

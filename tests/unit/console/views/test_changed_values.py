@@ -67,3 +67,5 @@ def test_large_deep_and_malformed_values_stay_within_the_limits():
     cut = encode_bounded("x" * 9_000, 300).data
     assert "too large" in compare_values(b"1", b"2", cut, 0).note
     assert rows(compare_values(b"1", b"[" * 100_000, b"\xff", 0)) == [(WHOLE, "1", UNKNOWN, UNKNOWN, False)]
+    for depth in range(900, 1_000, 5):
+        assert compare_values(b"1", b"2", b"[" * depth + b"]" * depth, 0).fields[0].current == UNKNOWN
