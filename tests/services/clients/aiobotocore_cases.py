@@ -127,3 +127,11 @@ def test_a_file_of_s3fs_is_removed(sandbox, s3, bucket):
             file.write(b"1,2")
         assert read_object(s3, bucket, "a.csv") == b"1,2"
     assert (read_object(s3, bucket, "a.csv"), incident_kinds(sandbox)) == (None, [])
+
+
+async def test_a_volume_with_the_callers_token_is_undone(sandbox):
+    async with connect("ec2") as client:
+        async with sandbox.failing_workflow():
+            made = await client.create_volume(AvailabilityZone="us-east-1a", Size=1, ClientToken="disk-1")
+        left = await client.describe_volumes(Filters=[{"Name": "volume-id", "Values": [made["VolumeId"]]}])
+    assert (left["Volumes"], sandbox.phase()) == ([], "COMPENSATED")

@@ -14,7 +14,8 @@ from typing import Any
 
 from amends.integrations.outgoing.boto.calls import Response, build_call, find_tool, locate
 from amends.integrations.outgoing.boto.hooks import EXCHANGE, call_with_hooks
-from amends.integrations.outgoing.boto.locations import Sender, sending_with
+from amends.integrations.outgoing.boto.locations import Sender, current_sender, sending_with
+from amends.integrations.outgoing.boto.origins import review_in_thread
 from amends.integrations.outgoing.clients.layers import handled_above
 from amends.integrations.outgoing.clients.patching import patch
 from amends.integrations.outgoing.steps import make_call_async
@@ -44,6 +45,12 @@ async def _make_request(original: Callable[..., Any], client: Any, operation: An
             if exchange is not None:  # botocore's hooks do not see aiohttp's own retry
                 exchange.open_tries += trace.has_hidden_try
 
+    async def send_and_review() -> Any:
+        http, parsed = await send()
+        if http.status_code < 300:
+            await review_in_thread(current_sender.get(), parsed)
+        return http, parsed
+
     exchange = context.get(EXCHANGE)
     tool = None if exchange is None else find_tool(exchange)
     if tool is None:
@@ -53,7 +60,7 @@ async def _make_request(original: Callable[..., Any], client: Any, operation: An
     else:
         twin = await _find_twin(client)
         location = await asyncio.to_thread(locate, twin, tool)
-    call = build_call(tool, location, exchange, request, send)
+    call = build_call(tool, location, exchange, request, send_and_review)
     with sending_with(None if twin is None else Sender(twin, call.own_key, tool.name)):
         return await make_call_async(replace(call, replay=partial(_replay, call.replay), is_undone=_is_undone))
 
