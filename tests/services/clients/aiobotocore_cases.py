@@ -114,6 +114,12 @@ async def test_a_resumed_workflow_gets_the_recorded_response(sandbox, s3, bucket
     assert (tags[0], steps(sandbox)) == (tags[1], ["put_object SUCCEEDED"])
 
 
+async def test_a_write_outside_a_workflow_passes_with_a_warning(sandbox, s3, bucket, caplog):
+    async with connect("s3") as client:
+        await client.put_object(Bucket=bucket, Key="k", Body=b"1")
+    assert (read_object(s3, bucket, "k"), "PutObject of s3 was sent outside a workflow" in caplog.text) == (b"1", True)
+
+
 async def test_a_write_without_a_contract_is_blocked(sandbox, bucket):
     async with connect("sqs") as client, workflow("w"):
         with pytest.raises(Rejected):

@@ -51,7 +51,7 @@ def test_such_a_write_outside_a_workflow_passes_with_one_warning(sqs, bucket, ca
         for _ in range(2):
             sqs.tag_queue(QueueUrl=queue, Tags={"team": "shop"})
     assert sqs.list_queue_tags(QueueUrl=queue)["Tags"] == {"team": "shop"}
-    assert caplog.text.count("aws.sqs.tag_queue writes to AWS outside a workflow") == 1
+    assert caplog.text.count("aws.sqs.tag_queue was sent outside a workflow") == 1
 
 
 def test_aws_is_left_alone_if_no_contract_is_for_aws(sqs, bucket):

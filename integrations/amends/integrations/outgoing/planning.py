@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import logging
 import sys
+from functools import partial
 from typing import Any
 
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing import bodies
-from amends.integrations.outgoing.boto.coverage import find_policy_for_write, find_unclassified_policy
+from amends.integrations.outgoing.boto.coverage import find_unclassified_policy
 from amends.integrations.outgoing.boto.signed_requests import find_service, is_part_of_signature, is_write
 from amends.integrations.outgoing.clients.layers import is_handled_above
+from amends.integrations.outgoing.clients.outside_workflows import plan_only_in_workflow
 from amends.integrations.outgoing.exchange import Exchange, keep_out_of_errors
 from amends.integrations.outgoing.redaction import Redactor, find_credentials
 from amends.integrations.outgoing.registry import active, find_propagator
@@ -49,7 +51,8 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
         return None
     if not (naming := [each for each in active() if target.host in each.router.hosts]):
         if _is_aws_write(transfer, method, target):
-            return _plan_aws_write(transfer, method, target, asynchronous)
+            plan = partial(_plan_aws_write, transfer, method, target, asynchronous)
+            return plan_only_in_workflow(f"{method} {target.host}", plan)
         if method not in READS and target.host not in _warned and len(_warned) < _WARNED_MAX:
             _warn_of_lookalike(method, target, transfer.url)
         return None
@@ -79,6 +82,14 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
     return None if tool is None else exchange.call(tool, given, asynchronous)
 
 
+def plan_call_in_workflow(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall | None:
+    """Like `plan_call`, but outside a workflow every request passes."""
+    if (target := parse_target(transfer.url)) is None:
+        return None
+    name = f"{transfer.method.upper()} {target.host}"
+    return plan_only_in_workflow(name, partial(plan_call, transfer, asynchronous=asynchronous))
+
+
 def _is_aws_write(transfer: Transfer, method: str, target: Target) -> bool:
     """Return whether a request writes to AWS without botocore, while AWS is protected."""
     if find_unclassified_policy() is None or is_handled_above() or is_exempt():
@@ -90,7 +101,7 @@ def _is_aws_write(transfer: Transfer, method: str, target: Target) -> bool:
 def _plan_aws_write(transfer: Transfer, method: str, target: Target, asynchronous: bool) -> OutgoingCall | None:
     if is_own_request() or find_propagator(transfer.url) is not None:
         return None
-    policy = find_policy_for_write(f"{method} {target.host}")
+    policy = find_unclassified_policy()
     tool = None if policy is None else _unclassified_tool(policy, method, target, has_key=False)
     if tool is None:
         return None

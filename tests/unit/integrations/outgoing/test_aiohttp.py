@@ -8,7 +8,6 @@ from urllib.parse import parse_qs
 import aiohttp
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import TestServer
 from tests.support.order_service import DROP, HOST, Fault, order_contracts, order_service
 
 from amends.producers import workflow
@@ -166,9 +165,15 @@ async def test_an_event_stream_reaches_the_caller_before_it_ends(rig):
 
     application = web.Application()
     application.router.add_post("/events", stream)
-    async with TestServer(application) as server:
-        rig.intercept(hosts={HOST: str(server.make_url(""))})
-        async with asyncio.timeout(60), workflow("w"), aiohttp.request("POST", server.make_url("/events")) as response:
+    runner = web.AppRunner(application)
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, "127.0.0.1", 0).start()
+        url = f"http://127.0.0.1:{runner.addresses[0][1]}"
+        rig.intercept(hosts={HOST: url})
+        async with asyncio.timeout(60), workflow("w"), aiohttp.request("POST", f"{url}/events") as response:
             assert await response.content.readline() == b"first\n"
-            may_end.set()
+    finally:
+        may_end.set()
+        await runner.cleanup()
     assert rig.steps() == [["SUCCEEDED"]]

@@ -101,6 +101,19 @@ def test_the_response_is_classified_and_reaches_the_caller(rig, fault, status):
         wf.leave_open("1h")
 
 
+@pytest.mark.parametrize("policy", ["record", "block"])
+@pytest.mark.parametrize("each", ["urllib3", "aiohttp"], indirect=True)
+def test_a_write_of_urllib3_or_aiohttp_passes_outside_a_workflow_with_a_warning(each, policy, caplog):
+    each.intercept(unclassified=policy)
+    each.send(path="/search/all")
+    assert "outside a workflow" not in caplog.text
+    assert (each.send().status, each.send(path="/orders/none").status, each.steps()) == (201, 404, [])
+    assert caplog.text.count("was sent outside a workflow") == 1
+
+
+@pytest.mark.parametrize(
+    "each", ["requests", "urllib", "httpx", "httpx-async", "httpx2", "httpx2-async"], indirect=True
+)
 def test_a_write_outside_a_workflow_is_not_sent(each):
     with pytest.raises(OutsideWorkflow):
         each.send()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from amends.integrations.outgoing.boto.coverage import find_interceptions, find_policy_for_write
+from amends.integrations.outgoing.boto.coverage import find_interceptions, find_unclassified_policy
 from amends.integrations.outgoing.boto.locations import (
     Finding,
     Sender,
@@ -20,6 +20,7 @@ from amends.integrations.outgoing.boto.operations import build_token, is_read, r
 from amends.integrations.outgoing.boto.origins import read_time, review_success
 from amends.integrations.outgoing.boto.outcomes import read_error_code, read_status
 from amends.integrations.outgoing.boto.records import record_input, record_output
+from amends.integrations.outgoing.clients.outside_workflows import plan_only_in_workflow
 from amends.integrations.outgoing.steps import Outcome, OutgoingCall, Verdict, is_exempt, make_call, unclassified_tool
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Origin
@@ -84,8 +85,8 @@ def find_tool(exchange: Exchange) -> Tool | None:
             return None if entry.effect is Effect.NONE else entry.tool
     if naming:
         return unclassified_tool(name, naming[0].unclassified)
-    policy = None if reads else find_policy_for_write(name)
-    return None if policy is None else unclassified_tool(name, policy)
+    policy = None if reads else find_unclassified_policy()
+    return None if policy is None else plan_only_in_workflow(name, lambda: unclassified_tool(name, policy))
 
 
 def locate(client: Any, tool: Tool) -> dict[str, Any]:
