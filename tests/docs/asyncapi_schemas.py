@@ -21,7 +21,7 @@ _PLAIN_STRINGS = {
     **{(record, "kind"): _HANDLER_KINDS for record in ("UndoTerms", "ProbeTerms", "VerifyTerms")},
     ("UndoEntry", "kind"): _HANDLER_KINDS,
     ("ProbeCommand", "kind"): _HANDLER_KINDS,
-    ("Contract", "restores"): ["plain", "compare"],
+    ("Contract", "restores"): ["plain", "compare", "handler"],
     ("Contract", "duplicates"): ["result", "refuse", "allow"],
     ("Contract", "fence"): ["echo", "strict"],
     ("ToldApproval", "state"): [state.value for state in ApprovalState],

@@ -14,8 +14,8 @@ from enum import StrEnum
 PYTHON, HTTP, MCP = "python", "http", "mcp"
 """The kinds of handler: Python code, or an HTTP or MCP request declared as data."""
 
-PLAIN, COMPARE = "plain", "compare"
-"""Values of `Contract.restores`."""
+PLAIN, COMPARE, HANDLER = "plain", "compare", "handler"
+"""Values of `Contract.restores`. With "handler", the undo compares and restores the before-image by itself."""
 
 RESULT, REFUSE, ALLOW = "result", "refuse", "allow"
 """Values of `Contract.duplicates`."""

@@ -26,7 +26,8 @@ def python_undo(undo: str, verify: str | None, **options: Any) -> Json:
 
 def edit_handlers(edit: str, **options: Any) -> Json:
     """Return the handlers of an `Edit`. The options are those of its undo."""
-    return {**python_undo(f"{edit}.undo", f"{edit}.verify", **options), "probe": python(f"{edit}.probe")}
+    undo = python_undo(f"{edit}.undo", f"{edit}.verify", restores="handler", **options)
+    return {**undo, "probe": python(f"{edit}.probe")}
 
 
 def projection(fields: Iterable[str]) -> str:

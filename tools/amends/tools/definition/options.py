@@ -12,6 +12,7 @@ from amends.schemas.contract import (
     ALLOW,
     COMPARE,
     ECHO,
+    HANDLER,
     PLAIN,
     REFUSE,
     RESULT,
@@ -33,7 +34,7 @@ from amends.tools.definition.signature import Shape
 from amends.tools.errors import ContractError
 
 IdempotencyName = Literal["key", "natural", "neither"]
-RestoresName = Literal["plain", "compare"]
+RestoresName = Literal["plain", "compare", "handler"]
 DuplicatesName = Literal["result", "refuse", "allow"]
 FenceName = Literal["echo", "strict"]
 AroundName = Literal["go_on", "halt"]
@@ -156,7 +157,8 @@ class UndoOptions(TypedDict, total=False):
     """Tools whose later steps this undo also reverts, if they name something that the call created."""
     restores: RestoresName
     """With "compare", the undo runs only if the value is still what the call wrote, and an incident opens if another
-    writer has changed it. Default: "plain"."""
+    writer has changed it. "handler" declares that an undo which takes the whole `Step` puts the before-image back by
+    itself, so that the data which the call destroyed is not lost. Default: "plain"."""
     refused_by: Exceptions
     """Exceptions that mean the undo had no effect and may be retried."""
     refused_for_good_by: Exceptions
@@ -355,9 +357,10 @@ def build_probe_terms(tool_name: str, shape: Shape | DataShape, given: ProbeOpti
 def parse_restores(tool_name: str, shape: Shape, given: UndoOptions) -> str:
     """Validate and return the undo's `restores` option."""
     value: object = given.get("restores", PLAIN)
-    if value not in (PLAIN, COMPARE):
+    if value not in (PLAIN, COMPARE, HANDLER):
         raise ContractError(
-            f'{shape.location}: the undo of {tool_name!r}: restores={value!r} must be "plain" or "compare".'
+            f'{shape.location}: the undo of {tool_name!r}: restores={value!r} must be "plain" or "compare", or '
+            '"handler" if the undo puts the before-image back by itself.'
         )
     return str(value)
 
