@@ -354,3 +354,28 @@ def test_a_bucket_that_another_writer_has_configured_is_deleted_only_by_force(sa
     assert (name in buckets(s3), incident_kinds(sandbox)) == (True, ["changed_since"])
     force(sandbox)
     assert name not in buckets(s3)
+
+
+def upload_with_tags(s3, bucket, **tagging):
+    address = {"Bucket": bucket, "Key": KEY}
+    address["UploadId"] = s3.create_multipart_upload(**address, **tagging)["UploadId"]
+    part = s3.upload_part(**address, PartNumber=1, Body=b"x")
+    s3.complete_multipart_upload(**address, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]})
+
+
+def put_with_tags(s3, bucket, **tagging):
+    s3.put_object(Bucket=bucket, Key=KEY, Body=b"x", **tagging)
+
+
+@pytest.mark.parametrize("write", [put_with_tags, upload_with_tags])
+@pytest.mark.parametrize(("own", "is_retagged"), [({}, True), ({"Tagging": "a=1"}, True), ({"Tagging": "a=1"}, False)])
+def test_an_object_is_kept_only_if_it_has_a_tag_that_the_call_did_not_give_it(
+    sandbox, s3, bucket, write, own, is_retagged
+):
+    with sandbox.failing_workflow():
+        write(s3, bucket, **own)
+        if is_retagged:
+            with elsewhere():
+                s3.put_object_tagging(Bucket=bucket, Key=KEY, Tagging={"TagSet": [{"Key": "a", "Value": "2"}]})
+    assert read_object(s3, bucket, KEY) == (b"x" if is_retagged else None)
+    assert ("changed_since" in incident_kinds(sandbox)) == is_retagged

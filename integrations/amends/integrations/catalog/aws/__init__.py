@@ -113,7 +113,7 @@ _OPERATIONS: dict[str, dict[str, Any]] = {
     "s3.complete_multipart_upload": _WRITE | _SLOW,
     "s3.delete_object": _object("read_before_delete", "find_delete", {}),
     "s3.create_multipart_upload": _creation(
-        "s3_buckets", "list_uploads", "find_upload", "abort_upload", "is_upload_aborted", **_DELETES
+        "s3_buckets", "read_uploads", "find_upload", "abort_upload", "is_upload_aborted", **_DELETES
     ),
     "s3.upload_part": _PART,
     "s3.upload_part_copy": _PART,

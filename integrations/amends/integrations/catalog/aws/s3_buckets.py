@@ -7,6 +7,7 @@ from typing import Any
 
 from amends.integrations.catalog.aws.api import Api, RefusedError
 from amends.integrations.catalog.aws.ownership import check_unused
+from amends.integrations.catalog.aws.s3_contents import note_upload_tags
 from amends.integrations.outgoing.boto.locations import current_sender, find_account
 from amends.tools import Absent, InUse, NothingToUndo, Present, Step, StillThere, Undone, Unknown
 
@@ -100,6 +101,12 @@ def _is_configured(method: str, response: Mapping[str, Any], call: Mapping[str, 
 
 def _bucket_exists(call: Mapping[str, Any]) -> bool:
     return Api("s3", call["aws"]).find("head_bucket", "404", Bucket=call["Bucket"]) is not None
+
+
+def read_uploads(**call: Any) -> list[str]:
+    """Capture the key's unfinished uploads before another is begun."""
+    note_upload_tags(call)
+    return list_uploads(**call)
 
 
 def list_uploads(**call: Any) -> list[str]:
