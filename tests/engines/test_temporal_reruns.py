@@ -196,6 +196,13 @@ async def test_a_retry_makes_its_calls_after_the_undos_of_the_failed_run(stage):
     assert WORLD == ["+a", "-a", "+a"]
 
 
+async def test_a_cron_run_makes_its_calls_after_the_undos_of_the_failed_run(stage):
+    handle = await stage.start(["put", "a"], ["fail"], cron_schedule="@every 1s")
+    await stage.until(lambda: len(WORLD) >= 5)
+    await stage.client.get_workflow_handle(handle.id).terminate()
+    assert WORLD[:5] == ["+a", "-a", "+a", "-a", "+a"]
+
+
 @pytest.mark.parametrize("second_fails", [False, True])
 @pytest.mark.parametrize("way", ["child", "start_or_join"])
 async def test_a_child_that_a_second_workflow_has_joined_is_undone_only_if_both_fail(stage, way, second_fails):

@@ -72,7 +72,7 @@ def find(step: Step) -> Present | Absent:
     return Present({"id": rows[0][0]}) if rows else Absent()
 
 
-@compensable("warehouse.hold")
+@compensable("warehouse.hold", lease="6s")
 def hold(order: str, item: str, *, key: str = KEY) -> dict:
     return reserve(order, item, key)
 
