@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from amends.producers import workflow
+from amends.schemas.facts import Decision, Origin, Party, Resolution
 from amends.testing import Sandbox
 from amends.tools import KEY, Absent, InUse, Present, Step, compensable, current_step
 
@@ -242,3 +243,91 @@ def test_a_placeholder_never_reaches_an_undo(sandbox, value, expression):
     with sandbox.failing_workflow():
         order()
     assert (REFUNDS, kinds(sandbox)) == ([], ["arguments_missing"])
+
+
+@pytest.mark.parametrize("result", ["ok", "Booked your seat.", 1, 200])
+def test_a_constant_result_is_not_taken_for_an_id(sandbox, result):
+    reserve = compensable("seats.reserve")(lambda seat: result)
+
+    @reserve.undo()
+    def release(step: Step) -> None:
+        REFUNDS.append(step.input["seat"])
+
+    with sandbox.failing_workflow():
+        reserve("a")
+        reserve("b")
+    assert (REFUNDS, sandbox.phase()) == (["b", "a"], "COMPENSATED")
+
+
+@pytest.mark.parametrize(("field", "incidents"), [("cart_id", ["undo_withheld"]), ("id", [])])
+def test_an_operator_decides_if_the_same_id_may_be_that_of_a_container(sandbox, field, incidents):
+    add = compensable("cart.add")(lambda sku: {field: "cart-000001"})
+    add.undo(arguments={"cart": f"output.{field}", "sku": "input.sku"})(lambda cart, sku: REFUNDS.append(sku))
+    with sandbox.failing_workflow():
+        add("tea")
+        add("tea")
+    assert (REFUNDS, kinds(sandbox)) == (["tea"], incidents)
+
+
+def test_an_id_that_happens_to_equal_a_quantity_is_still_undone_once(sandbox):
+    order = compensable("shop.order")(lambda cart, quantity: {"id": 1})
+    order.undo(arguments={"order": "output.id"})(refund)
+    with sandbox.failing_workflow():
+        order("cart-a", 1)
+        order("cart-a", 1)
+    assert (REFUNDS, sandbox.phase()) == ([1], "COMPENSATED")
+
+
+def test_an_order_that_an_earlier_call_found_already_there_is_not_undone_for_a_later_one(sandbox):
+    order = get_or_create({"cart-1": "theirs-1"}, existed_when="output.created == `false`")
+    order.probe(lambda: Present({"id": "theirs-1"}))
+    with sandbox.failing_workflow(), suppress(TimeoutError):
+        order("cart-1", "first")
+        sandbox.lose_answer(order)
+        order("cart-1", "second")
+    assert (REFUNDS, sandbox.phase()) == ([], "COMPENSATED")
+
+
+@pytest.mark.parametrize(
+    ("found", "refunds", "incidents"), [({}, ["order-1"], []), ({"created": False}, [], ["undo_withheld"])]
+)
+def test_a_probes_output_never_proves_that_the_effect_existed_before(sandbox, found, refunds, incidents):
+    order = get_or_create({}, existed_when="!(output.created)")
+    order.probe(lambda: Present({"id": "order-1", **found}))
+    sandbox.lose_answer(order)
+    with sandbox.failing_workflow(), suppress(TimeoutError):
+        order("cart-1")
+    assert (REFUNDS, kinds(sandbox)) == (refunds, incidents)
+
+
+def test_an_undo_that_was_withheld_after_its_command_keeps_its_key_when_the_answer_is_lost(sandbox):
+    order = compensable("shop.order")(lambda cart: None)
+
+    @order.undo(arguments={"cart": "input.cart"})
+    def cancel(cart: str, key: str = KEY) -> None:
+        REFUNDS.append(key)
+
+    processor, commands = sandbox._parts.processor, []
+    submit, processor.on_command = processor.on_command, commands.append
+    with suppress(ZeroDivisionError), workflow("test"):
+        order("cart-1")
+        raise ZeroDivisionError
+    step_id = commands[0].entries[0].step_id
+    processor.append(Resolution("test", Decision.PRESENT, Party.COMPENSATOR, "probe", step_id, origin=Origin.UNCLEAR))
+    assert kinds(sandbox) == ["undo_withheld"]
+    sandbox.lose_undo_answer(order)
+    processor.on_command = submit
+    submit(commands[0])
+    sandbox.settle()
+    sandbox.decide(sandbox.incidents()[0], "undo-anyway")
+    assert (len(REFUNDS), len(set(REFUNDS)), sandbox.phase()) == (2, 1, "COMPENSATED")
+
+
+def test_an_order_that_is_made_again_under_an_id_that_an_earlier_call_found_is_not_skipped(sandbox):
+    orders = {"cart-1": "order-000001"}
+    order = get_or_create(orders, existed_when="output.created == `false`")
+    with sandbox.failing_workflow():
+        order("cart-1", "first")
+        orders.clear()
+        order("cart-1", "second")
+    assert REFUNDS == ["order-000001"]

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from amends.processors.aggregate.safeguards import overwrites
 from amends.producers import workflow
 from amends.schemas.facts import UndoEvent
 from amends.schemas.payload.codec import decode_payload
@@ -185,3 +187,14 @@ def test_calls_on_one_resource_wait_for_each_other_only_if_they_overwrite_it(san
         post("general", "plain")
         post("general", "answered")
     assert (messages, kinds(sandbox)) == (left, ["changed_since"])
+
+
+def test_each_pair_of_overwrites_is_compared_once_in_a_rollback_whose_undos_all_fail(sandbox):
+    bank, accounts = Bank(), [f"account-{number}" for number in range(20)]
+    counting = patch.object(overwrites, "may_be_same_record", wraps=overwrites.may_be_same_record)
+    with counting as compare, sandbox.failing_workflow():
+        for account in accounts:
+            bank.balances[account] = 100
+            bank.withdraw(account, 10)
+            bank.balances[account] = 7
+    assert (len(kinds(sandbox)), compare.call_count) == (20, 20 * 19 // 2)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from contextlib import nullcontext, suppress
+from unittest.mock import patch
 
 import pytest
 
+from amends.processors.transitions import compensation
 from amends.producers import workflow
 from amends.testing import Sandbox
 from amends.tools import compensable, irreversible, reversible, unclassified
@@ -179,3 +181,38 @@ def test_the_rule_spans_a_parent_and_its_children(sandbox, copier, eraser):
             drive.erase("inbox/a")
     assert (list(drive.files), drive.refunds) == (["done/a"], ["charge-of-order-1"])
     assert "undo_withheld" in incidents(sandbox, copier or "test")
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+def test_a_childs_undo_runs_once_an_operator_has_restored_the_parents_original(sandbox, depth):
+    drive = Drive()
+    with sandbox.failing_workflow():
+        with workflow("child"), workflow("grandchild") if depth == 2 else nullcontext():
+            drive.copy()
+        drive.erase("inbox/a")
+    drive.files["inbox/a"] = drive.files["done/a"]
+    sandbox.decide(incidents(sandbox)["irreversible"], "mark-undone")
+    assert (list(drive.files), sandbox.phase(), incidents(sandbox)) == (["inbox/a"], "COMPENSATED", {})
+
+
+def test_a_childs_copy_stays_while_the_parents_restore_is_retried(sandbox):
+    drive = Drive()
+    sandbox.fail_undo(drive.take, times=4)
+    with sandbox.failing_workflow():
+        with workflow("child"):
+            drive.copy()
+        drive.take("inbox/a")
+    sandbox.decide(incidents(sandbox)["undo_failed"], "retry")
+    assert list(drive.files) == ["done/a"]
+    sandbox.decide(incidents(sandbox)["undo_failed"], "retry")
+    assert (list(drive.files), sandbox.phase()) == (["inbox/a"], "COMPENSATED")
+
+
+def test_an_undo_event_does_not_examine_every_undo_that_deletes_data(sandbox):
+    drive = Drive()
+    counting = patch.object(compensation, "advance_step", wraps=compensation.advance_step)
+    with counting as advance, sandbox.failing_workflow():
+        drive.erase("inbox/a")
+        for number in range(40):
+            drive.put(f"done/{number}", "text")
+    assert (drive.files, advance.call_count < 10 * 40) == ({}, True)

@@ -36,7 +36,7 @@ from amends.schemas.facts import Failure, Origin
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.answers import Accepted, Present, Unknown
-from amends.tools.arguments.call_conditions import find_origin
+from amends.tools.arguments.call_conditions import find_origin, find_probed_origin
 from amends.tools.arguments.expressions import Resolved, is_accepted, resolve
 from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.definition.handlers import Role
@@ -162,7 +162,8 @@ def _with_arguments(asked: Invocation, answer: Answer, output: object) -> Answer
     if not isinstance(answer, Succeeded | ProbeAnswer) or contract is None or step is None:
         return answer
     if answer.origin is Origin.OWN:
-        answer = replace(answer, origin=find_origin(contract, step.input, step.captured, output))
+        find = find_probed_origin if isinstance(answer, ProbeAnswer) else find_origin
+        answer = replace(answer, origin=find(contract, step.input, step.captured, output))
     ids = {**step.external_resource_ids, **answer.external_resource_ids}
     found = resolve(contract, input=step.input, output=output, captured=step.captured, external_resource_ids=ids)
     if isinstance(found, Resolved):

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord, OutputRecord
@@ -79,6 +80,7 @@ class SentRecords:
     proposed: dict[tuple[object, ...], int] = field(default_factory=dict)  # when to repeat each Timeout
     asks: dict[int, ParentRequest] = field(default_factory=dict)  # the parent's requests that were answered
     decided: dict[tuple[str, str], str] = field(default_factory=dict)  # who closed an incident, until it is published
+    destroyers: dict[str, str] = field(default_factory=dict)  # by step id, the `destroyed_by` last sent to a child
 
 
 @dataclass(slots=True)
@@ -142,6 +144,10 @@ class Outbox:
         for child in made.children:
             again_ms = self._request(workflow, sent, child, now_ms)
             wake_ms = again_ms if wake_ms is None else min(wake_ms, again_ms)
+        for number in sorted(workflow.abandoned):  # a child that waits for an operator gets no repeated requests
+            step = workflow.steps[number]
+            if step.child is not None and sent.destroyers.get(step.step_id) != find_destroyer(workflow, step):
+                self._send_request(workflow, sent, step, now_ms)
         return wake_ms
 
     # --- status records ---------------------------------------------------------------------------------------------
@@ -323,9 +329,13 @@ class Outbox:
         if until_ms > now_ms:
             return until_ms
         again_ms = sent.commands[name] = now_ms + self.config.command_repeat_ms
-        request = parent_side.build_rollback_request(workflow, child, now_ms)
-        self._send(self.config.topics.ledger, request, request.workflow_id, now_ms, None)
+        self._send_request(workflow, sent, child, now_ms)
         return again_ms
+
+    def _send_request(self, workflow: Workflow, sent: SentRecords, child: Step, now_ms: int) -> None:
+        request = parent_side.build_rollback_request(workflow, child, now_ms)
+        sent.destroyers[child.step_id] = request.destroyed_by
+        self._send(self.config.topics.ledger, request, request.workflow_id, now_ms, None)
 
     def _answers(self, workflow: Workflow, family: ParentLink, sent: SentRecords, now_ms: int) -> None:
         """Answer the parent once for each repeat of its request, and whenever the answer changes."""

@@ -26,6 +26,7 @@ Retries:
 
 Late and conflicting events:
 
+- An undo may be withheld after it was commanded. Its STARTED then opens it all the same, so that its outcome counts.
 - From an earlier attempt, only UNDONE closes the undo, and not if its generation predates the last new effect.
 - While an attempt is open, an outcome that does not close the undo counts only from its owner, the compensator whose
   STARTED came first. Any other compensator has lost the ownership check.
@@ -70,6 +71,7 @@ from amends.schemas.facts import (
     UndoEvent,
     UndoStatus,
 )
+from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
 from amends.schemas.rules.retries import NO_EFFECT, doubled_ms, requested_delay_ms
 
 UNDO_FAILED = "undo_failed"
@@ -245,6 +247,9 @@ def _apply_started(step: Step, undo: Undo, event: UndoEvent, offset: int, at_ms:
         changes["first_opened_at_ms"] = at_ms
     if undo.first_started_offset == NOWHERE:
         changes["first_started_offset"] = offset
+    if undo.state is UNDO_DEAD and event.attempt == undo.attempt and find_open_incident(step.incidents, UNDO_WITHHELD):
+        step = without_incident(step, UNDO_WITHHELD, at_ms, "an attempt was already on its way")
+        undo = replace(undo, state=UNDO_DUE, withheld="", version=undo.version + 1)
     if undo.state is UNDO_DUE and event.attempt == undo.attempt:
         lease_ms = event.lease_ms or _DEFAULT_LEASE_MS
         changes |= {"state": UNDO_OPEN, "owner": event.owner, "opened_at_ms": at_ms, "lease_ms": lease_ms}

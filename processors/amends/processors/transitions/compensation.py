@@ -8,6 +8,7 @@ an agent to resume it.
 from __future__ import annotations
 
 from amends.processors.aggregate import abandoned_steps, agent_undo, covered_order, covered_steps, repeated_calls
+from amends.processors.aggregate.safeguards.last_copies import find_outdated
 from amends.processors.aggregate.safeguards.withholding import guard_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
@@ -74,16 +75,15 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
 
 def review_deleting_undos(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Withhold or release the undos that delete data, after a change in which calls that destroyed data remain."""
-    index, steps = workflow.safeguards, workflow.steps
-    if workflow.header.observe or not (
-        index.lost or index.beyond_repair or workflow.abandoned or workflow.header.destroyed_by
-    ):
-        return
-    for number in sorted(index.deleting, key=lambda number: -steps[number].first_offset):
-        before = steps[number].undo
-        advance_step(workflow, number, offset, at_ms)
-        if workflow.coverage.is_used and _has_changed(before, steps[number].undo):
-            _advance_covered(workflow, {number}, offset, at_ms)
+    steps, reviewed = workflow.steps, set[int]()
+    # An overwrite that is withheld or released has itself destroyed data, so one round can lead to another.
+    while not workflow.header.observe and (outdated := find_outdated(workflow) - reviewed):
+        reviewed |= outdated
+        for number in sorted(outdated, key=lambda number: -steps[number].first_offset):
+            before = steps[number].undo
+            advance_step(workflow, number, offset, at_ms)
+            if workflow.coverage.is_used and _has_changed(before, steps[number].undo):
+                _advance_covered(workflow, {number}, offset, at_ms)
 
 
 def renew_probes(workflow: Workflow) -> None:
@@ -185,8 +185,10 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
             step = covered_order.with_alone_flag(workflow, step, at_ms)
             step = covered_steps.with_doubt(workflow, step, offset, at_ms)
     if not (workflow.coverage.is_used and covered_steps.is_covered_by_another(workflow, step)):
-        step = guard_undo(workflow, step, offset, at_ms)
-        step = repeated_calls.guard_repeated_call(workflow, step, offset, at_ms)
+        guarded = guard_undo(workflow, step, offset, at_ms)
+        step = repeated_calls.guard_repeated_call(workflow, guarded, offset, at_ms)
+        if step is not guarded:  # it may be due again
+            step = guard_undo(workflow, step, offset, at_ms)
     if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
     workflow.put(step)

@@ -11,7 +11,7 @@ from typing import Final
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import decoded_form
-from amends.tools.arguments.expressions import MISSING, evaluate_condition, needs_outcome_for
+from amends.tools.arguments.expressions import MISSING, evaluate_condition, needs_outcome_for, paths_read
 
 ALWAYS: Final = "`true`"
 NEVER: Final = "`false`"
@@ -33,3 +33,25 @@ def find_origin(contract: Contract, input: object, captured: object, output: obj
     root = {"input": decoded_form(input), "captured": captured, "output": known}
     existed = evaluate_condition(contract.existed_when, root)
     return Origin.UNCLEAR if existed is None else Origin.EXISTED if existed else Origin.OWN
+
+
+def find_probed_origin(contract: Contract, input: object, captured: object, output: object) -> Origin:
+    """Return which call made an effect that a probe has found and claims for the call.
+
+    A probe's output is a later reading of the object, not the call's response. It may lack the field that
+    `existed_when` reads, and a flag such as `created: false` may describe the probe's own request.
+    """
+    paths = paths_read(contract.existed_when) if contract.existed_when else ()
+    fields = [path[1:] for path in paths if path[:1] == ("output",)]
+    if output is not MISSING and not all(_has_field(decoded_form(output), field) for field in fields):
+        return Origin.OWN
+    origin = find_origin(contract, input, captured, output)
+    is_flag = bool(fields) and all(path[:1] != ("captured",) for path in paths)
+    return Origin.UNCLEAR if origin is Origin.EXISTED and is_flag else origin
+
+
+def _has_field(value: object, path: tuple[str, ...]) -> bool:
+    """Whether a path leads to a value, or into one that was not recorded."""
+    if not path or not isinstance(value, dict):
+        return not path or value is not None
+    return path[0] in value and _has_field(value[path[0]], path[1:])

@@ -7,6 +7,7 @@ appears nowhere in the input. It must also be the undo's only argument, look lik
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -14,6 +15,8 @@ from amends.schemas.contract import COMPARE, Contract, Idempotency
 from amends.schemas.rules.data_flow import id_digest, is_id, is_id_name
 from amends.tools.arguments.expressions import needs_outcome, needs_outcome_for
 from amends.tools.arguments.live_objects import leaves
+
+_AMOUNT_NAME = re.compile(r"(?i)(?:^|_)(?:amount|cents|count|price|qty|quantity|total)$")
 
 
 def find_generated_id(
@@ -34,13 +37,31 @@ def find_generated_id(
     elif contract.captures or undo.idempotency is Idempotency.NATURAL or not needs_outcome(contract):
         return ""
     else:  # the undo takes the whole step, so its target can only be presumed
-        own = output.get("id") if isinstance(output, dict) else output
+        own = output.get("id") if isinstance(output, dict) else output if _is_bare_id(output) else None
         found = [str(value) for value in (own, *(ids or {}).values()) if type(value) in (str, int)]
     if not found:
         return ""
-    named = {str(leaf).casefold() for leaf in leaves(input)}
+    named = {str(leaf).casefold() for leaf in _without_amounts(input)}
     generated = [value for value in found if value.casefold() not in named]
     return id_digest("\n".join(generated)) if generated else ""
+
+
+def _is_bare_id(output: object) -> bool:
+    """Whether a result is itself an id, and not a constant such as "ok", "seat_reserved" or 200."""
+    return type(output) in (str, int) and is_id(str(output)) and any(map(str.isdecimal, str(output)))
+
+
+def _without_amounts(value: object) -> Iterator[object]:
+    """Yield the leaves of an input, except amounts and counts, which can equal a small id by chance."""
+    if isinstance(value, dict):
+        for name, item in value.items():
+            if not (type(item) is int and _AMOUNT_NAME.search(str(name))):
+                yield from _without_amounts((name, item))
+    elif isinstance(value, list | tuple):
+        for item in value:
+            yield from _without_amounts(item)
+    else:
+        yield value
 
 
 def _ids_among(arguments: Mapping[str, Any], expressions: Mapping[str, str]) -> Iterator[object]:

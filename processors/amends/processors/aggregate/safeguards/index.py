@@ -18,39 +18,42 @@ _WITHOUT_UNDO: Final = (Effect.IRREVERSIBLE, Effect.UNCLASSIFIED)
 class SafeguardIndex(Struct):
     """Steps by their part in the safeguards. The mappings of steps give each one's position in the undo order."""
 
-    deleting: set[int] = field(default_factory=set)  # outstanding steps whose undo deletes data
+    deleting: dict[int, int] = field(default_factory=dict)  # outstanding steps whose undo deletes data
     recovering: dict[int, int] = field(default_factory=dict)  # steps that destroyed data and are being undone
     lost: dict[int, int] = field(default_factory=dict)  # steps that destroyed data and are not being undone
-    beyond_repair: set[int] = field(default_factory=set)  # marked steps that destroyed data of which no image was kept
-    overwrites: set[int] = field(default_factory=set)  # outstanding steps that overwrote a record
+    beyond_repair: dict[int, int] = field(default_factory=dict)  # marked steps that destroyed data and kept no image
+    overwrites: dict[int, int] = field(default_factory=dict)  # outstanding steps that overwrote a record
     by_target: dict[tuple[str, bytes], list[int]] = field(default_factory=dict)  # see `generated_target`
     waiting: dict[int, int] | None = None  # see `overwrites.find_waiting`; None until it is computed again
     was_waiting: frozenset[int] = frozenset()  # its last result
+    unrelated: dict[int, int] = field(default_factory=dict)  # per step, a bit mask of later writes to other records
+    compared: dict[int, tuple[object, ...]] = field(default_factory=dict)  # what `unrelated` was derived from
 
     def note(self, step: Step, contract: Contract | None, *, marked: bool, outstanding: bool) -> None:
         """Bring one step up to date."""
         number, self.waiting = step.number, None
+        if number in self.compared and self.compared[number] != record_of(step):
+            self.unrelated, self.compared = {}, {}
         if step.generated_id and (target := generated_target(step, contract)) is not None:
             same = self.by_target.setdefault(target, [])
             if number not in same:
                 same.append(number)
         if contract is not None and contract.undo is not None:
             if contract.undo.deletes_data:
-                _set(self.deleting, number, outstanding)
+                _set(self.deleting, step, outstanding)
             if contract.captures:
-                _set(self.overwrites, number, outstanding and is_overwrite(step, contract))
+                _set(self.overwrites, step, outstanding and is_overwrite(step, contract))
         if destroys_data(step, contract) or number in self.recovering or number in self.lost:
             self._note_destruction(step, contract, marked, outstanding)
 
     def _note_destruction(self, step: Step, contract: Contract | None, marked: bool, outstanding: bool) -> None:
-        number, state = step.number, None if step.undo is None else step.undo.state
+        state = None if step.undo is None else step.undo.state
         remains = outstanding or state is UndoState.LOSS if marked else call_status(step) is not ABSENT
         remains = remains and destroys_data(step, contract)
-        self.recovering.pop(number, None)
-        self.lost.pop(number, None)
-        if remains:
-            (self.recovering if outstanding and state is not UNDO_DEAD else self.lost)[number] = step.first_offset
-        _set(self.beyond_repair, number, remains and marked and bool(step.destroys) and not is_restorable(contract))
+        is_being_undone = outstanding and state is not UNDO_DEAD
+        _set(self.recovering, step, remains and is_being_undone)
+        _set(self.lost, step, remains and not is_being_undone)
+        _set(self.beyond_repair, step, remains and marked and bool(step.destroys) and not is_restorable(contract))
 
 
 NO_SAFEGUARDS: Final = SafeguardIndex()
@@ -70,8 +73,13 @@ def destroys_data(step: Step, contract: Contract | None) -> bool:
     )
 
 
-def _set(numbers: set[int], number: int, is_member: bool) -> None:
+def record_of(step: Step) -> tuple[object, ...]:
+    """Return the properties of a step that decide which record it concerns."""
+    return step.contract, step.flow, step.undo_arguments
+
+
+def _set(positions: dict[int, int], step: Step, is_member: bool) -> None:
     if is_member:
-        numbers.add(number)
+        positions[step.number] = step.first_offset
     else:
-        numbers.discard(number)
+        positions.pop(step.number, None)

@@ -7,43 +7,71 @@ cannot see where data went, so any call that destroyed data may have destroyed t
 - If that call is not being undone, because it needs an operator, was accepted as a loss or is kept, the undo is
   withheld. So is it if an earlier call, which is also rolled back, destroyed data of which no before-image was kept:
   the agent may have read the data, deleted it and then stored it elsewhere.
-- A parent applies the same rule to a child workflow as a whole, and names the destroying call in its request.
+- A parent applies the same rule to a child workflow as a whole, and names the destroying call in its request. While
+  the child waits for an operator, the parent sends the request again whenever that name changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from amends.processors.aggregate.covered_steps import is_covered_by_another
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import NOWHERE, Step
+from amends.processors.model.state import NOWHERE, UNDO_DEAD, Step
 
 
 def find_postponed(workflow: WorkflowView, waiting: Collection[int]) -> set[int]:
-    """Return the steps whose undo deletes data and must wait for the undo of a later step that destroyed some.
+    """Return the steps whose undo deletes data and must wait for the undo of a later step that destroyed some."""
+    last = max(_being_undone(workflow, waiting).values(), default=NOWHERE)
+    return {number for number, position in workflow.safeguards.deleting.items() if position < last}
 
-    A covered step is left out, because its covering undo may itself wait for the undo that deletes data.
-    """
-    index, steps = workflow.safeguards, workflow.steps
-    covers = workflow.coverage.is_used
-    positions = (
-        position
-        for number, position in index.recovering.items()
-        if number not in waiting and not (covers and is_covered_by_another(workflow, steps[number]))
-    )
-    last = max(positions, default=NOWHERE)
-    return {number for number in index.deleting if steps[number].first_offset < last}
+
+def find_outdated(workflow: WorkflowView) -> set[int]:
+    """Return the steps whose undo deletes data and may have to be withheld or released. This runs for every event."""
+    index = workflow.safeguards
+    if workflow.header.destroyed_by:
+        endangered = set(index.deleting)
+    elif index.lost or index.beyond_repair or workflow.abandoned:
+        last = max(_not_undone(workflow).values(), default=NOWHERE)
+        first = min(index.beyond_repair.values(), default=float("inf"))
+        endangered = {number for number, position in index.deleting.items() if position < last or position > first}
+    else:
+        endangered = set()
+    return (endangered ^ (index.deleting.keys() & workflow.abandoned)).difference(workflow.waiting())
 
 
 def find_destroyer(workflow: WorkflowView, step: Step) -> str:
     """Name a call that may have destroyed the source of what `step` stored and is not being undone, or return ""."""
+    lost, beyond_repair = _not_undone(workflow), workflow.safeguards.beyond_repair
+    if step.child is not None and step.undo is not None and step.undo.state is UNDO_DEAD:
+        lost = {**lost, **_being_undone(workflow, ())}  # the undo order no longer holds this child back
+    last = max(lost, key=lost.__getitem__, default=None)
+    if last is not None and lost[last] > step.first_offset:
+        return _name(workflow.steps[last])
+    first = min(beyond_repair, key=beyond_repair.__getitem__, default=None)
+    if first is not None and beyond_repair[first] < step.first_offset:
+        return _name(workflow.steps[first])
+    return workflow.header.destroyed_by
+
+
+def _not_undone(workflow: WorkflowView) -> Mapping[int, int]:
+    """Return the positions of the steps that destroyed data and are kept, lost or waiting for an operator."""
     index, waiting = workflow.safeguards, workflow.waiting()
-    lost = index.lost | {n: at for n, at in index.recovering.items() if n in waiting} if waiting else index.lost
-    number = max(lost, key=lost.__getitem__, default=NOWHERE)
-    if number == NOWHERE or lost[number] <= step.first_offset:
-        earlier = (n for n in index.beyond_repair if workflow.steps[n].first_offset < step.first_offset)
-        number = max(earlier, default=NOWHERE)
-    if number == NOWHERE:
-        return workflow.header.destroyed_by
-    found = workflow.steps[number]
-    return found.tool_name if found.child is not None else f"{found.tool_name} (step {found.step_id})"
+    return index.lost | {n: at for n, at in index.recovering.items() if n in waiting} if waiting else index.lost
+
+
+def _being_undone(workflow: WorkflowView, waiting: Collection[int]) -> Mapping[int, int]:
+    """Return the positions of the steps that destroyed data and will be undone without an operator.
+
+    A covered step is left out, because its covering undo may itself wait for the undo that deletes data.
+    """
+    covers, steps = workflow.coverage.is_used, workflow.steps
+    return {
+        number: position
+        for number, position in workflow.safeguards.recovering.items()
+        if number not in waiting and not (covers and is_covered_by_another(workflow, steps[number]))
+    }
+
+
+def _name(step: Step) -> str:
+    return step.tool_name if step.child is not None else f"{step.tool_name} (step {step.step_id})"

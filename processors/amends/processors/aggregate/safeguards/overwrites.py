@@ -10,6 +10,7 @@ writer's change. An undo that only offsets its call, such as a refund, does not.
 
 from __future__ import annotations
 
+from amends.processors.aggregate.safeguards.index import record_of
 from amends.processors.aggregate.safeguards.records import made_record_of, may_be_same_record
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import UNDO_DUE, Step
@@ -20,27 +21,39 @@ from amends.schemas.contract import Effect
 def find_waiting(workflow: WorkflowView) -> dict[int, int]:
     """Map each step whose due undo waits to the abandoned step that it waits for."""
     overwrites, steps = workflow.safeguards.overwrites, workflow.steps
-    if overwrites.isdisjoint(workflow.abandoned):
+    if overwrites.keys().isdisjoint(workflow.abandoned):
         return {}
     waiting: dict[int, int] = {}
-    blocking: list[Step] = []
+    blocking = changed = 0  # bit masks of the later overwrites that block, and of those that another writer has changed
     for _, number in reversed(workflow.order):
-        step = steps[number]
+        step, is_overwrite = steps[number], number in overwrites
         if number in workflow.abandoned:
-            if number in overwrites:
-                blocking.append(step)
+            blocking |= is_overwrite << number
+            changed |= (is_overwrite and find_open_incident(step.incidents, "changed_since") is not None) << number
         elif blocking and number in workflow.outstanding and step.undo is not None and step.undo.state is UNDO_DUE:
-            later = next((each for each in reversed(blocking) if _waits_for(workflow, step, each)), None)
+            removes = step.effect is Effect.REVERSIBLE or number in workflow.safeguards.deleting
+            later = _find_related(workflow, step, blocking if is_overwrite else changed if removes else 0)
             if later is not None:
-                waiting[number] = waiting.get(later.number, later.number)
-                if number in overwrites:
-                    blocking.append(step)
+                waiting[number] = waiting.get(later, later)
+                blocking |= is_overwrite << number
     return waiting
 
 
-def _waits_for(workflow: WorkflowView, step: Step, later: Step) -> bool:
-    contract = workflow.contract_of(step)
-    if step.number in workflow.safeguards.overwrites:
-        return may_be_same_record(step, contract, later, workflow.contract_of(later))
-    removes = step.effect is Effect.REVERSIBLE or step.number in workflow.safeguards.deleting
-    return removes and find_open_incident(later.incidents, "changed_since") is not None and made_record_of(step, later)
+def _find_related(workflow: WorkflowView, step: Step, candidates: int) -> int | None:
+    """Return the first overwrite in a bit mask that may concern the step's record.
+
+    Unrelated pairs are remembered. Otherwise a long rollback whose undos all fail would take cubic time.
+    """
+    index, contract = workflow.safeguards, workflow.contract_of(step)
+    while left := candidates & ~index.unrelated.get(step.number, 0):
+        bit = left & -left
+        later = workflow.steps[bit.bit_length() - 1]
+        if step.number not in index.overwrites:
+            is_related = made_record_of(step, later)
+        else:
+            is_related = may_be_same_record(step, contract, later, workflow.contract_of(later))
+        if is_related:
+            return later.number
+        index.unrelated[step.number] = index.unrelated.get(step.number, 0) | bit
+        index.compared[step.number], index.compared[later.number] = record_of(step), record_of(later)
+    return None

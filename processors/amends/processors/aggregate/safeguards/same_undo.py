@@ -3,9 +3,13 @@
 Steps have the same undo if its handler and arguments are equal and include an id that the service generated. One of
 them runs it: the one whose undo is already due, or else the earliest. The others have nothing to undo.
 
-An operator decides instead if each call may have had an effect of its own. That is so if the undo also takes an amount
-or the whole step, because the id may then be that of an account which the service looked up. It is also so if the thing
-was undone between the calls, because the service may have reused its id.
+Nor is there anything to undo if an earlier call found the thing already there, unless it may have been made again.
+
+An operator decides instead if each call may have had an effect of its own:
+
+- The id may be that of an account or a cart which the service looked up. That is so if the undo also takes an amount or
+  the whole step, or if it takes part of the input and a field such as `cart_id`, rather than the result's own `id`.
+- The thing was undone between the calls, so the service may have reused its id.
 """
 
 from __future__ import annotations
@@ -14,13 +18,13 @@ from enum import Enum, auto
 from numbers import Number
 
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import NOWHERE, PRESENT, UNDO_NOTHING, UNDONE, Danger, Step
+from amends.processors.model.state import ATTEMPT_SUCCEEDED, NOWHERE, PRESENT, UNDO_NOTHING, UNDONE, Danger, Step
 from amends.processors.model.step_queries import call_status, generated_target
 from amends.schemas.contract import Idempotency, UndoTerms
 from amends.schemas.facts import Origin
 from amends.schemas.keys import retried_step
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
-from amends.schemas.rules.data_flow import deciding, is_id_name
+from amends.schemas.rules.data_flow import OWN_ID_NAMES, deciding, is_id_name
 
 
 class Sharing(Enum):
@@ -38,12 +42,14 @@ def find_sharing(workflow: WorkflowView, step: Step) -> tuple[Sharing, Step] | N
         return None
     is_natural = contract.undo.idempotency is Idempotency.NATURAL
     found = None
-    for number in workflow.safeguards.by_target.get(target, ()):
-        other = workflow.steps[number]
-        if number == step.number or not _goes_first(other, step):
+    others = [workflow.steps[n] for n in workflow.safeguards.by_target.get(target, ()) if n != step.number]
+    says_own = contract.existed_when and any(attempt.state is ATTEMPT_SUCCEEDED for attempt in step.attempts)
+    is_new = says_own or any(_was_gone_before(other, step) for other in others if other.origin is not Origin.EXISTED)
+    for other in others:
+        if not _goes_first(other, step) or (is_new and other.origin is Origin.EXISTED):
             continue
         if not _was_gone_before(other, step):
-            is_one = is_natural or _are_tries_of_one_call(step, other) or _takes_only_ids(step, contract.undo)
+            is_one = is_natural or _are_tries_of_one_call(step, other) or _is_one_thing(step, contract.undo)
             return Sharing.NOTHING_TO_UNDO if is_one else Sharing.DOUBTFUL, other
         if not is_natural:
             found = Sharing.DOUBTFUL, other
@@ -51,8 +57,10 @@ def find_sharing(workflow: WorkflowView, step: Step) -> tuple[Sharing, Step] | N
 
 
 def _goes_first(other: Step, step: Step) -> bool:
-    if other.origin is Origin.EXISTED or call_status(other) is not PRESENT:
+    if call_status(other) is not PRESENT:
         return False
+    if other.origin is Origin.EXISTED:  # with an undo, it was this rule that said so, and not the service
+        return other.undo is None and all(NOWHERE < each.ended_offset < step.first_offset for each in other.attempts)
     if other.undo is None:
         return other.first_offset < step.first_offset
     return other.undo.withheld != Danger.SAME_UNDO and Danger.SAME_UNDO not in other.undo.overruled
@@ -71,7 +79,11 @@ def _are_tries_of_one_call(one: Step, other: Step) -> bool:
     return not ours.isdisjoint(theirs)
 
 
-def _takes_only_ids(step: Step, terms: UndoTerms) -> bool:
+def _is_one_thing(step: Step, terms: UndoTerms) -> bool:
+    """Whether the undo's arguments name one thing that the service made, rather than a change to it."""
+    texts = terms.arguments.values()
+    if any(text.startswith("input") for text in texts) and not any(map(_is_own_id, texts)):
+        return False
     try:
         arguments = decode_payload(step.undo_arguments or b"{}")
     except UnreadablePayload:
@@ -80,6 +92,11 @@ def _takes_only_ids(step: Step, terms: UndoTerms) -> bool:
         name for name in deciding(terms.arguments) if not is_id_name(name) and not is_id_name(terms.arguments[name])
     ]
     return bool(terms.arguments) and not any(_is_amount(arguments.get(name)) for name in names)
+
+
+def _is_own_id(expression: str) -> bool:
+    field = expression.rpartition(".")[2].lower()
+    return expression == "output" or (not expression.startswith("input") and field in OWN_ID_NAMES)
 
 
 def _is_amount(value: object) -> bool:

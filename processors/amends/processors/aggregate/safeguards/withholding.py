@@ -42,10 +42,8 @@ def guard_undo(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> S
     if undo.state is UNDO_DEAD:
         if danger == undo.withheld:
             return step
-        undo = replace(undo, state=UNDO_DUE, attempt=undo.attempt + bool(undo.started), version=undo.version + 1)
-        step = without_incident(
-            replace(step, undo=replace(undo, withheld="")), UNDO_WITHHELD, at_ms, "its cause is gone"
-        )
+        undo = replace(undo, state=UNDO_DUE, withheld="", version=undo.version + 1)  # its attempt is still unused
+        step = without_incident(replace(step, undo=undo), UNDO_WITHHELD, at_ms, "its cause is gone")
     if not danger:
         return step
     noted = replace(step, undo=replace(undo, withheld=danger))
