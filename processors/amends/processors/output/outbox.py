@@ -114,6 +114,7 @@ class Outbox:
             sent.incidents[incident.kind, _subject(step)] = _signature(workflow, step, incident)
             if step is not None and incident.kind in ABANDONED_KINDS and step.undo is not None:
                 sent.dead.add((step.step_id, incident.version))
+        sent.destroyers = {step.step_id: find_destroyer(workflow, step) for step in _waiting_children(workflow)}
         return sent
 
     def fill(self, workflow: Workflow, sent: SentRecords, made: Plan | None, now_ms: int) -> int | None:
@@ -144,10 +145,9 @@ class Outbox:
         for child in made.children:
             again_ms = self._request(workflow, sent, child, now_ms)
             wake_ms = again_ms if wake_ms is None else min(wake_ms, again_ms)
-        for number in sorted(workflow.abandoned):  # a child that waits for an operator gets no repeated requests
-            step = workflow.steps[number]
-            if step.child is not None and sent.destroyers.get(step.step_id) != find_destroyer(workflow, step):
-                self._send_request(workflow, sent, step, now_ms)
+        for child in _waiting_children(workflow) if workflow.abandoned else ():
+            if sent.destroyers.get(child.step_id) != find_destroyer(workflow, child):
+                self._send_request(workflow, sent, child, now_ms)
         return wake_ms
 
     # --- status records ---------------------------------------------------------------------------------------------
@@ -510,6 +510,11 @@ def _signature(workflow: Workflow, step: Step | None, incident: StoredIncident) 
     return IncidentSignature(
         IncidentState.OPEN, incident.version, incident_version(step, incident), waits_from, is_owed, incident.closed_by
     )
+
+
+def _waiting_children(workflow: Workflow) -> list[Step]:
+    """Return the children that wait for an operator. Their requests are repeated only if `destroyed_by` changes."""
+    return [step for number in sorted(workflow.abandoned) if (step := workflow.steps[number]).child is not None]
 
 
 def _all_incidents(workflow: Workflow) -> list[tuple[Step | None, StoredIncident]]:
