@@ -8,6 +8,8 @@
     a plain success, with no `undone_when`          undone          unknown
     anything else: 404, 3xx, 5xx, an MCP error      unknown         unknown
 
+`in_use_when` and `unclear_when` also match a response that they do not fit, so that an operator decides.
+
 The evidence names the status and the matching option. It quotes the text of an MCP error, but no other part of a
 response, which may contain secrets. An answer that leads to another request carries the response's `Retry-After`.
 """
@@ -23,7 +25,8 @@ from amends.compensators.declarative.conditions import holds
 from amends.compensators.declarative.templating import evaluate_or_none
 from amends.tools.answers import Absent, Accepted, AlreadyUndone, InUse, NotUndone, Present, StillThere, Undone, Unknown
 from amends.tools.arguments.error_results import Source, reported_error
-from amends.tools.arguments.expressions import MISSING
+from amends.tools.arguments.expressions import MISSING, evaluate_condition
+from amends.tools.arguments.misfits import REMEDY, find_misfit
 from amends.tools.definition.handlers import Role
 from amends.tools.overrides.request_spec import BODY, CALLER_REJECTED, OK, REFINES, RequestSpec, ResponseCase
 
@@ -109,6 +112,9 @@ def _interpret(role: Role, request: RequestSpec, exchange: Exchange, root: Mappi
         return Unknown(f"{seen}, which matches both {' and '.join(meanings)}")
     if meanings == ["key_refused_when"] and isinstance(exchange.status, int) and exchange.status >= 500:
         return Unknown(f"{seen}, which matches key_refused_when", key_refused=True)
+    for name, refined in REFINES.items():
+        if meanings == [refined] and (doubt := _find_doubt(name, request, exchange, root)):
+            return _meant(name, f"{seen}, {doubt}", request, root)
     if meanings:
         return _meant(meanings[0], f"{seen}, which matches {meanings[0]}", request, root)
     if role is Role.UNDO and exchange.status in CALLER_REJECTED:
@@ -130,6 +136,17 @@ def _holds(case: ResponseCase, reply: Reply, root: Mapping[str, Any]) -> bool:
     if reply.is_page or reply.status not in (_SUCCESSES if case.status is None else (case.status,)):
         return False
     return not case.condition or holds(case.condition, root)
+
+
+def _find_doubt(name: str, request: RequestSpec, reply: Reply, root: Mapping[str, Any]) -> str:
+    """Return why a condition that holds an undo back applies although `holds` does not match it, or ""."""
+    for case in request.cases.get(name, ()):
+        if case.condition and _holds(ResponseCase(case.status, ""), reply, root):
+            if misfit := find_misfit(case.condition, root):
+                return f"and {name} cannot be decided, because {misfit}. {REMEDY}"
+            if evaluate_condition(case.condition, root) is not False:  # it expects a field to be missing
+                return f"which matches {name}"
+    return ""
 
 
 def _meant(meaning: str, evidence: str, request: RequestSpec, root: Mapping[str, Any]) -> HandlerAnswer:

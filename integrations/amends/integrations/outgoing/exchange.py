@@ -31,6 +31,7 @@ from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import Cut
 from amends.tools.answers import Unknown
+from amends.tools.arguments.misfits import judge_existed_when
 from amends.tools.arguments.secrets import secret_strings
 from amends.tools.contracts.ready_made import HIDDEN_TEXT, PACKAGE
 from amends.tools.contracts.routes import Route
@@ -171,7 +172,11 @@ class Exchange:
             return None
         is_saved = self._is_key_shared and is_replay(request.replay_header, response)
         if not existed and not (is_saved and verdict in (Verdict.SUCCEEDED, Verdict.ACCEPTED)):
-            return None
+            is_plain = verdict is Verdict.SUCCEEDED and error is None
+            if not is_plain or (origin := self._find_origin_strictly(response, body)) is Origin.OWN:
+                return None
+            origin = Origin.UNCLEAR if self._trace.was_retried else origin
+            return Outcome(Verdict.SUCCEEDED, self._redact(build_output(response, body)), origin=origin)
         may_be_own = self._trace.was_retried or 303 in response.redirects or 302 in response.redirects
         if error is not None:  # the caller has no result that the record could give it again
             reason = f"{seen}, which means that the effect was already there"
@@ -205,6 +210,14 @@ class Exchange:
             return self._read_request(self._route.request.on_replay, {"input": self._input, "output": output})
         except Unfit as error:
             raise NotRead(f"on_replay: {error}") from None
+
+    def _find_origin_strictly(self, response: Response, body: Any) -> Origin:
+        """Evaluate `existed_when` again on a success, in case it failed to match only because a field is missing."""
+        assert self._route is not None
+        cases = (case for case in self._route.request.existed_when if case.status in (None, response.status))
+        root = {"input": self._input, "body": body}
+        origins = (judge_existed_when(self._tool.name, case.condition, root) for case in cases if case.condition)
+        return next((origin for origin in origins if origin is not Origin.OWN), Origin.OWN)
 
     def _shows_undone(self, response: Response, output: Any) -> bool:
         assert self._route is not None

@@ -47,6 +47,16 @@ def find_function_error(text: str) -> str | None:
     return None
 
 
+def hint_at_literal(text: str) -> str:
+    """Return a sentence on quoting if an expression compares with a bare word, which JMESPath reads as a field."""
+    for node in _nodes(cast("dict[str, Any]", compile_expression(text).parsed)):
+        if node["type"] == "comparator" and node["children"][1]["type"] == "field":
+            word = node["children"][1]["value"]
+            literal = {"true": "`true`", "false": "`false`", "null": "`null`", "none": "`null`"}.get(word.lower())
+            return f" To compare with the value {word}, write {literal or repr(word)}, with these quotes."
+    return ""
+
+
 def is_cheap(text: str) -> bool:
     """Return whether an expression builds no new structures and has at most one loop.
 

@@ -25,7 +25,7 @@ from amends.tools.arguments.expressions import (
 from amends.tools.arguments.injected import Injection
 from amends.tools.arguments.unset_fields import restore_unset_fields
 from amends.tools.definition.accepted_undos import find_unconfirmed_undo, warn_of_unconfirmed_undo
-from amends.tools.definition.expression_checks import find_function_error, find_type_mismatch
+from amends.tools.definition.expression_checks import find_function_error, find_type_mismatch, hint_at_literal
 from amends.tools.definition.handlers import Handler, Role
 from amends.tools.definition.options import is_lane
 from amends.tools.definition.signature import Shape
@@ -212,7 +212,8 @@ def _check_call_expression(
         raise ContractError(f'{where} is a constant. Write a condition, such as "{example}".')
     for path in paths:
         if not path or path[0] not in roots:
-            raise ContractError(f'{where} must start from {" or ".join(roots)}, such as "{example}".')
+            hint = hint_at_literal(text)
+            raise ContractError(f'{where} must start from {" or ".join(roots)}, such as "{example}".{hint}')
         if path[0] == "captured" and tool.capture is None:
             raise ContractError(f"{where} reads `captured`, but {tool.name} captures nothing. Add a `.capture`.")
         if path[0] == "input":

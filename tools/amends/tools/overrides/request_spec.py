@@ -23,7 +23,7 @@ from jmespath.exceptions import JMESPathError
 from amends.schemas._record import Record
 from amends.schemas.contract import HTTP, MCP
 from amends.tools.arguments.expressions import ROOTS, paths_read
-from amends.tools.definition.expression_checks import find_function_error
+from amends.tools.definition.expression_checks import find_function_error, hint_at_literal
 from amends.tools.definition.handlers import Role
 from amends.tools.definition.options import refuse_unknown
 from amends.tools.errors import ContractError
@@ -166,7 +166,7 @@ def checked_expression(where: str, text: object, roots: Collection[str]) -> str:
     if wrong is not None:
         raise ContractError(f"{where}: {text!r}: {wrong}.")
     if not paths or any(not path or path[0] not in roots for path in paths):
-        raise ContractError(f"{where}: {text!r} must start from one of {', '.join(roots)}.")
+        raise ContractError(f"{where}: {text!r} must start from one of {', '.join(roots)}.{hint_at_literal(text)}")
     return text
 
 
