@@ -6,7 +6,7 @@ from tests.services.catalog.servers import Front
 
 from amends.integrations import intercept
 from amends.testing import Sandbox
-from amends.tools import ContractError
+from amends.tools import ContractError, compensable
 
 CREATED = "body.created == `false`"
 HAS_CARDS = "body.cards > `0`"
@@ -78,6 +78,32 @@ def test_a_board_is_deleted_only_if_in_use_when_is_known_to_be_false(condition, 
 def test_a_board_is_deleted_only_if_the_response_shows_that_it_is_new(condition, response, expected, caplog):
     assert roll_back(describe(existed_when=condition), response, {"cards": 0}) == expected
     assert ("existed_when cannot be decided" in caplog.text) == bool(expected[1])
+
+
+@pytest.mark.parametrize(
+    ("condition", "result"),
+    [
+        ("output.craeted == `false`", {"created": False}),
+        ("output.created == `false`", None),
+        ("output.created == `false`", {"created": 0}),
+        ("output.created == 'False'", {"created": False}),
+    ],
+)
+def test_a_tool_whose_result_does_not_fit_existed_when_is_left_to_an_operator(condition, result):
+    boards = {"theirs"}
+
+    @compensable("crm.ensure_board", existed_when=condition)
+    def ensure(name: str) -> object:
+        return result
+
+    @ensure.undo(arguments={"name": "input.name"})
+    def delete(name: str) -> None:
+        boards.remove(name)
+
+    with Sandbox() as sandbox:
+        with sandbox.failing_workflow():
+            ensure("theirs")
+        assert (boards, [each.kind for each in sandbox.incidents()]) == ({"theirs"}, ["undo_withheld"])
 
 
 @pytest.mark.parametrize(("word", "literal"), [("false", "`false`"), ("None", "`null`"), ('"old"', "'old'")])

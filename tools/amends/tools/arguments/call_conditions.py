@@ -12,6 +12,7 @@ from amends.schemas.contract import Contract
 from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import decoded_form
 from amends.tools.arguments.expressions import MISSING, evaluate_condition, needs_outcome_for, paths_read
+from amends.tools.arguments.misfits import judge_existed_when
 
 ALWAYS: Final = "`true`"
 NEVER: Final = "`false`"
@@ -31,8 +32,7 @@ def find_origin(contract: Contract, input: object, captured: object, output: obj
         return Origin.OWN
     known = None if output is MISSING else decoded_form(output)
     root = {"input": decoded_form(input), "captured": captured, "output": known}
-    existed = evaluate_condition(contract.existed_when, root)
-    return Origin.UNCLEAR if existed is None else Origin.EXISTED if existed else Origin.OWN
+    return judge_existed_when(contract.tool_name, contract.existed_when, root)
 
 
 def find_probed_origin(contract: Contract, input: object, captured: object, output: object) -> Origin:
