@@ -66,6 +66,8 @@ def send_request(
         content = response.read(None if bytes_max is None else bytes_max + 1)
         deadline.check()  # a body without a length seems to end when the deadline cuts it
         is_cut = bytes_max is not None and len(content) > bytes_max
+        if response.length and not is_cut:  # with a limit, `read` does not report a body that ends early
+            raise http.client.IncompleteRead(b"")
         return HttpResponse(response.status, response.reason, response.headers, content[:bytes_max], is_cut)
 
 

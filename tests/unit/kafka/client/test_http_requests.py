@@ -26,6 +26,15 @@ def test_a_long_body_is_cut_and_marked(bytes_max, body, is_cut):
     assert (response.body, response.is_cut) == (body, is_cut)
 
 
+@pytest.mark.parametrize("bytes_max", [None, 100])
+def test_a_body_that_ends_before_its_length_is_no_response(bytes_max):
+    with http_remote() as remote:
+        remote.answers(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nabc")
+        with pytest.raises(NoResponseError) as raised:
+            send_request(remote.url, timeout_s=20, bytes_max=bytes_max)
+    assert str(raised.value) == "IncompleteRead"
+
+
 def test_the_timeout_ends_a_body_that_keeps_trickling():
     over = threading.Event()
     with running_model() as server:
