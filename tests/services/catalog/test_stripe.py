@@ -26,6 +26,12 @@ def kinds(sandbox):
     return [each.kind for each in sandbox.incidents()]
 
 
+def test_a_new_customer_is_deleted_with_the_card_that_the_workflow_saved(shop, protected):
+    with protected(shop) as sandbox, sandbox.failing_workflow():
+        shop.api.payment_methods.attach(shop.card(), {"customer": shop.api.customers.create().id})
+    assert (kinds(sandbox), shop.all("customers")) == ([], [])
+
+
 def test_a_whole_order_is_undone_with_one_refund_for_each_payment(shop, protected):
     plan, before = shop.plan(), shop.state()
     with protected(shop) as sandbox, sandbox.failing_workflow():

@@ -1,6 +1,6 @@
 """A rollback at Stripe reverts what its own calls did, and keeps the work of others. The double's state decides."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 
 import pytest
@@ -295,6 +295,40 @@ def test_a_card_that_the_workflow_made_the_default_does_not_keep_its_customer(sh
     assert (kinds(sandbox), shop.double.all("customer")) == ([], [])
 
 
+SAVING_A_CARD = {
+    "attach": lambda api, id, card: api.payment_methods.attach(card, {"customer": id}),
+    "setup": lambda api, id, card: api.setup_intents.create({"customer": id, "payment_method": card, "confirm": True}),
+    "confirm": lambda api, id, card: api.setup_intents.confirm(
+        api.setup_intents.create({"customer": id}).id, {"payment_method": card}
+    ),
+}
+
+
+@pytest.mark.parametrize("saver", ["same workflow", "other workflow", "no workflow"])
+@pytest.mark.parametrize("way", SAVING_A_CARD)
+def test_a_saved_card_keeps_a_new_customer_only_if_another_saved_it(way, saver, shop, protected):
+    with protected(shop) as sandbox:
+        with workflow("first"):
+            customer = shop.api.customers.create().id
+            SAVING_A_CARD[way](shop.api, customer, shop.card())
+        if saver != "same workflow":
+            with workflow("second") if saver == "other workflow" else nullcontext():
+                SAVING_A_CARD[way](shop.api, customer, shop.card())
+        sandbox.roll_back("first")
+    expected = ([], 0) if saver == "same workflow" else (["changed_since"], 1)
+    assert (kinds(sandbox), len(shop.double.all("customer"))) == expected
+
+
+def test_saving_a_card_keeps_the_callers_key_and_is_repeated_under_one_key(shop, protected):
+    setup = {"customer": shop.other("customers"), "payment_method": "pm_card_visa", "confirm": True}
+    with protected(shop), workflow("first"):
+        shop.api.setup_intents.create(setup, KEY)
+        assert shop.front.requests[-1].headers["idempotency-key"] == KEY["idempotency_key"]
+        shop.front.lose = "answer"
+        shop.client(retries=1).setup_intents.create(setup)
+    assert len(shop.double.all("setup_intent")) == 2
+
+
 def test_a_customer_stays_if_the_token_may_not_look_for_uses(shop, protected):
     denied = 403, {"error": {"type": "invalid_request_error", "message": "The key lacks a permission."}}
     shop.front.answer = lambda request: denied if request.path == "/v1/invoices" else shop.double(request)
@@ -366,6 +400,23 @@ def test_credit_that_an_invoice_has_spent_is_taken_back_only_by_force(credit, lo
             shop.other("subscriptions", **subscribing)
         force(sandbox)
     assert shop.get(subscribing["customer"])["balance"] == min(credit, 2000)
+
+
+@pytest.mark.parametrize("theirs", [-7, -500, 200])
+def test_a_credit_is_taken_back_once_if_the_balance_moves_after_a_lost_undo(theirs, shop, protected):
+    customer = shop.other("customers")
+
+    def move_after_the_undo(request):
+        if request.method != "POST":
+            return shop.double(request)
+        answer, shop.front.answer = shop.double(request), shop.double
+        shop.other(f"customers/{customer}/balance_transactions", amount=theirs, currency="eur")
+        return answer
+
+    with protected(shop) as sandbox, sandbox.failing_workflow():
+        shop.api.customers.update(customer, {"balance": -500})
+        shop.front.answer, shop.front.lose = move_after_the_undo, "answer"
+    assert (shop.get(customer)["balance"], kinds(sandbox)) == (theirs, [])
 
 
 @pytest.mark.parametrize("change", ["seats", "end"])

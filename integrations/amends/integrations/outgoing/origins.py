@@ -20,7 +20,7 @@ from amends.integrations.outgoing.responses import RESPONSE, Response
 from amends.schemas.facts import Origin
 from amends.schemas.keys import digest
 from amends.schemas.payload.codec import Cut, canonical
-from amends.schemas.rules.data_flow import id_fields
+from amends.schemas.rules.data_flow import id_digest, id_fields
 from amends.tools.overrides.request_spec import BODY, ResponseCase
 
 _GENERATING_SDKS = ("stripe",)  # these make a key for each call that has none, and it looks like any UUID
@@ -71,6 +71,11 @@ def _names_new_object(output: Any, input: Mapping[str, Any]) -> bool:
     """Return whether a response has an id that does not occur in its request."""
     sent = canonical(dict(input)).decode()
     return any(str(value) not in sent for value in id_fields(output).values())
+
+
+def build_key_prefix(workflow_id: str) -> str:
+    """Return the start of the idempotency keys of a workflow's unrecorded writes, by which an undo recognises them."""
+    return f"amends-in-{id_digest(workflow_id)}-"
 
 
 def is_chosen_by_caller(key: str) -> bool:

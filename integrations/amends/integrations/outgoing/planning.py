@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import logging
 import sys
+import uuid
+from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -14,12 +17,15 @@ from amends.integrations.outgoing.boto.signed_requests import find_service, is_p
 from amends.integrations.outgoing.clients.layers import is_handled_above
 from amends.integrations.outgoing.clients.outside_workflows import plan_only_in_workflow
 from amends.integrations.outgoing.exchange import Exchange, keep_out_of_errors
+from amends.integrations.outgoing.origins import build_key_prefix, is_chosen_by_caller
 from amends.integrations.outgoing.redaction import Redactor, find_credentials
 from amends.integrations.outgoing.registry import active, find_propagator
 from amends.integrations.outgoing.routing import Target, build_input, parse_target, select_route
 from amends.integrations.outgoing.steps import OutgoingCall, is_exempt, unclassified_tool
 from amends.integrations.outgoing.transfer import Transfer
+from amends.producers.execution.tool_runner import ScopeRunner
 from amends.schemas.contract import Effect
+from amends.tools.calling.blocks import find_owner
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import Rejected
 
@@ -41,7 +47,7 @@ _warned: set[str] = set()
 
 
 def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall | None:
-    """Return the call that records a request, or None if the request passes unrecorded.
+    """Return the call that records a request or sets its key, or None if the request passes as it is.
 
     Raises:
         AmendsError: The request is blocked.
@@ -65,14 +71,16 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
     body = bodies.parse_request_body(headers, transfer.body())
     route = next(filter(None, (select_route(routes, target, headers, body) for routes in matching)), None)
     if route is not None:
-        if route.tool.effect is Effect.NONE:
+        request, is_recorded = route.request, route.tool.effect is not Effect.NONE
+        key = "" if is_recorded else _name_workflow_in_key(request.key_header, headers)
+        if not is_recorded and not key:
             return None
-        request = route.request
         redactor = Redactor(
             request.redact, request.keep, list(find_credentials(target.parts, headers, names, request.keep))
         )
         exchange = Exchange(transfer, target, route, request.key_header, redactor)
-        return exchange.call(route.tool, build_input(route, target, headers, body), asynchronous)
+        call = exchange.call(route.tool, build_input(route, target, headers, body), asynchronous)
+        return call if is_recorded else replace(call, own_key=key)
     if method in READS or find_propagator(transfer.url) is not None:
         return None
     key_header = naming[0].router.key_header(target.host)
@@ -88,6 +96,14 @@ def plan_call_in_workflow(transfer: Transfer, *, asynchronous: bool = False) -> 
         return None
     name = f"{transfer.method.upper()} {target.host}"
     return plan_only_in_workflow(name, partial(plan_call, transfer, asynchronous=asynchronous))
+
+
+def _name_workflow_in_key(key_header: str, headers: Mapping[str, str]) -> str:
+    """Return the idempotency key to send with an unrecorded write, or "" to leave the request as it is."""
+    owner, given = find_owner(), headers.get(key_header.lower(), "")
+    if not key_header or not isinstance(owner, ScopeRunner) or is_chosen_by_caller(given):
+        return ""
+    return f"{build_key_prefix(owner.scope.terms.workflow_id)}{given or uuid.uuid4()}"
 
 
 def _is_aws_write(transfer: Transfer, method: str, target: Target) -> bool:

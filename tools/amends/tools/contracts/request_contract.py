@@ -11,6 +11,9 @@ its effect already there, and so has nothing to undo:
 
 A saved response may describe an effect that has since been undone. `on_replay` reads the object if the replay may be of
 another call's request, and the call raises `Rejected` if the object is undone or cannot be read.
+
+A `read_only` request is not recorded. If it has a `key_header`, its key starts with a digest of the workflow's id, so
+that an undo can recognise the request in the service's own log. A key that the program chose stays as it is.
 """
 
 from __future__ import annotations

@@ -61,10 +61,10 @@ def _call(effect: str, method: str, paths: str | list[str], docs: str, request: 
     }
 
 
-def _harmless(paths: list[str], docs: str) -> Json:
+def _harmless(paths: list[str], docs: str, **request: str) -> Json:
     return {
         "effect": "read_only",
-        "request": {"method": "POST", "url": [f"{URL}/v1/{path}" for path in paths]},
+        "request": {"method": "POST", "url": [f"{URL}/v1/{path}" for path in paths], **request},
         "docs": f"https://docs.stripe.com/api/{docs}",
         "tested_against": "localstripe",
     }
@@ -275,12 +275,13 @@ _BILLING = {
     ),
 }
 
+_SAVES_METHOD = {"key_header": "Idempotency-Key"}  # the key then shows which workflow saved a payment method
 _NOT_RECORDED = {
     "payment_methods.create": _harmless(["payment_methods"], "payment_methods/create"),
-    "payment_methods.attach": _harmless(["payment_methods/{id}/attach"], "payment_methods/attach"),
+    "payment_methods.attach": _harmless(["payment_methods/{id}/attach"], "payment_methods/attach", **_SAVES_METHOD),
     "tokens.create": _harmless(["tokens"], "tokens/create_card"),
     "setup_intents": _harmless(
-        ["setup_intents", "setup_intents/{id}/confirm", "setup_intents/{id}/cancel"], "setup_intents"
+        ["setup_intents", "setup_intents/{id}/confirm", "setup_intents/{id}/cancel"], "setup_intents", **_SAVES_METHOD
     ),
     "invoices.create_preview": _harmless(["invoices/create_preview"], "invoices/create_preview"),
 }

@@ -111,7 +111,8 @@ class StripeEdit(Edit):
 class CustomerEdit(StripeEdit):
     """Restores a customer, unless it has been deleted.
 
-    The balance is a counter, so a forced undo takes back the call's change instead of writing the previous value.
+    The balance is a counter, so its undo is a marked transaction. Writing the previous value would leave no sign that
+    it has been done, and a later attempt could take the same credit back again.
     """
 
     event = "customer.updated"
@@ -128,8 +129,11 @@ class CustomerEdit(StripeEdit):
             return None
         if self.read(step).get("balance") != self.before_image(step)["balance"]:
             return None
-        newest = next(iter(self._transactions(step)), None)
-        if newest is None or (newest["type"], newest["amount"]) == ("adjustment", -self._balance_change(step)):
+        transactions = self._transactions(step)
+        if not transactions or any(is_marked(each, step.key) for each in transactions):
+            return None
+        newest = transactions[0]
+        if (newest["type"], newest["amount"]) == ("adjustment", -self._balance_change(step)):
             return None
         return f"{id_of(newest.get('invoice')) or newest['id']} has used up the balance that the call set"
 
@@ -137,6 +141,13 @@ class CustomerEdit(StripeEdit):
         if current_step().forced and "balance" in self.changed_by_call(step):
             self._take_back_balance(step)
         super().undo(step)
+
+    def write(self, step: Step, previous: Json, current: Json) -> None:
+        if "balance" in previous and self._transactions(step):  # an emulator has none
+            self._take_back_balance(step)
+            previous = {name: value for name, value in previous.items() if name != "balance"}
+        if previous:
+            super().write(step, previous, current)
 
     def verify(self, step: Step) -> Undone | StillThere:
         return StillThere(use) if (use := self.find_lasting_use(step)) else super().verify(step)

@@ -15,6 +15,7 @@ from amends.integrations.catalog.stripe.api import (
     RESTORE_PREFIX,
     as_parameter,
     id_of,
+    is_localstripe,
     list_all,
     list_if_offered,
     list_matching,
@@ -26,6 +27,7 @@ from amends.integrations.catalog.stripe.attribution import key_of, list_events
 from amends.integrations.catalog.stripe.payment_probes import is_declined
 from amends.integrations.catalog.stripe.payments import UNCONFIRMED
 from amends.integrations.catalog.stripe.refunds import Share, is_paid_or_held
+from amends.integrations.outgoing.origins import build_key_prefix
 from amends.integrations.outgoing.responses import RESPONSE
 from amends.schemas.payload.codec import contains_not_kept
 from amends.tools.step import Step
@@ -104,10 +106,7 @@ def _uses_of_billing(step: Step, stripe: Service, customer: Json) -> Iterator[st
 
 
 def _saved_methods(step: Step, stripe: Service, customer: Json, payments: list[Json]) -> Iterator[str]:
-    """Yield the customer's payment methods, except those that the call saved or that an undone step used.
-
-    Saving a payment method is not a recorded step, so only its use shows that it is the workflow's.
-    """
+    """Yield the customer's payment methods, except those that the workflow saved or that an undone step used."""
     id, sent = customer["id"], sent_fields(step)
     if "balance" in customer:
         saved = list_if_offered(stripe, "payment_methods", {}, id)
@@ -118,8 +117,23 @@ def _saved_methods(step: Step, stripe: Service, customer: Json, payments: list[J
     ids = [each["id"] for each in saved]
     renamed = sum(each not in ids for each in named)  # a token or a test name is saved under a new id, before any other
     others = {each for each in ids[: max(0, len(ids) - renamed)] if each not in used and each not in named}
+    others = {each for each in others if not _is_saved_by_workflow(step, customer, each)}
     for each in sorted(others - _undone_defaults(step, customer) if others else ()):
-        yield f"{id} has the payment method {each}, and amends cannot tell who saved it"
+        yield f"{id} has the payment method {each}, and nothing shows that this workflow saved it"
+
+
+def _is_saved_by_workflow(step: Step, customer: Json, method: str) -> bool:
+    """Return whether a request of the step's workflow saved a payment method. Such a request is not a step."""
+    prefix = build_key_prefix(step.workflow_id)
+    try:
+        events = list_events(step, {"id": method}, ["payment_method.attached"], customer["created"])
+        return any(str(key_of(each)).startswith(prefix) for each in events)
+    except NoEffectError as error:
+        if is_localstripe(error):  # it serves only tests, and names no request
+            return True
+        if error.status != 404:
+            raise
+        return False
 
 
 def _undone_defaults(step: Step, customer: Json) -> set[object]:
