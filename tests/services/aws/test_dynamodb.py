@@ -340,6 +340,17 @@ def test_a_credit_that_others_have_spent_is_taken_back_only_by_force(sandbox, ta
     assert (items(table)[0]["credit"], sandbox.incidents()) == (-70, [])
 
 
+@pytest.mark.parametrize("returned", ["UPDATED_NEW", "ALL_OLD"])
+@pytest.mark.parametrize(("theirs", "left", "kinds"), [(0, 10, []), (1, 12, ["changed_since"])])
+def test_a_sequence_is_not_set_back_after_another_has_drawn_a_number(sandbox, table, returned, theirs, left, kinds):
+    run_elsewhere(table, "SET serial = :x", x=10)
+    drawing = {"UpdateExpression": "ADD serial :x", "ExpressionAttributeValues": {":x": 1}}
+    with sandbox.failing_workflow():
+        table.update_item(Key=KEY, **drawing, ReturnValues=returned)
+        run_elsewhere(table, "ADD serial :x", x=theirs)
+    assert (items(table)[0]["serial"], incident_kinds(sandbox)) == (left, kinds)
+
+
 def test_a_counter_is_not_subtracted_from_again_after_a_lost_response(sandbox, table):
     run_elsewhere(table, "SET visits = :x", x=5)
     sandbox.lose_undo_answer("aws.dynamodb.update_item")

@@ -9,6 +9,7 @@ from botocore.exceptions import ConnectionClosedError
 from tests.support.aws_checks import elsewhere, force, incident_kinds, open_workflow, read_object, steps
 from tests.support.moto_server import LOSE_REQUEST, LOSE_RESPONSE
 
+from amends.integrations.catalog.aws.s3_objects import read_history
 from amends.producers import workflow
 from amends.testing import AgentKilled
 
@@ -281,6 +282,15 @@ def test_an_equal_write_has_nothing_to_undo(sandbox, s3, bucket, call):
     with sandbox.failing_workflow():
         call(s3, bucket)
     assert (read_object(s3, bucket, KEY), sandbox.phase()) == (b"new", "COMPENSATED")
+
+
+def test_a_before_image_keeps_the_meaning_that_older_compensators_give_it(sandbox, s3, bucket):
+    with elsewhere():
+        s3.put_object(Bucket=bucket, Key=KEY, Body=b"")
+        location = {"region": s3.meta.region_name, "endpoint": s3.meta.endpoint_url, "account": None}
+        image = read_history(Bucket=bucket, Key=KEY, aws=location)
+    assert (image["existed"], image["destroys"]) == (True, True)  # without `destroys`, they delete the object
+    assert [sorted(each) for each in image["objects"]] == [["etag", "id", "modified"]]  # they compare whole entries
 
 
 @pytest.mark.parametrize("lost", [{"Metadata": {"owner": "a"}}, {"ContentType": "text/csv"}, {"Tagging": "a=b"}])

@@ -37,7 +37,7 @@ def _object(capture: str, probe: str, undo_options: dict[str, Any]) -> dict[str,
         "effect": "compensable",
         "resources": ["join('/', [input.Bucket, input.Key])"],
         "residue": "event notifications and replicas",
-        "destroys_data": "captured.destroys",
+        "destroys_data": "captured.loses_data",
         "existed_when": "captured.existed",
         **_handlers("s3_objects", undo_options, **functions),
     }

@@ -193,7 +193,27 @@ def _find_doubt(
     may_be_repeated = count_lost_tries(step) and "TransactItems" not in step.input  # a transaction has a token
     if may_be_repeated and _count_applications(writes, before, items) - {1}:
         return InUse("botocore repeated the update, so it may have changed a counter more than once")
+    if _may_number_others(step, writes[0], items[0]):
+        return InUse(
+            "the call read the counter that it raised, as for a serial number, and others have raised it since. "
+            "Subtracting could give out one of their numbers again"
+        )
     return None
+
+
+def _may_number_others(step: Step, write: _Write, item: Item | None) -> bool:
+    """Return whether an update drew a number from a counter that has since been raised beyond that number."""
+    returned = step.input.get("ReturnValues", "NONE")
+    if write.update is None or returned == "NONE":
+        return False
+    shown = (step.output or {}).get("Attributes")
+    shown = shown if isinstance(shown, dict) else {}
+    for path, counter in write.update.counters.items():
+        drawn = read_number(find_value(shown, path), counter.initial)
+        left = EXACT.add(drawn, counter.delta) if returned.endswith("_OLD") else drawn
+        if counter.delta > 0 and read_number(find_value(item, path), counter.initial) > left:
+            return True
+    return False
 
 
 def _changes_existence(before: Image, after: Image) -> bool:

@@ -34,7 +34,7 @@ def read_history(**call: Any) -> dict[str, Any]:
     destroys = _replaces_content(api, call, history)
     is_equal = destroys and latest is not None and (latest["id"], latest["etag"]) == (_NULL, content["etag"])
     existed = is_equal and is_same_object(api, call, content)
-    return {**_build_image(call, history, destroys=destroys and not existed, existed=existed), "content": content}
+    return {**_build_image(call, history, destroys=destroys, existed=existed), "content": content}
 
 
 def read_before_delete(**call: Any) -> dict[str, Any]:
@@ -43,7 +43,8 @@ def read_before_delete(**call: Any) -> dict[str, Any]:
     history = _list_history(api, call)
     if "VersionId" in call:
         named = [each for each in history if each["id"] == call["VersionId"]]
-        return _build_image(call, history, destroys=any(each["etag"] for each in named), existed=not named)
+        image = _build_image(call, history, destroys=bool(named), existed=not named)
+        return image if any(each["etag"] for each in named) else {**image, "loses_data": False}
     # With versioning enabled, even the delete of a missing key adds a marker.
     adds_nothing = _is_hidden_by_null_marker(history) or not history
     existed = adds_nothing and _read_versioning(api, call) in (("Suspended",) if history else (None,))
@@ -59,7 +60,7 @@ def find_write(step: Step) -> Present | Absent | Unknown:
     added = _added(objects, step.captured["objects"])
     if step.captured.get("existed") and objects:
         added = objects[:1]
-    elif not added and not (step.captured["destroys"] and all(each["id"] != _NULL for each in objects)):
+    elif not added and not (_explain_loss(step) and all(each["id"] != _NULL for each in objects)):
         return Absent("the key has no new version")
     content = step.captured.get("content") or predict_content(api, call)
     if {each["etag"] for each in added} != {content["etag"]}:
@@ -128,10 +129,18 @@ def is_version_removed(step: Step) -> Undone | StillThere:
 
 
 def _build_image(call: Mapping[str, Any], history: list[Version], *, destroys: bool, existed: bool) -> dict[str, Any]:
-    if destroys:
+    """Return a before-image. Compensators of release 0.3.0 read it too, during an upgrade.
+
+    They compare whole entries, and remove the key's object unless `destroys` is set. So the entries have no new fields,
+    and an equal overwrite counts in `destroys`, although no data is lost.
+    """
+    loses_data = destroys and not existed
+    if loses_data:
         logger.warning("a call destroys data in the bucket %r, which a rollback cannot restore", call["Bucket"])
-    objects, markers = (entries[:_REMEMBERED_MAX] for entries in _split(history))
-    return {"objects": objects, "markers": markers, "destroys": destroys, "existed": existed}
+    recorded = [{name: each[name] for name in ("id", "etag", "modified")} for each in history]
+    objects, markers = (entries[:_REMEMBERED_MAX] for entries in _split(recorded))
+    flags = {"destroys": destroys, "existed": existed, "loses_data": loses_data}
+    return {"objects": objects, "markers": markers, "was_hidden": _is_hidden_by_null_marker(history), **flags}
 
 
 def _replaces_content(api: Api, call: Mapping[str, Any], history: list[Version]) -> bool:
@@ -140,15 +149,14 @@ def _replaces_content(api: Api, call: Mapping[str, Any], history: list[Version])
 
 
 def _is_hidden_by_null_marker(history: list[Version]) -> bool:
-    return any(each["id"] == _NULL and not each["etag"] and each.get("is_latest") for each in history)
+    return any(each["id"] == _NULL and not each["etag"] and each["is_latest"] for each in history)
 
 
 def _explain_loss(step: Step) -> str:
     """Return why the call cannot be undone, or ""."""
-    if "VersionId" in step.input:
-        has_deleted = step.captured["destroys"] or not step.captured.get("existed", True)
-        return "the call deleted a version permanently" if has_deleted else ""
-    return "the bucket's versioning was off" if step.captured["destroys"] else ""
+    if not step.captured["destroys"] or step.captured.get("existed"):
+        return ""
+    return "the call deleted a version permanently" if "VersionId" in step.input else "the bucket's versioning was off"
 
 
 def _find_own(step: Step, history: list[Version]) -> list[Version]:
@@ -186,7 +194,7 @@ def _address_version(api: Api, step: Step, version: Version) -> dict[str, str]:
     if version["id"] == _NULL and version["etag"]:
         versioning = _read_versioning(api, step.input)
         # In a suspended bucket, the call replaced a marker that hid older versions, and a plain delete restores it.
-        restores_marker = versioning == "Suspended" and _is_hidden_by_null_marker(step.captured["markers"])
+        restores_marker = versioning == "Suspended" and step.captured.get("was_hidden")
         if versioning is None or restores_marker:
             return {"IfMatch": f'"{version["etag"]}"'}
     return {"VersionId": version["id"]}
