@@ -45,7 +45,7 @@ def test_a_call_of_slacks_async_client_is_undone(case, lost, vendor, protected):
 
 
 @pytest.mark.parametrize("lost", [None, "answer"])
-async def test_a_payment_with_stripes_aiohttp_client_is_refunded(lost, monkeypatch):
+async def test_the_calls_of_stripes_aiohttp_client_are_undone(lost, monkeypatch):
     monkeypatch.setattr(stripe, "enable_telemetry", False)
     double, http = StripeDouble(), stripe.AIOHTTPClient()
     payment = {"amount": 1000, "currency": "eur", "payment_method": "pm_card_visa", "confirm": True}
@@ -59,5 +59,7 @@ async def test_a_payment_with_stripes_aiohttp_client_is_refunded(lost, monkeypat
             front.lose = lost
             assert (await api.payment_intents.create_async(payment)).status == "succeeded"
             assert double.kept() == 1000
+            customer = await api.customers.create_async()
+            await api.payment_methods.attach_async("pm_card_visa", {"customer": customer.id})
         await http.close_async()
-    assert (double.kept(), sandbox.incidents()) == (0, [])
+    assert (double.kept(), double.all("customer"), sandbox.incidents()) == (0, [], [])

@@ -580,3 +580,20 @@ def test_a_replay_succeeds_only_until_the_first_call_is_undone(name, shop, prote
         with pytest.raises((AmendsError, stripe.APIConnectionError), match="has since been undone"), workflow("third"):
             call()
     assert (kinds(sandbox), sandbox.undone("second"), sandbox.phase("first")) == ([], [], "COMPENSATED")
+
+
+@pytest.mark.parametrize("name", ["credit", "capture"])
+def test_a_call_with_an_expired_key_is_undone_although_the_first_one_was(name, shop, protected):
+    customer, hold = shop.other("customers"), shop.other("payment_intents", **HOLD)
+    call = {
+        "credit": lambda: shop.api.customers.update(customer, {"balance": -500}, KEY),
+        "capture": lambda: shop.api.payment_intents.capture(
+            hold, {"amount_to_capture": 5, "final_capture": False}, KEY
+        ),
+    }[name]
+    with protected(shop) as sandbox:
+        for each in ("first", "second"):
+            with sandbox.failing_workflow(each):
+                call()
+            shop.double.account().keys.clear()
+    assert (kinds(sandbox), shop.get(customer)["balance"], shop.double.kept()) == ([], 0, 0)

@@ -73,7 +73,7 @@ def undo_subscription(step: Step) -> Reversal:
             customer, currency = id_of(subscription["customer"]), invoice.get("currency") or subscription["currency"]
             adjust_balance(stripe, customer, amount, currency, invoice["id"])
         if invoice["amount_paid"]:
-            return reverse_intent(stripe, _payment_of(stripe, invoice), step.key)
+            return reverse_intent(stripe, _payment_of(stripe, invoice), step.step_id)
     return Undone(f"{id} is cancelled")
 
 
@@ -91,7 +91,7 @@ def verify_subscription(step: Step) -> Check:
         if amount and not is_adjusted(stripe, id_of(subscription["customer"]), invoice["id"]):
             return StillThere(f"the balance that {invoice['id']} used is not returned")
         if invoice["amount_paid"]:
-            return check_intent(stripe, _payment_of(stripe, invoice), step.key)
+            return check_intent(stripe, _payment_of(stripe, invoice), step.step_id)
     return Undone(f"{id} is {status}")
 
 

@@ -42,12 +42,12 @@ def undo_intent(step: Step) -> Reversal:
     stripe, intent = _read_intent(step)
     if not current_step().forced and (use := _find_use_of_created(step, stripe, intent)):
         return InUse(use)
-    return reverse_intent(stripe, intent, step.key)
+    return reverse_intent(stripe, intent, step.step_id)
 
 
 def verify_intent(step: Step) -> Check:
     """Check that the call's payment intent is cancelled or refunded."""
-    return check_intent(*_read_intent(step), step.key)
+    return check_intent(*_read_intent(step), step.step_id)
 
 
 def undo_confirmation(step: Step) -> Reversal:
@@ -64,7 +64,7 @@ def undo_confirmation(step: Step) -> Reversal:
             return InUse(f"{intent['id']} still waits for the customer, and only cancelling it would stop that")
     elif not current_step().forced and (use := _find_later_capture(step, stripe, intent)):
         return InUse(use)
-    return reverse_intent(stripe, intent, step.key)
+    return reverse_intent(stripe, intent, step.step_id)
 
 
 def verify_confirmation(step: Step) -> Check:
@@ -72,7 +72,7 @@ def verify_confirmation(step: Step) -> Check:
     stripe, intent = _read_intent(step)
     if not _is_own_attempt(step, intent):
         return Undone(f"nothing is left of the call's attempt to pay {intent['id']}")
-    return check_intent(stripe, intent, step.key)
+    return check_intent(stripe, intent, step.step_id)
 
 
 def undo_intent_capture(step: Step) -> Reversal:
@@ -80,13 +80,13 @@ def undo_intent_capture(step: Step) -> Reversal:
     stripe, intent = _read_intent(step)
     if intent["status"] == "processing":
         return _not_yet(intent)
-    return Share.of_intent(stripe, intent, step.key, _captured_amount(step)).refund()
+    return Share.of_intent(stripe, intent, step.step_id, _captured_amount(step)).refund()
 
 
 def verify_intent_capture(step: Step) -> Check:
     """Check that the amount that the call captured is refunded."""
     stripe, intent = _read_intent(step)
-    return Share.of_intent(stripe, intent, step.key, _captured_amount(step)).check()
+    return Share.of_intent(stripe, intent, step.step_id, _captured_amount(step)).check()
 
 
 def undo_charge(step: Step) -> Reversal:
@@ -131,7 +131,7 @@ def _read_intent(step: Step) -> tuple[Service, Json]:
 
 def _read_charge(step: Step) -> Share:
     stripe = stripe_of(step)
-    return Share(stripe, retrieve(stripe, "charges", recorded_output(step).get("id")), step.key)
+    return Share(stripe, retrieve(stripe, "charges", recorded_output(step).get("id")), step.step_id)
 
 
 def _not_yet(intent: Json) -> NotUndone:
@@ -170,7 +170,7 @@ def _find_later_capture(step: Step, stripe: Service, intent: Json) -> str | None
     if intent.get("capture_method") != "manual" or intent["status"] == "canceled":
         return None
     is_captured = intent["status"] == "succeeded" or intent.get("amount_received")
-    if is_captured and Share.of_intent(stripe, intent, step.key).left:
+    if is_captured and Share.of_intent(stripe, intent, step.step_id).left:
         return f"the call only authorized {id}, and another request has captured it"
     if intent["status"] == "requires_capture" and intent["amount"] != recorded_output(step).get("amount"):
         return f"another request has changed the amount that {id} holds"

@@ -33,7 +33,7 @@ class Share:
     """The money that one call took with a charge.
 
     Attributes:
-        mark: What the undo's refund has in its metadata.
+        mark: What the undo's refund has in its metadata: the step's id, because a caller may use a key again.
         amount: None if the call took, or placed a hold for, the whole charge.
         is_open: Whether more can still be captured. Stripe does not call such a charge `refunded`.
     """

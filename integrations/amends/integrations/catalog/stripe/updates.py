@@ -130,7 +130,7 @@ class CustomerEdit(StripeEdit):
         if self.read(step).get("balance") != self.before_image(step)["balance"]:
             return None
         transactions = self._transactions(step)
-        if not transactions or any(is_marked(each, step.key) for each in transactions):
+        if not transactions or any(is_marked(each, step.step_id) for each in transactions):
             return None
         newest = transactions[0]
         if (newest["type"], newest["amount"]) == ("adjustment", -self._balance_change(step)):
@@ -154,7 +154,7 @@ class CustomerEdit(StripeEdit):
 
     def _compare(self, step: Step) -> tuple[Json, Json, list[str]]:
         previous, current, changed_since = super()._compare(step)
-        if "balance" in previous and any(is_marked(each, step.key) for each in self._transactions(step)):
+        if "balance" in previous and any(is_marked(each, step.step_id) for each in self._transactions(step)):
             del previous["balance"]
         return previous, current, [name for name in changed_since if name in previous]
 
@@ -165,7 +165,7 @@ class CustomerEdit(StripeEdit):
         ):
             return
         own = next((each for each in self._transactions(step) if self._is_of_call(step, each)), {})
-        adjust_balance(stripe_of(step), found["id"], -change, own.get("currency") or found["currency"], step.key)
+        adjust_balance(stripe_of(step), found["id"], -change, own.get("currency") or found["currency"], step.step_id)
 
     def _is_of_call(self, step: Step, transaction: Json) -> bool:
         written = self._balance_change(step), self.after_image(step)["balance"]

@@ -188,7 +188,7 @@ def _uses_of_invoice(step: Step, stripe: Service, invoice: Json) -> Iterator[str
     )
     if was_unpaid and is_paid_or_held(stripe, intent):
         yield f"the call left the first invoice {id} unpaid, and another request has paid it"
-    if intent["status"] == "succeeded" and (use := Share.of_intent(stripe, intent, step.key).find_use()):
+    if intent["status"] == "succeeded" and (use := Share.of_intent(stripe, intent, step.step_id).find_use()):
         yield use
 
 
