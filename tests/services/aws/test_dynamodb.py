@@ -351,6 +351,19 @@ def test_a_sequence_is_not_set_back_after_another_has_drawn_a_number(sandbox, ta
     assert (items(table)[0]["serial"], incident_kinds(sandbox)) == (left, kinds)
 
 
+@pytest.mark.parametrize(
+    ("condition", "theirs", "left", "kinds"),
+    [("eq", 0, 10, []), ("eq", 1, 12, ["changed_since"]), ("lte", 1, 11, [])],
+)
+def test_a_version_number_is_not_set_back_after_another_has_raised_it(sandbox, table, condition, theirs, left, kinds):
+    run_elsewhere(table, "SET revision = :x", x=10)
+    raising = {"UpdateExpression": "SET revision = revision + :x", "ExpressionAttributeValues": {":x": 1}}
+    with sandbox.failing_workflow():
+        table.update_item(Key=KEY, **raising, ConditionExpression=getattr(Attr("revision"), condition)(10))
+        run_elsewhere(table, "ADD revision :x", x=theirs)
+    assert (items(table)[0]["revision"], incident_kinds(sandbox)) == (left, kinds)
+
+
 def test_a_counter_is_not_subtracted_from_again_after_a_lost_response(sandbox, table):
     run_elsewhere(table, "SET visits = :x", x=5)
     sandbox.lose_undo_answer("aws.dynamodb.update_item")

@@ -193,26 +193,24 @@ def _find_doubt(
     may_be_repeated = count_lost_tries(step) and "TransactItems" not in step.input  # a transaction has a token
     if may_be_repeated and _count_applications(writes, before, items) - {1}:
         return InUse("botocore repeated the update, so it may have changed a counter more than once")
-    if _may_number_others(step, writes[0], items[0]):
+    if any(_may_number_others(step, *each) for each in zip(writes, before, items, strict=True)):
         return InUse(
-            "the call read the counter that it raised, as for a serial number, and others have raised it since. "
+            "the call raised a counter that may be a serial or version number, and others have raised it since. "
             "Subtracting could give out one of their numbers again"
         )
     return None
 
 
-def _may_number_others(step: Step, write: _Write, item: Item | None) -> bool:
-    """Return whether an update drew a number from a counter that has since been raised beyond that number."""
-    returned = step.input.get("ReturnValues", "NONE")
-    if write.update is None or returned == "NONE":
+def _may_number_others(step: Step, write: _Write, before: Entry, item: Item | None) -> bool:
+    """Return whether others have raised a counter whose exact value the update read back or required."""
+    if write.update is None:
         return False
-    shown = (step.output or {}).get("Attributes")
-    shown = shown if isinstance(shown, dict) else {}
+    is_read_back = step.input.get("ReturnValues", "NONE") != "NONE"
     for path, counter in write.update.counters.items():
-        drawn = read_number(find_value(shown, path), counter.initial)
-        left = EXACT.add(drawn, counter.delta) if returned.endswith("_OLD") else drawn
-        if counter.delta > 0 and read_number(find_value(item, path), counter.initial) > left:
-            return True
+        if counter.delta > 0 and (is_read_back or path in write.update.required):
+            left = EXACT.add(read_number(before["Counters"].get(label(path)), counter.initial), counter.delta)
+            if read_number(find_value(item, path), counter.initial) > left:
+                return True
     return False
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import copy
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from decimal import Context, Decimal
 from typing import Any
 
@@ -27,6 +27,7 @@ Path = tuple[Any, ...]
 EXACT = Context(prec=300)  # enough for the sum of any two DynamoDB numbers
 
 _TOKEN = re.compile(r"[#:]?\w+|\S")
+_EQUALITY = re.compile(r"(?<![:#\w.])([#\w.]+)\s*=\s*:|:\w+\s*=\s*([#\w.]+)")
 _VERBS = ("SET", "REMOVE", "ADD", "DELETE")
 _LEGACY_VERBS = {"PUT": "SET", "ADD": "ADD", "DELETE": "DELETE"}
 
@@ -57,12 +58,16 @@ class Counter:
 
 @dataclass(slots=True)
 class Update:
-    """An update's actions, and the attributes that they read or write, by kind."""
+    """An update's actions, and the attributes that they read or write, by kind.
+
+    `required` has the attributes for which its condition requires one exact value.
+    """
 
     actions: list[_Action]
     whole: list[Path] = field(default_factory=list)
     members: dict[Path, Value] = field(default_factory=dict)
     counters: dict[Path, Counter] = field(default_factory=dict)
+    required: set[Path] = field(default_factory=set)
 
     @property
     def compared(self) -> list[Path]:
@@ -115,7 +120,7 @@ def parse_update(request: Mapping[str, Any]) -> Update:
         for name, change in request.get("AttributeUpdates", {}).items():
             verb = _LEGACY_VERBS[change.get("Action", "PUT")] if "Value" in change else "REMOVE"
             actions.append(_Action(verb, (name,), change.get("Value")))
-        return _classify(actions)
+        return replace(_classify(actions), required=_list_required(request))
     except (LookupError, TypeError, ArithmeticError):
         raise ValueError("the update expression is not valid") from None
 
@@ -139,6 +144,14 @@ def find_value(item: Item | None, path: Path) -> Value | None:
 def as_number(number: Decimal) -> Value:
     """Return the attribute value of a number."""
     return normalize_attribute({"N": str(number)})
+
+
+def _list_required(request: Mapping[str, Any]) -> set[Path]:
+    names, condition = request.get("ExpressionAttributeNames", {}), request.get("ConditionExpression", "")
+    texts = [left or right for left, right in _EQUALITY.findall(condition)] if isinstance(condition, str) else []
+    expected = request.get("Expected", {}).items()
+    legacy = {(name,) for name, each in expected if each.get("ComparisonOperator", "EQ") == "EQ"}
+    return legacy | {tuple(names.get(part, part) for part in text.split(".")) for text in texts}
 
 
 def _classify(actions: list[_Action]) -> Update:
