@@ -92,6 +92,7 @@ class Exchange:
             distinct=(self._transfer.url, distinct),
             base_url="" if self._route is None else self._target.base(self._route),
             authorization="" if self._route is None else self._transfer.headers().get("authorization", ""),
+            replays_keys=self._route is not None and bool(self._route.request.replay_header),
             is_key_shared=self._is_key_shared,
             is_undone=(self._is_undone_async if asynchronous else self._is_undone) if checks_replays else None,
             finds_existing=self._route is not None and bool(self._route.request.existed_when),

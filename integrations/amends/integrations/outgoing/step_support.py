@@ -25,6 +25,7 @@ from amends.tools.definition.signature import inspect_callable
 from amends.tools.definition.tool import Tool
 
 PROBE_WAIT_MS = 60_000
+EARLY_PROBE_WAIT_MS = 20_000
 READ_WAIT_MAX_MS = 60_000
 """How long a request may be delayed in all, because the service limits the reads that amends makes for it."""
 
@@ -99,19 +100,23 @@ async def read_patiently_async(get: Callable[[], Awaitable[Response]]) -> Respon
     return response
 
 
-def await_probe(scope: Scope, step_id: str, settle_ms: int) -> None:
-    """Have a step with an unknown outcome probed, and wait a limited time beyond its visibility delay."""
+def await_probe(scope: Scope, step_id: str, settle_ms: int | None) -> None:
+    """Have a step with an unknown outcome probed, and wait a limited time beyond its visibility delay.
+
+    Without `settle_ms`, the probe runs at once, and can only show that the step took effect.
+    """
     drive(_probe_flow(scope, step_id, settle_ms), scope.perform)
 
 
-async def await_probe_async(scope: Scope, step_id: str, settle_ms: int) -> None:
+async def await_probe_async(scope: Scope, step_id: str, settle_ms: int | None) -> None:
     """Async version of `await_probe`."""
     await drive_async(_probe_flow(scope, step_id, settle_ms), scope.perform_async, scope.at_once_or_later)
 
 
-def _probe_flow(scope: Scope, step_id: str, settle_ms: int) -> Generator[Effect, Any, None]:
+def _probe_flow(scope: Scope, step_id: str, settle_ms: int | None) -> Generator[Effect, Any, None]:
     """Run `resolve_flow` for one step, whether or not the scope keeps a list of its calls."""
-    flow, answer = resolve_flow(scope.terms, settle_ms + PROBE_WAIT_MS), None
+    within_ms = EARLY_PROBE_WAIT_MS if settle_ms is None else settle_ms + PROBE_WAIT_MS
+    flow, answer = resolve_flow(scope.terms, within_ms, at_once=settle_ms is None), None
     while not isinstance(effect := flow.send(answer), ListResults):
         if isinstance(effect, ListUnknown):
             assert scope.standing is not None

@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Any
+from typing import Any, cast
 
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.origins import KeyedResponses
@@ -110,6 +110,7 @@ class OutgoingCall:
         capture: Reads the before-image with the caller's client, in place of the contract's capture.
         distinct: Values that tell a retry from another call whose recorded arguments are equal.
         base_url: The service's URL. A pre-flight gate checks `authorization`, the request's header, against it.
+        replays_keys: The service answers a key that it has seen with its first response.
         is_key_shared: The program chose `own_key` and the service replays keys, so another call may have used it.
         is_undone: Reads the object that an output describes, and returns whether it has been undone since.
         finds_existing: Its response would show if the effect was already there, so it is not undone on a guess.
@@ -125,6 +126,7 @@ class OutgoingCall:
     distinct: tuple[object, ...] = ()
     base_url: str = ""
     authorization: str = field(default="", repr=False)
+    replays_keys: bool = False
     is_key_shared: bool = False
     is_undone: Callable[[Any], Any] | None = None
     finds_existing: bool = False
@@ -186,8 +188,8 @@ def make_call(call: OutgoingCall) -> Any:
             except OutcomeUnknown as unknown:
                 if not attempt.can_ask_probe():
                     raise
-                await_probe(attempt.scope, unknown.step, call.tool.contract.call.settle_ms)
-                recorded = runner.call(bound)
+                await_probe(attempt.scope, unknown.step, attempt.settle_ms)
+                recorded = runner.call(attempt.bind_retry(bound))
             attempt.check_probed(recorded)
     except (RequestRefused, RequestInconclusive):
         recorded = None
@@ -209,8 +211,8 @@ async def make_call_async(call: OutgoingCall) -> Any:
             except OutcomeUnknown as unknown:
                 if not attempt.can_ask_probe():
                     raise
-                await await_probe_async(attempt.scope, unknown.step, call.tool.contract.call.settle_ms)
-                recorded = await runner.call_async(bound)
+                await await_probe_async(attempt.scope, unknown.step, attempt.settle_ms)
+                recorded = await runner.call_async(attempt.bind_retry(bound))
             await attempt.check_probed_async(recorded)
     except (RequestRefused, RequestInconclusive):
         recorded = None
@@ -264,6 +266,21 @@ class _Attempt:
             invoke=self._invoke_async if asynchronous else self._invoke,
             unrecorded=Unrecorded((call.own_key, *(() if call.own_key else call.distinct))),
         )
+
+    @property
+    def settle_ms(self) -> int | None:
+        """How long a retry must wait before a probe can show that the first try had no effect, or None if it need not.
+
+        A service that replays keys applies the two tries at most once. The retry still asks the probe once, because
+        such a service may replay an error for a try that took effect, and its emulator may ignore keys.
+        """
+        return None if self._call.replays_keys and self._call.own_key else self._call.tool.contract.call.settle_ms
+
+    def bind_retry(self, bound: BoundCall) -> BoundCall:
+        """Return the call to make after the probe."""
+        if self.settle_ms is not None:
+            return bound
+        return replace(bound, options=replace(cast("RequestOptions", bound.options), replays_key=True))
 
     def can_ask_probe(self) -> bool:
         """Return whether the call retries one that the service would not recognise, but that a probe can find.

@@ -6,11 +6,11 @@ import json
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, OPEN, PAUSE, PRESENT, Step
-from amends.processors.model.step_notes import OUTCOME_WANTED, UNDONE_ALONE, has_note
+from amends.processors.model.step_notes import OUTCOME_WANTED, PROBE_AT_ONCE, UNDONE_ALONE, has_note
 from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
-from amends.schemas.rules.abandoned_calls import ABANDONED, Finding
+from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, Finding
 from amends.schemas.rules.shared_work import CALLERS, SHARED
 
 _TOOLS_MAX = 10
@@ -26,7 +26,9 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
             found[OUTLASTED] = ", ".join(tools[:_TOOLS_MAX])
     if workflow.with_incidents and not workflow.is_rolled_back:
         for step in workflow.steps_with_incidents():
-            if name := _listed_under(workflow, step):
+            listed = _listed_under(workflow, step)
+            is_early = listed == Finding.PENDING and has_note(step, PROBE_AT_ONCE)
+            for name in (listed, AT_ONCE) if is_early else filter(None, (listed,)):
                 found[name] = f"{found.get(name, '')} {step.step_id}".lstrip()
     if header.sharing is not None:
         found |= {SHARED: header.sharing.verdict, CALLERS: json.dumps(header.sharing.callers)}

@@ -25,6 +25,7 @@ from amends.processors.model.state import (
     Step,
     Undo,
 )
+from amends.processors.model.step_notes import PROBE_AT_ONCE, has_note
 from amends.processors.model.step_queries import (
     call_status,
     intent_offset,
@@ -202,7 +203,12 @@ def _plan_resend(workflow: Workflow, step: Step, contract: Contract, now_ms: int
 
 
 def _name_of(step: Step) -> tuple[object, ...]:
-    return probe_name(step.step_id, step.probes, tuple(a.name for a in step.attempts))
+    return probe_name(step.step_id, step.probes, _probed_attempts(step))
+
+
+def _probed_attempts(step: Step) -> tuple[str, ...]:
+    """Return the attempts that a probe's "absent" applies to. Before the visibility delay, that is none."""
+    return () if has_note(step, PROBE_AT_ONCE) else tuple(a.name for a in step.attempts)
 
 
 def probe_name(step_id: str, number: int, attempts: tuple[str, ...]) -> tuple[object, ...]:
@@ -301,7 +307,7 @@ def _probe(workflow: Workflow, step: Step, contract: Contract, as_of: int, now_m
         handler=contract.probe.handler,
         kind=contract.probe.kind,
         number=step.probes,
-        attempts=tuple(a.name for a in step.attempts),
+        attempts=_probed_attempts(step),
         lease_ms=contract.probe.lease_ms,
         key=forward_key(step.step_id),
         started_offset=intent_offset(step),

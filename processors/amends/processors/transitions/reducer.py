@@ -40,6 +40,7 @@ from amends.processors.transitions import (
     completion,
     failure_policy,
     two_person_rule,
+    unanswered_calls,
 )
 from amends.processors.transitions.compensation import end_resending, put
 from amends.processors.transitions.timeout_events import apply_timeout
@@ -313,7 +314,7 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
             after = retried_calls.apply_probe(workflow, step, event, offset, at_ms)
         else:
             after = call_attempts.apply_evidence(step, event, offset, at_ms)
-        after = _unless_absent(after, at_ms)
+        after = unanswered_calls.after_probe(_unless_absent(after, at_ms), event)
         if event.error is not None and event.error.type == REQUEST_NOT_ALLOWED:
             after = with_note(after, PROBE_REFUSED, offset, at_ms, truncate_text(event.error.message))
         if step.number not in workflow.marked:  # a marked step is simply undone

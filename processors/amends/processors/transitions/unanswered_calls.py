@@ -4,10 +4,18 @@ from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import NOWHERE, Step, StoredRollback, replace
-from amends.processors.model.step_notes import LEFT_IN_PLACE, OUTCOME_WANTED, UNDONE_ALONE, with_note, without_note
+from amends.processors.model.step_notes import (
+    LEFT_IN_PLACE,
+    OUTCOME_WANTED,
+    PROBE_AT_ONCE,
+    UNDONE_ALONE,
+    has_note,
+    with_note,
+    without_note,
+)
 from amends.processors.transitions.compensation import put
-from amends.schemas.facts import WorkflowEvent
-from amends.schemas.rules.abandoned_calls import ABANDONED, RESOLVE, steps_in
+from amends.schemas.facts import Resolution, WorkflowEvent
+from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, RESOLVE, steps_in
 
 _REASON = "the agent abandoned calls from which it got no result"
 
@@ -15,8 +23,17 @@ _REASON = "the agent abandoned calls from which it got no result"
 def want_outcomes(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Probe the listed steps although the workflow is still running. The agent waits for a status as of this event."""
     for step in _listed(workflow, event, RESOLVE):
-        workflow.put(with_note(replace(step, probes_before=step.probes), OUTCOME_WANTED, offset, at_ms))
+        step = with_note(replace(step, probes_before=step.probes), OUTCOME_WANTED, offset, at_ms)
+        workflow.put(with_note(step, PROBE_AT_ONCE, offset, at_ms) if AT_ONCE in event.attributes else step)
     workflow.put_header(replace(workflow.header, fenced_offset=offset))
+
+
+def after_probe(step: Step, answer: Resolution) -> Step:
+    """Return a step after a probe's answer. An early probe names no attempts, and does not count against the limit."""
+    if answer.probe_number is None or not has_note(step, PROBE_AT_ONCE):
+        return step
+    step = without_note(step, PROBE_AT_ONCE)
+    return step if answer.attempts else replace(step, probes_before=step.probes)
 
 
 def abandon(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:

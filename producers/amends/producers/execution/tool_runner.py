@@ -383,6 +383,7 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
         tool_call_id=options.tool_call_id,
         own_key=options.own_key if isinstance(options, RequestOptions) else None,
         is_key_shared=isinstance(options, RequestOptions) and options.is_key_shared,
+        replays_key=isinstance(options, RequestOptions) and options.replays_key,
         finds_existing=isinstance(options, RequestOptions) and options.finds_existing,
         is_optional=tool.optional,
         approval_within_ms=options.approval_within_ms,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable
 from typing import Protocol
 
@@ -74,8 +75,11 @@ def build_admit(
 ) -> Admit:
     """Build the effect that assigns `call` to a step."""
     declared = call.contract.repeatable if call.repeatable is None else call.repeatable
+    contract = call.contract
+    if call.replays_key:
+        contract = dataclasses.replace(contract, call=dataclasses.replace(contract.call, idempotency=Idempotency.KEY))
     return Admit(
-        call.contract,
+        contract,
         canonical,
         call.call_id,
         repeatable or declared,

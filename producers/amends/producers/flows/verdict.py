@@ -37,14 +37,17 @@ from amends.producers.model.rollback_report import Story, build_workflow_story, 
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Failure, Resolution, Timeout, WorkflowStatus
-from amends.schemas.rules.abandoned_calls import RESOLVE, Finding, steps_in
+from amends.schemas.rules.abandoned_calls import AT_ONCE, RESOLVE, Finding, steps_in
 
 ResolveFlow = Generator[Effect, Any, tuple[CallResult, ...]]
 FailFlow = Generator[Effect, Any, Story]
 
 
-def resolve_flow(config: ScopeConfig, within_ms: int) -> ResolveFlow:
+def resolve_flow(config: ScopeConfig, within_ms: int, *, at_once: bool = False) -> ResolveFlow:
     """Have the unknown outcomes probed, wait up to `within_ms` for that, and return the result of every call.
+
+    Args:
+        at_once: Wait only for one probe before the visibility delay, which can show an effect but not its absence.
 
     Raises:
         LedgerUnavailable, LedgerUncertain: The request could not be written, or the answers could not be read.
@@ -57,13 +60,14 @@ def resolve_flow(config: ScopeConfig, within_ms: int) -> ResolveFlow:
         return results
     now: Instant = yield ReadClock()
     event = workflow_event(config, status, WorkflowStatus.HEARTBEAT, now.wall_ms, instance=config.instance)
-    write: Write = yield WriteEvent(replace(event, attributes={RESOLVE: " ".join(unknown)}))
+    attributes = {RESOLVE: " ".join(unknown), **({AT_ONCE: "true"} if at_once else {})}
+    write: Write = yield WriteEvent(replace(event, attributes=attributes))
     if not isinstance(write, Acknowledged):
         subject = f"request for the outcomes of workflow {config.workflow_id!r}"
         raise error_messages.not_written(subject, write, "HEARTBEAT", "The outcomes are still unknown.")
 
     def is_resolved(seen: StatusView) -> bool:
-        return unknown.keys().isdisjoint(steps_in(seen.attributes, Finding.PENDING))
+        return unknown.keys().isdisjoint(steps_in(seen.attributes, AT_ONCE if at_once else Finding.PENDING))
 
     yield AwaitReport(write.offset, is_resolved, within_ms)
     status = yield from require_running(config, or_has_finished=True)

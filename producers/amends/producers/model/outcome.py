@@ -141,6 +141,7 @@ class Call(SelectiveRecord):
     has_run: bool = False
     own_key: str | None = None  # see `RequestOptions`; None for other calls
     is_key_shared: bool = False
+    replays_key: bool = False
     finds_existing: bool = False
     is_optional: bool = False
 

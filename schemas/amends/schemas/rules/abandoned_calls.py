@@ -24,6 +24,12 @@ KEPT = "kept"
 RESOLVE = "resolve"
 """Attribute of a workflow's HEARTBEAT: the steps whose outcome the agent is waiting for."""
 
+AT_ONCE = "resolve_at_once"
+"""Attribute beside `RESOLVE`: also probe the steps once before their visibility delay, when only "present" counts.
+
+In a status record it lists the steps for which that probe has not answered yet.
+"""
+
 ABANDONED_CALL = "abandoned_call"
 """The kind of the incident for an abandoned call that may have taken effect and is left in place."""
 

@@ -77,6 +77,22 @@ def test_the_replay_of_a_key_that_an_sdk_made_is_undone(sdk):
     assert (len(sdk.service.payments), sdk.service.held, sdk.incidents()) == (1, 0, [])
 
 
+@pytest.mark.parametrize("fault", [LOSE_REQUEST, LOSE_RESPONSE])
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_retry_with_a_key_that_the_service_replays_does_not_wait_for_the_visibility_delay(monkeypatch, fault, fails):
+    monkeypatch.setattr(stripe.HTTPClient, "_sleep_time_seconds", lambda *_, **__: 0)
+    with payment_rig(REPLAYING, probe=probe(by_key=True), idempotency="neither", settles_in="90s") as rig:
+        client = stripe.StripeClient("sk_test_a", base_addresses={"api": rig.service.url}, max_network_retries=1)
+        rig.service.write_faults.append(fault)
+        with rig.sandbox.failing_workflow() if fails else workflow("test"):
+            began_ms = rig.sandbox.now_ms
+            client.v1.charges.create({"amount": 5})
+            assert rig.sandbox.now_ms - began_ms < 45_000
+        rig.sandbox.advance("10m")
+        assert (len(rig.service.payments), rig.service.held, rig.incidents()) == (1, 0 if fails else 1, [])
+        assert rig.sandbox.phase() == ("COMPENSATED" if fails else "SUCCEEDED")
+
+
 @pytest.mark.parametrize("options", [{"idempotency_key": KEYS[1]}, {"headers": {"Idempotency-Key": KEYS[1]}}])
 def test_a_stored_uuid_that_is_passed_to_an_sdk_is_the_callers_key(sdk, options):
     sdk.service.pay(KEYS[1])

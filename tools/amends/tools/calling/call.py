@@ -23,6 +23,7 @@ class RequestOptions(CallOptions):
 
     own_key: str = ""  # The caller's idempotency key, if it has one.
     is_key_shared: bool = False  # The program chose that key, and the service replays keys.
+    replays_key: bool = False  # The service deduplicates this retry by its key, whatever the contract declares.
     finds_existing: bool = False  # The contract says which responses mean that the effect was already there.
 
 
