@@ -6,7 +6,7 @@ BIN    := $(VENV)/bin
 PRODUCT := $(VENV)/.product-installed
 STAMP  := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-frameworks lock-frameworks test-all test-docker check bench simulate killing chaos proof upgrades helm three-services up clean install
+.PHONY: demo test test-slow test-frameworks lock-frameworks test-all test-docker check bench simulate differential killing chaos proof upgrades helm three-services up clean install
 
 demo: $(PRODUCT)
 	$(BIN)/amends demo $(ARGS)
@@ -73,6 +73,10 @@ N ?= 10000
 # Without SEED, it starts at the first seed that uses every kind of fault (tests/simulation/run.py).
 simulate: $(STAMP)
 	$(BIN)/python -m tests.simulation $(SEED) --runs $(N) $(ARGS)
+
+# Generated programs on the real SDKs, with and without amends, on one core. A failing program is shrunk and printed.
+differential: $(STAMP)
+	$(BIN)/python -m tests.differential $(SEED) --minutes $(MINUTES) $(ARGS)
 
 # Kills components in a hundred seeded demo runs on Apache Kafka. For the other engine: ARGS="--engine faust".
 killing: $(STAMP)

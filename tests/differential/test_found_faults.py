@@ -1,0 +1,33 @@
+"""Programs with which the generator has found faults, written out so that they outlast changes to the generator."""
+
+import pytest
+from tests.differential.check import check
+from tests.differential.programs import Action, Program, parse_lines
+from tests.differential.runs import describe
+from tests.differential.vendors.catalog import FAMILIES
+
+
+def act(family, start, seed=1, **options):
+    """Return an action for the family's first call that contains the text `start`."""
+    found = FAMILIES[family]
+    return Action(parse_lines(found, next(e for e in (*found.calls, *found.foreign) if start in e)), seed, **options)
+
+
+def run_cleanly(world, program):
+    run, violations = check(world, program)
+    assert violations == [], describe(run)
+    return run
+
+
+@pytest.mark.parametrize(
+    ("family", "overwrite", "store"),
+    [
+        ("messages", "messages.update", "messages.post"),
+        ("billing", "customers.update", "customers.create"),
+        ("branches", "refs.delete", "refs.create"),
+    ],
+)
+def test_an_overwrite_that_can_be_restored_withholds_no_later_undo(world, family, overwrite, store):
+    run = run_cleanly(world, Program((act(family, overwrite), act(family, store, 5))))
+    assert [bool(call.changes) for call in run.calls[:2]] == [True, True]
+    assert run.incidents == []

@@ -1,0 +1,65 @@
+"""The generated programs find the harm that a rollback does when one of its safeguards is switched off."""
+
+import pytest
+from tests.differential.check import check, report, shrink
+from tests.differential.oracle import LAST_COPY_LOST, WORK_HARMED
+from tests.differential.programs import generate
+
+from amends.integrations.catalog.stripe import billing
+from amends.integrations.outgoing import exchange
+from amends.processors.aggregate.safeguards import index
+
+
+def forget_that_calls_destroy_data(monkeypatch):
+    monkeypatch.setattr(index, "destroys_data", lambda *_: False)
+
+
+def take_a_replay_for_a_creation(monkeypatch):
+    monkeypatch.setattr(exchange, "is_replay", lambda *_: False)
+
+
+def ignore_what_others_have_built(monkeypatch):
+    monkeypatch.setattr(billing, "first_use", lambda _: None)
+
+
+def is_candidate(program, family, wanted):
+    """Skip the programs that obviously cannot show a fault, to save time."""
+    return program.fails and program.families == [family] and wanted(program)
+
+
+def moves(program):
+    return any(len(each.lines) > 1 for each in program.body)
+
+
+def shares_a_key(program):
+    return any(each.has_key and not each.is_agent for each in program.actions)
+
+
+def creates_a_customer(program):
+    return any(line.contract == "stripe.customers.create" for each in program.body for line in each.lines)
+
+
+@pytest.mark.parametrize(
+    ("mutation", "family", "wanted", "rule", "texts"),
+    [
+        (forget_that_calls_destroy_data, "s3", moves, LAST_COPY_LOST, ["Bucket='plain'", "is stored nowhere"]),
+        (take_a_replay_for_a_creation, "payments", shares_a_key, WORK_HARMED, ["idempotency_key", "a second actor"]),
+        (ignore_what_others_have_built, "billing", creates_a_customer, WORK_HARMED, ["built on it"]),
+    ],
+)
+def test_a_missing_safeguard_is_found_and_shrunk(world, monkeypatch, mutation, family, wanted, rule, texts):
+    mutation(monkeypatch)
+    for seed in (seed for seed in range(5000) if is_candidate(generate(seed), family, wanted)):
+        run, violations = check(world, generate(seed))
+        if violations := [each for each in violations if each.rule == rule]:
+            break
+    else:
+        pytest.fail("no program found the fault")
+    run, violations = shrink(world, run, violations)
+    text = report(seed, run, violations)
+    print(text)
+    assert len(run.program.actions) <= 2, text
+    assert [each for each in texts if each not in text] == [], text
+
+    monkeypatch.undo()
+    assert check(world, run.program)[1] == []
