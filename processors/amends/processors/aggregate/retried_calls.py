@@ -1,7 +1,8 @@
 """Keep a probe from crediting one effect to two calls.
 
 A call whose request never arrived is often followed by an equal call that works. If the two are separate steps, the
-probe of the first finds the effect of the second. The first call had no effect if:
+probe of the first finds the effect of the second. Unless the probe found an object with other ids, the first call had no
+effect if:
 
 - both read the same before-image, so that nothing had been written when the second began;
 - the probe found the object that the second call returned; or
@@ -19,7 +20,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ATTEMPT_SUCCEEDED, ATTEMPT_UNKNOWN, PRESENT, Step, replace
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.call_attempts import apply_evidence, with_incident
-from amends.schemas.contract import Contract, Idempotency
+from amends.schemas.contract import NO_BEFORE_IMAGE, Contract, Idempotency
 from amends.schemas.facts import Origin, Resolution
 from amends.schemas.keys import retried_step
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
@@ -95,12 +96,14 @@ def _is_only_probed(step: Step) -> bool:
 
 
 def _is_one_effect(step: Step, retry: Step, contract: Contract) -> bool:
-    if contract.captures:
-        return step.image_digest == retry.image_digest != ""
     theirs = dict(retry.output_ids)
     shared = {name: value for name, value in step.output_ids if name in theirs}
+    if any(theirs[name] != value for name, value in shared.items()):
+        return False
+    if contract.captures and NO_BEFORE_IMAGE not in contract.attributes:
+        return step.image_digest == retry.image_digest != ""
     arguments = {step.undo_arguments, retry.undo_arguments}
-    if len(arguments - {None}) > 1 or any(theirs[name] != value for name, value in shared.items()):
+    if len(arguments - {None}) > 1:
         return False
     if step.generated_id and retry.generated_id:
         return step.generated_id == retry.generated_id
