@@ -125,7 +125,7 @@ def _judge_sum(run, fact, history, wanted, found, named):
     """Require that what is left of the workflow's additions is that of some calls with an incident."""
     own = [(call, new - old) for call, old, new in history if call.actor == AGENT]
     removers = (call for call, _ in own if fact[0] not in call.after)
-    if fact[0] not in run.state and named.intersection(removers):
+    if fact[0] not in run.state and (named.intersection(removers) or _is_ended_by(run, fact[0], named)):
         return None
 
     def can_remain(additions):

@@ -2,8 +2,9 @@
 
 import pytest
 from tests.differential.check import check
-from tests.differential.programs import Action, Program, parse_lines
+from tests.differential.programs import PROGRAM, SDK, Action, Program, parse_lines
 from tests.differential.runs import describe
+from tests.differential.vendors.base import LOSE_REQUEST, LOSE_RESPONSE
 from tests.differential.vendors.catalog import FAMILIES
 
 
@@ -31,3 +32,9 @@ def test_an_overwrite_that_can_be_restored_withholds_no_later_undo(world, family
     run = run_cleanly(world, Program((act(family, overwrite), act(family, store, 5))))
     assert [bool(call.changes) for call in run.calls[:2]] == [True, True]
     assert run.incidents == []
+
+
+@pytest.mark.parametrize("retried_by", [SDK, PROGRAM])
+@pytest.mark.parametrize("fault", [LOSE_REQUEST, LOSE_RESPONSE])
+def test_an_equal_capture_does_not_hide_the_effect_of_a_first_try(world, fault, retried_by):
+    run_cleanly(world, Program((act("messages", "messages.schedule", fault=fault, retried_by=retried_by),)))

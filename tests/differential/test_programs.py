@@ -26,9 +26,7 @@ def test_the_services_end_as_they_should(family, world):
         run, violations = check(world, generate(seed))
         if violations:
             pytest.fail(report(seed, *shrink(world, run, violations)), pytrace=False)
-        for call in run.calls:
-            if call.contract and CONTRACTS[call.contract]["effect"] == "read_only" and call.error is None:
-                reached.add(call.contract)
-            elif call.changes:
-                reached.update(call.steps.values())
+        for call in (each for each in run.calls if each.changes or (each.writes and each.error is None)):
+            is_harmless = call.contract and CONTRACTS[call.contract]["effect"] == "read_only"
+            reached.update([call.contract] if is_harmless else call.steps.values())
     assert {line.contract for call in CALLS for line in call if line.family == family} - reached == set()
