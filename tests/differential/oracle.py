@@ -8,8 +8,12 @@ These are the only differences that it accepts without one of those, because no 
 - Traceless use: the second actor's call changed nothing, as when it receives a replay of the workflow's idempotency key
   or writes the value that is already there. Such a call protects no object.
 
-The state leaves out the key that amends adds to the metadata of Stripe's objects. The second actor never acts between
-an undo's check and its write, because a check is not a lock.
+A success may differ in one way:
+
+- Stamped key: amends adds its key to the metadata of what it creates at Stripe. The state leaves that out. Stripe also
+  refuses, instead of replaying, a key that a caller with amends and one without it both use for such a call.
+
+The second actor never acts between an undo's check and its write, because a check is not a lock.
 """
 
 import functools
@@ -17,6 +21,7 @@ import itertools
 import re
 from typing import NamedTuple
 
+import stripe
 from tests.differential.programs import PROGRAM
 from tests.differential.runs import AGENT, OTHER, UNDO, compare
 from tests.differential.vendors.catalog import CONTRACTS, RESIDUES, read_residue
@@ -51,6 +56,12 @@ def find_prevented_duplicates(run):
     return found
 
 
+def _is_stamped_key(run, call):
+    sharers = (each.action for each in run.calls if each.action and each.source == call.source)
+    is_mixed = len({each.is_agent or each.uses_amends for each in sharers}) == 2
+    return is_mixed and isinstance(call.error, stripe.IdempotencyError)
+
+
 def judge_interruption(run, plain):
     """Check that a program which raised without a fault or a second actor does so without amends too."""
     if plain.ending is None:
@@ -63,6 +74,11 @@ def judge_success(run, plain):
         yield Violation(SUCCESS_DIFFERS, f"the workflow is {run.status.phase}, and its end raised {run.exit_error!r}")
     for (label, name), (own, other) in compare(run.state, plain.state).items():
         yield Violation(SUCCESS_DIFFERS, f"{label}: {name} is {own!r}, and {other!r} without amends")
+    if not any(each.fault for each in run.calls):
+        worked = {each.position for each in plain.calls if each.error is None}
+        for call in (each for each in run.calls if each.error is not None and each.position in worked):
+            if not _is_stamped_key(run, call):
+                yield Violation(SUCCESS_DIFFERS, f"only with amends does `{call.source}` raise {call.error!r}")
     if run.program.is_undisturbed:
         yield from (Violation(NEEDLESS_INCIDENT, each.summary) for each in run.incidents)
 

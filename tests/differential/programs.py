@@ -29,6 +29,7 @@ class Action:
     Attributes:
         seed: Chooses the objects and values. Two actions with the same lines and seed make equal calls.
         is_colleague: The second actor has an account of its own. Otherwise it shares the agent's.
+        uses_amends: The second actor makes the calls in a workflow of its own, which succeeds.
         has_key: The program passes its own idempotency key, which depends only on the seed.
         fault: What goes wrong in one of the lines.
         retried_by: Who repeats that line once.
@@ -43,6 +44,7 @@ class Action:
     fault: str | None = None
     retried_by: str | None = None
     is_caught: bool = False
+    uses_amends: bool = False
 
 
 @dataclass(frozen=True)
@@ -127,7 +129,7 @@ def _choose_foreign_action(rng, families, agents):
     family, is_colleague, kind = rng.choice(families), rng.random() < 0.6, rng.random()
     if kind < 0.3:
         twin = rng.choice(agents)
-        return Action(twin.lines, twin.seed, False, is_colleague, twin.has_key)
+        return Action(twin.lines, twin.seed, False, is_colleague, twin.has_key, uses_amends=kind < 0.2)
     lines = parse_lines(family, rng.choice(family.foreign if family.foreign and kind < 0.6 else family.calls))
     return Action(lines, rng.randrange(10_000), False, is_colleague)
 

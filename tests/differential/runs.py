@@ -1,6 +1,7 @@
 """Runs a program with or without amends, and records what each call changed in the services."""
 
 import contextlib
+import contextvars
 from dataclasses import dataclass, field
 
 from tests.differential.programs import KILL_AFTER, KILL_BEFORE, PROGRAM, SDK, Action, parse_lines
@@ -106,11 +107,11 @@ class Run:
         served = {name: each for name, each in self.vendors.items() if each.host}
         connections = {name: {"url": each.front.url, "token": each.token} for name, each in served.items()}
         hosts, contracts = {each.host: each.front.url for each in served.values()}, list(self.vendors)
-        self._act_all(self._before)
         with (
             Sandbox(contracts=contracts, connections=connections) as self._sandbox,
             intercept(contracts=contracts, hosts=hosts, unclassified="block"),
         ):
+            self._act_all(self._before)
             with contextlib.ExitStack() as holding:
                 run_round = self._run_workflow(holding)
                 for numbered in self._after:
@@ -119,7 +120,7 @@ class Run:
                 self._observe_undos(holding.close)
             self._observe_undos(self._sandbox.settle)
             self._observe_undos(lambda: self._sandbox.advance("1h"))  # so that the probes of handled errors run
-            self.incidents, self.status = self._sandbox.incidents(), self._sandbox.status(WORKFLOW)
+            self.incidents, self.status = self._sandbox.incidents(WORKFLOW), self._sandbox.status(WORKFLOW)
         return self
 
     def _run_workflow(self, holding):
@@ -161,6 +162,17 @@ class Run:
             self._act(index, action)
 
     def _act(self, index, action):
+        if not (action.uses_amends and self._sandbox):
+            self._run_lines(index, action)
+            return
+
+        def in_own_workflow():
+            with workflow(f"other-{index}"):
+                self._run_lines(index, action)
+
+        contextvars.Context().run(in_own_workflow)  # so that it does not become a child of the agent's workflow
+
+    def _run_lines(self, index, action):
         draw = Draw(action, self._world, self.state)
         try:
             sources = [draw.fill(line) for line in action.lines]
@@ -172,7 +184,7 @@ class Run:
         for at, (line, source) in enumerate(zip(action.lines, sources, strict=True)):
             call = Call(AGENT if action.is_agent else OTHER, self.state, {}, (index, at), action, source, line.contract)
             call.fault = action.fault if at == writing[action.seed % len(writing)] else None
-            call.named, call.built_on, call.containers = draw.named, draw.built_on, draw.containers
+            call.named, call.built_on, call.containers = draw.named, draw.find_built_on(line), draw.containers
             self._call(call, self.vendors[FAMILIES[line.family].vendor], names)
             if call.error is not None:
                 if isinstance(call.error, AgentKilled) or (action.is_agent and not action.is_caught):
@@ -190,7 +202,7 @@ class Run:
             self._sandbox.kill_in(call.contract, after_effect=call.fault == KILL_AFTER)
         for _ in range(tries):
             try:
-                with contextlib.nullcontext() if call.actor == AGENT else exempt():
+                with contextlib.nullcontext() if call.actor == AGENT or call.action.uses_amends else exempt():
                     exec(call.source, names)
             except (Exception, AgentKilled) as error:
                 call.error = error
@@ -200,7 +212,7 @@ class Run:
                 break
         vendor.lose(None)
         call.writes = max(0, vendor.count_writes() - writes - (call.fault == LOSE_REQUEST))
-        if self._sandbox:
+        if self._sandbox and call.actor == AGENT:
             self._sandbox.clear_faults()
             started = (e for e in self._sandbox.events()[events:] if isinstance(e, StepEvent) and e.status == "STARTED")
             call.steps = {each.step_id: each.tool_name for each in started}
@@ -270,7 +282,8 @@ def _describe_ending(run):
 def _describe_circumstances(call):
     action, notes = call.action, [f"step {each[:4]}" for each in call.steps]
     if call.actor == OTHER:
-        notes.append("a second actor" + (" with its own account" if action.is_colleague else ""))
+        account = " with its own account" if action.is_colleague else ""
+        notes.append(f"a second actor{account}{', in a workflow that succeeds' if action.uses_amends else ''}")
     if call.fault:
         notes.append(_FAULT_TEXTS[call.fault] + (f", and {action.retried_by} retries" if action.retried_by else ""))
     if call.error is not None:

@@ -23,33 +23,42 @@ def ignore_what_others_have_built(monkeypatch):
 
 
 def is_candidate(program, family, wanted):
-    """Skip the programs that obviously cannot show a fault, to save time."""
+    """Select the programs that are likely to show a fault, to save time."""
     return program.fails and program.families == [family] and wanted(program)
 
 
 def moves(program):
-    return any(len(each.lines) > 1 for each in program.body)
+    return any(each.is_agent and each.lines[0].template.startswith("data = ") for each in program.body)
 
 
 def shares_a_key(program):
-    return any(each.has_key and not each.is_agent for each in program.actions)
+    keyed = {each.seed for each in program.before if each.has_key and each.uses_amends}
+    return any(each.seed in keyed and "'confirm': True}" in each.lines[0].template for each in program.body)
 
 
 def creates_a_customer(program):
-    return any(line.contract == "stripe.customers.create" for each in program.body for line in each.lines)
+    is_used = any(not each.lines[0].contract for each in program.after)
+    return is_used and program.body[0].lines[0].contract == "stripe.customers.create"
 
 
 @pytest.mark.parametrize(
     ("mutation", "family", "wanted", "rule", "texts"),
     [
         (forget_that_calls_destroy_data, "s3", moves, LAST_COPY_LOST, ["Bucket='plain'", "is stored nowhere"]),
-        (take_a_replay_for_a_creation, "payments", shares_a_key, WORK_HARMED, ["idempotency_key", "a second actor"]),
+        (
+            take_a_replay_for_a_creation,
+            "payments",
+            shares_a_key,
+            WORK_HARMED,
+            ["'cart-", "in a workflow that succeeds"],
+        ),
         (ignore_what_others_have_built, "billing", creates_a_customer, WORK_HARMED, ["built on it"]),
     ],
+    ids=["last copy", "replay", "built on"],
 )
 def test_a_missing_safeguard_is_found_and_shrunk(world, monkeypatch, mutation, family, wanted, rule, texts):
     mutation(monkeypatch)
-    for seed in (seed for seed in range(5000) if is_candidate(generate(seed), family, wanted)):
+    for seed in (seed for seed in range(20_000) if is_candidate(generate(seed), family, wanted)):
         run, violations = check(world, generate(seed))
         if violations := [each for each in violations if each.rule == rule]:
             break
@@ -57,7 +66,6 @@ def test_a_missing_safeguard_is_found_and_shrunk(world, monkeypatch, mutation, f
         pytest.fail("no program found the fault")
     run, violations = shrink(world, run, violations)
     text = report(seed, run, violations)
-    print(text)
     assert len(run.program.actions) <= 2, text
     assert [each for each in texts if each not in text] == [], text
 

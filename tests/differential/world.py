@@ -87,7 +87,6 @@ class Draw(dict):
 
     Attributes:
         named: The labels of the objects that the action names.
-        built_on: Those of them that its effect depends on.
         containers: The tables and buckets that hold them. An id that is a tuple starts with its container's.
     """
 
@@ -105,11 +104,16 @@ class Draw(dict):
             request_token=f", ClientRequestToken={key}" if key else "",
         )
         self._seed, self._world, self._state, self._selectors = seed, world, state, {}
-        self.named, self.built_on, self.containers = set(), set(), set()
+        self.named, self.containers, self._foundations = set(), set(), {}
 
     def fill(self, line):
         self._selectors = FAMILIES[line.family].selectors
         return string.Template(line.template).substitute(self)
+
+    def find_built_on(self, line):
+        """Return the labels of the objects that a filled line's effect depends on."""
+        placeholders = string.Template(line.template).get_identifiers()
+        return {label for name, label in self._foundations.items() if name in placeholders}
 
     def __missing__(self, placeholder):
         selector = self._selectors[placeholder]
@@ -121,7 +125,7 @@ class Draw(dict):
         label = min(fitting, key=self._rank)
         self.named.add(label)
         if selector.is_built_on:
-            self.built_on.add(label)
+            self._foundations[placeholder] = label
         if isinstance(id := self._world.ids[label], tuple):
             self.containers |= {each for each in self._state if self._world.ids[each] == id[0]}
         self[placeholder] = selector.render(id, self._state[label])

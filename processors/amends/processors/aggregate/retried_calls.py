@@ -1,8 +1,8 @@
 """Keep a probe from crediting one effect to two calls.
 
 A call whose request never arrived is often followed by an equal call that works. If the two are separate steps, the
-probe of the first finds the effect of the second. Unless the probe found an object with other ids, the first call had no
-effect if:
+probe of the first finds the effect of the second. Unless the probe found an object with other ids, the first call had
+no effect if:
 
 - both read the same before-image, so that nothing had been written when the second began;
 - the probe found the object that the second call returned; or
