@@ -1,12 +1,17 @@
 """Judges a run by the services' own state. It knows nothing of amends' handlers.
 
-From amends it takes only the open incidents, the steps that wait behind them, and the contracts' declared residues.
+From amends it takes only the open incidents, the steps that wait behind them, their before-images, and the contracts'
+declared residues.
 
 These are the only differences that it accepts without one of those, because no service shows them to amends:
 
-- Equal write: the second actor's last write stored a value that one of the workflow's calls had stored too.
+- Equal write: the second actor's last write stored a value that one of the workflow's calls had stored too, or
+  overwrote a field with the value that a call whose request was lost would have stored.
 - Traceless use: the second actor's call changed nothing, as when it receives a replay of the workflow's idempotency key
   or writes the value that is already there. Such a call protects no object.
+
+Data has not lost its last copy while the before-image of a call with an incident holds it, from which an operator can
+restore it.
 
 A success may differ in one way:
 
@@ -95,7 +100,7 @@ def judge_rollback(run):
             history.setdefault(fact, []).append((call, old, new))
     named = _find_named_calls(run)
     yield from _find_removed_foundations(run, expected)
-    yield from _find_lost_data(run, expected)
+    yield from _find_lost_data(run, expected, named)
     for fact, (wanted, found) in compare(expected, run.state).items():
         judge = _judge_sum if fact[1].startswith("+") else _judge_value
         if rule := judge(run, fact, history.get(fact, []), wanted, found, named):
@@ -128,7 +133,7 @@ def _judge_value(run, fact, history, wanted, found, named):
     writes = [(call, new) for call, _, new in history if call.actor != UNDO]
     own = [(call, new) for call, new in writes if call.actor == AGENT]
     if writes and writes[-1][0].actor == OTHER and writes[-1][1] != found:
-        return None if _is_equal_write(writes) else WORK_HARMED
+        return None if _is_equal_write(run, fact, writes) else WORK_HARMED
     if _is_residue(run, fact) or _is_ended_by(run, fact[0], named):
         return None
     makers = [call for call, new in own if new == found]
@@ -172,8 +177,13 @@ def _is_residue(run, fact):
     return bool(fields) and any(each.phrase in declared and each.applies(label.kind, name, fields) for each in RESIDUES)
 
 
-def _is_equal_write(writes):
-    return any(call.actor == AGENT and value == writes[-1][1] for call, value in writes)
+def _is_equal_write(run, fact, writes):
+    (last, value), label = writes[-1], fact[0]
+    if any(call.actor == AGENT and value == written for call, written in writes):
+        return True
+    unanswered = (each for each in run.calls if each.fault and label in each.named)
+    is_overwrite = label in last.before and label in last.after
+    return is_overwrite and any(each.source == last.source or repr(value) in each.source for each in unanswered)
 
 
 def _find_removed_foundations(run, expected):
@@ -190,9 +200,10 @@ def _find_removed_foundations(run, expected):
                     yield Violation(WORK_HARMED, f"{label} is gone, although `{call.source}` built on it")
 
 
-def _find_lost_data(run, expected):
+def _find_lost_data(run, expected, named):
+    in_ledger = _find_data({call: call.before_images for call in named})
     stored = {data for call in run.calls if call.actor == UNDO for data in _find_data(call.before)}
-    for data in sorted((stored & _find_data(expected)) - _find_data(run.state)):
+    for data in sorted((stored & _find_data(expected)) - _find_data(run.state) - in_ledger):
         yield Violation(LAST_COPY_LOST, f"{data!r} is stored nowhere")
 
 

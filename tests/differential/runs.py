@@ -46,6 +46,7 @@ class Call:
     built_on: set = field(default_factory=set)
     containers: set = field(default_factory=set)
     steps: dict = field(default_factory=dict)
+    before_images: bytes = b""
     writes: int = 0
 
     @property
@@ -214,7 +215,8 @@ class Run:
         call.writes = max(0, vendor.count_writes() - writes - (call.fault == LOSE_REQUEST))
         if self._sandbox and call.actor == AGENT:
             self._sandbox.clear_faults()
-            started = (e for e in self._sandbox.events()[events:] if isinstance(e, StepEvent) and e.status == "STARTED")
+            started = [e for e in self._sandbox.events()[events:] if isinstance(e, StepEvent) and e.status == "STARTED"]
+            call.before_images = b" ".join(each.captured or b"" for each in started)
             call.steps = {each.step_id: each.tool_name for each in started}
         self.state = call.after = self._world.read(f"{call.actor}-{call.action.seed}")
         self.calls.append(call)
