@@ -373,6 +373,15 @@ def test_a_counter_is_not_subtracted_from_again_after_a_lost_response(sandbox, t
     assert (items(table)[0]["visits"], len(sandbox.incidents())) == (6, 1)
 
 
+def test_a_counter_that_others_move_back_does_not_pass_for_undone_after_a_lost_undo(sandbox, moto, table):
+    run_elsewhere(table, "SET visits = :x", x=10)
+    with sandbox.failing_workflow():
+        run(table, "ADD visits :x", x=-1)
+        run_elsewhere(table, "ADD visits :x", x=1)
+        moto.faults.append((".UpdateItem", LOSE_REQUEST))
+    assert (items(table)[0]["visits"], len(sandbox.incidents())) == (10, 1)
+
+
 def test_a_counter_that_a_hidden_retry_changed_twice_goes_to_an_operator(sandbox, moto, connect, table):
     moto.faults.append((".UpdateItem", LOSE_RESPONSE))
     with sandbox.failing_workflow():

@@ -141,10 +141,10 @@ def are_items_restored(step: Step) -> Undone | StillThere | Unknown:
         return Undone()
     writes = _list_writes(step.input)
     before, items = _read_before_image(step, writes), _read(step.input, writes)[1]
-    if _is_unchanged(writes, before, items):
-        return Undone("the items hold the values that they had before the call")
     if any("Counters" in each for each in before):
         return Unknown("an earlier attempt may have subtracted from the counter, and its value does not show that")
+    if _is_unchanged(writes, before, items):
+        return Undone("the items hold the values that they had before the call")
     return StillThere()
 
 
