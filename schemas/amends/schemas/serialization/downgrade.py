@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import logging
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
 from io import BytesIO
@@ -53,6 +54,8 @@ from amends.schemas.serialization.released_schemas import released, released_ver
 
 Downgrader = Callable[[bytes], bytes]
 New = TypeVar("New")
+
+_log = logging.getLogger(__name__)
 
 DECLARED = frozenset({"Contract", "CallTerms", "UndoTerms", "ProbeTerms", "VerifyTerms"})
 """The records that make up a tool's declaration. None of their non-default fields may be dropped."""
@@ -104,6 +107,10 @@ _KEY_REFUSED = "key_refused_when"
 _NEW_IN_PROBES = frozenset({"written", "unclear_when"})
 _TOO_LARGE = "the arguments are too large for the release in AMENDS_KAFKA__RECORDS_OF"
 _NOT_OURS = "they were left out, because the call may have found its effect already there"
+_MAY_BE_UNDONE = (
+    "%s in workflow %s may have returned another caller's effect. The format in AMENDS_KAFKA__RECORDS_OF cannot say "
+    "so, and a rollback may undo that effect. Finish the upgrade and unset the setting"
+)
 _SINGLE_OBJECT = b"\xc3\x01"
 _HEADER_BYTES = 10
 _RECORDS_IN = frozenset({("StepEvent", "contract"), ("DeadLetter", "original")})
@@ -235,6 +242,8 @@ def _without_origin(record: Record) -> Record:
         return record
     is_outcome = isinstance(record, StepEvent) and record.status is not StepStatus.STARTED
     why = {UNDO_UNRESOLVED: _NOT_OURS} if is_outcome else {}
+    if isinstance(record, StepEvent) and record.status is StepStatus.SUCCEEDED:
+        _log.warning(_MAY_BE_UNDONE, record.tool_name, record.workflow_id)
     return dataclasses.replace(record, undo_arguments=None, attributes={**record.attributes, **why})
 
 

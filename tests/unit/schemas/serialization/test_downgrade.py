@@ -197,9 +197,10 @@ def test_a_contract_with_safeguards_is_written_for_0_3_0_without_them() -> None:
 
 
 @pytest.mark.parametrize("origin", list(Origin))
-def test_0_3_0_gets_no_undo_arguments_for_an_effect_that_may_be_anothers(origin: Origin) -> None:
+def test_0_3_0_gets_no_undo_arguments_for_an_effect_that_may_be_anothers(origin: Origin, caplog) -> None:
     event = dataclasses.replace(least(StepEvent), status=StepStatus.SUCCEEDED, undo_arguments=b"{}", origin=origin)
     assert (decode(downgrader("0.3.0")(encode(event))).undo_arguments is None) == (origin is not Origin.OWN)
+    assert ("a rollback may undo that effect" in caplog.text) == (origin is not Origin.OWN)
 
 
 def test_a_forced_retry_is_rejected_beside_0_3_0() -> None:
