@@ -11,6 +11,7 @@ import re
 import threading
 import typing
 from collections.abc import Coroutine, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated, Any
 
 import pytest
@@ -260,6 +261,12 @@ def test_a_secret_of_any_shape_is_kept_out_of_words(recorder: Recorder, value: A
 def test_outside_a_workflow_an_undoable_tool_refuses_to_run() -> None:
     with pytest.raises(OutsideWorkflow, match="with workflow"):
         charge("cus_1")
+
+
+def test_a_refusal_that_a_future_hides_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(irreversible("mail.send_from_pool")(lambda: None))
+    assert "mail.send_from_pool was called in a thread that has no workflow" in caplog.text
 
 
 async def test_outside_a_workflow_an_async_tool_refuses_to_run() -> None:

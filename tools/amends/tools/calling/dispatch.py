@@ -10,7 +10,10 @@ handles generators.
 
 from __future__ import annotations
 
+import functools
+import logging
 import os
+import threading
 from collections.abc import Iterable
 from typing import Protocol
 from uuid import uuid4
@@ -21,6 +24,8 @@ from amends.schemas.inputs.text_files import UnreadableFileError
 from amends.tools.calling.blocks import AnyRunner, Block, find_owner, open_generators
 from amends.tools.calling.blocks import active_runner as active_runner
 from amends.tools.errors import ContractError, OutsideWorkflow
+
+logger = logging.getLogger(__name__)
 
 MODES = ("off", "observe", "enforce")
 
@@ -129,7 +134,19 @@ def runner_for(tool: NamedTool) -> AnyRunner | None:
         return None
     if _outside_runner is not None:
         return _outside_runner
+    if threading.current_thread() is not threading.main_thread():
+        _warn_of_thread(tool.name)
     raise outside_workflow(f"{tool.name} was called outside a workflow, where nothing would undo it; it was not run.")
+
+
+@functools.lru_cache(maxsize=256)
+def _warn_of_thread(name: str) -> None:
+    """Warn once for each tool, because a future keeps the error to itself unless its result is read."""
+    logger.warning(
+        "%s was called in a thread that has no workflow. The workflow that started the thread can succeed without this "
+        "call. Pass the thread's function through `wf.bind`, and read the result of its future.",
+        name,
+    )
 
 
 def current_runner(name: str, *, of_workflow: bool = False) -> AnyRunner | None:
