@@ -119,7 +119,7 @@ class CallLog:
         self._doubts: dict[str, str] = {}
         # canonical call -> count and step of a later try that was matched early
         self._matched_early: dict[str, tuple[int, KnownStep]] = {}
-        self.undoes_naturally = False  # some call has a naturally idempotent undo
+        self.undo_can_hit_repeat = False  # some call has a naturally idempotent undo, or the caller's key
         self.salt = ""  # part of the ids of new steps; the status record supplies it
         self.children = KnownChildren()
 
@@ -164,6 +164,8 @@ class CallLog:
             step.unrecorded = call.unrecorded  # the retry may have made its objects anew
         tool_name = call.contract.tool_name
         self._register_contract(call.contract)
+        if call.own_key and call.contract.undo is not None:  # a repeat would receive a replay of what is being undone
+            self.undo_can_hit_repeat = True
         known = None if step is None else self._answer(call, identity, step, wall_ms)
         if step is not None and known is not None:
             self._own_keys.record(call, step)
@@ -211,7 +213,7 @@ class CallLog:
 
     def _register_contract(self, contract: Contract | None) -> None:
         if contract is not None and contract.undo is not None:
-            self.undoes_naturally = self.undoes_naturally or contract.undo.idempotency is Idempotency.NATURAL
+            self.undo_can_hit_repeat = self.undo_can_hit_repeat or contract.undo.idempotency is Idempotency.NATURAL
             self._self_undos.declared(contract.tool_name, contract.undo)
 
     def _answer(self, call: Admit, identity: str, step: KnownStep, wall_ms: int) -> NotMade | None:

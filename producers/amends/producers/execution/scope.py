@@ -584,9 +584,9 @@ class Scope:
             child._parent = self
             self._children.add(child)
 
-    def has_natural_undo(self) -> bool:
-        """Return whether this scope or a nested child has a naturally idempotent undo, which could hit another call."""
-        return self._call_log.undoes_naturally
+    def undo_can_hit_repeat(self) -> bool:
+        """Return whether this scope or a nested child has an undo that could also revert a repeat of its call."""
+        return self._call_log.undo_can_hit_repeat
 
     def _with_parent_status(self, status: StatusView) -> StatusView:
         above = None if self._parent is None else self._parent.standing
@@ -681,8 +681,8 @@ class Scope:
         """Stop the workflow's heartbeats, because its block has ended."""
         if self.standing is not None and self.standing.stopped:
             self.leave(STOPPED_LEASE_MS)
-        if self._parent is not None and self._call_log.undoes_naturally:
-            self._parent._call_log.undoes_naturally = True
+        if self._parent is not None and self._call_log.undo_can_hit_repeat:
+            self._parent._call_log.undo_can_hit_repeat = True
         self.alive = False
 
     def forget(self) -> None:

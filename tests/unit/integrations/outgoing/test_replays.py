@@ -55,6 +55,17 @@ def test_the_replay_of_a_refunded_payment_is_an_error_without_effect(rig, asynch
     assert (len(rig.service.refunds), rig.incidents()) == (1, [])
 
 
+def test_the_retry_of_a_failed_child_does_not_succeed_with_the_payment_that_is_being_refunded(rig):
+    rig.sandbox.fail_undo("payments.pay", times=2)
+    with workflow("order"):
+        with contextlib.suppress(KeyError), workflow("first"):
+            rig.pay("cart-1")
+            raise KeyError
+        with pytest.raises(Rejected, match="has since been undone"), workflow("second"):
+            rig.pay("cart-1")
+    assert (len(rig.service.refunds), rig.service.held) == (1, 0)
+
+
 def test_a_replay_whose_object_cannot_be_read_is_not_reported_as_a_success(rig):
     rig.service.pay("cart-1")
     rig.service.read_faults.append((403, {}))
