@@ -266,7 +266,7 @@ def test_outside_a_workflow_an_undoable_tool_refuses_to_run() -> None:
 def test_a_refusal_that_a_future_hides_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     with ThreadPoolExecutor(1) as pool:
         pool.submit(irreversible("mail.send_from_pool")(lambda: None))
-    assert "mail.send_from_pool was called in a thread that has no workflow" in caplog.text
+    assert "mail.send_from_pool was called outside a workflow and was not run" in caplog.text
 
 
 async def test_outside_a_workflow_an_async_tool_refuses_to_run() -> None:

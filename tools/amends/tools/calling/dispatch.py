@@ -13,7 +13,6 @@ from __future__ import annotations
 import functools
 import logging
 import os
-import threading
 from collections.abc import Iterable
 from typing import Protocol
 from uuid import uuid4
@@ -115,11 +114,11 @@ def mode() -> str:
     return value.lower()
 
 
-def runner_for(tool: NamedTool) -> AnyRunner | None:
+def runner_for(tool: NamedTool, *, warns: bool = True) -> AnyRunner | None:
     """Return the runner for a call of `tool` in this context, or None to call it without recording.
 
     Raises:
-        OutsideWorkflow: The tool has side effects and there is no runner.
+        OutsideWorkflow: The tool has side effects and there is no runner. With `warns`, that is also logged.
     """
     owner = find_owner()
     runner = owner[-1].runner if isinstance(owner, tuple) else owner
@@ -134,17 +133,17 @@ def runner_for(tool: NamedTool) -> AnyRunner | None:
         return None
     if _outside_runner is not None:
         return _outside_runner
-    if threading.current_thread() is not threading.main_thread():
-        _warn_of_thread(tool.name)
+    if warns:
+        _warn_of_refusal(tool.name)
     raise outside_workflow(f"{tool.name} was called outside a workflow, where nothing would undo it; it was not run.")
 
 
 @functools.lru_cache(maxsize=256)
-def _warn_of_thread(name: str) -> None:
+def _warn_of_refusal(name: str) -> None:
     """Warn once for each tool, because a future keeps the error to itself unless its result is read."""
     logger.warning(
-        "%s was called in a thread that has no workflow. The workflow that started the thread can succeed without this "
-        "call. Pass the thread's function through `wf.bind`, and read the result of its future.",
+        "%s was called outside a workflow and was not run. If a workflow started this thread, it can succeed without "
+        "the call. Pass the thread's function through `wf.bind`, and read the result of its future.",
         name,
     )
 
