@@ -57,6 +57,19 @@ def test_the_copy_of_a_destroyed_object_is_kept(sandbox, s3, bucket, removal, ve
     assert (read_object(s3, bucket, "b"), "undo_withheld" in incident_kinds(sandbox)) == (CONTENT, True)
 
 
+def test_a_message_that_was_deleted_from_its_queue_stays_where_it_was_stored(sandbox, connect, name, table):
+    sqs = connect("sqs")
+    with elsewhere():
+        queue = {"QueueUrl": sqs.create_queue(QueueName=name)["QueueUrl"]}
+        sqs.send_message(**queue, MessageBody="an order")
+    with sandbox.failing_workflow():
+        [message] = sqs.receive_message(**queue)["Messages"]
+        sqs.delete_message(**queue, ReceiptHandle=message["ReceiptHandle"])
+        table.put_item(Item={"id": "b", "text": message["Body"]})
+    assert table.get_item(Key={"id": "b"})["Item"]["text"] == "an order"
+    assert sorted(incident_kinds(sandbox)) == ["unclassified", "undo_withheld"]
+
+
 def test_the_copy_needs_its_own_decision_after_the_loss_is_accepted(sandbox, s3, bucket):
     prepare(s3, bucket)
     with sandbox.failing_workflow():

@@ -49,6 +49,7 @@ logger = logging.getLogger(__name__)
 # A UUID, a long random word or a timestamp. Such a key differs when the program runs again.
 _GENERATED_KEY = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-|(?=[a-z]*[0-9])[a-z0-9]{16}|[0-9]{10}", re.IGNORECASE)
 
+_DELETION = re.compile(r"http\.delete\.|aws\.[^.]+\.(?:batch_)?delete_")
 _UNDONE = "has since been undone"
 
 _turned_away: weakref.WeakKeyDictionary[ScopeRunner, dict[str, str]] = weakref.WeakKeyDictionary()
@@ -158,7 +159,7 @@ def unclassified_tool(name: str, policy: Unclassified, *, has_key: bool = False)
         OutsideWorkflow: The policy is "block", and there is no workflow.
     """
     tool = _build_unclassified(name, has_key)
-    runner = runner_for(tool) if policy is Unclassified.BLOCK else None
+    runner = runner_for(tool, warns=False) if policy is Unclassified.BLOCK else None  # the write may yet pass
     is_enforced = runner is not None and not isinstance(runner, ObservingRunner)
     return tool if policy.admit(name, is_enforced=is_enforced) else None
 
@@ -166,7 +167,8 @@ def unclassified_tool(name: str, policy: Unclassified, *, has_key: bool = False)
 @lru_cache(maxsize=1_024)
 def _build_unclassified(name: str, has_key: bool) -> Tool:
     options = {"duplicates": "allow", "key_argument": KEY_ARGUMENT if has_key else None}
-    return ToolContract(name, Effect.UNCLASSIFIED, options, "no contract").tool
+    deletes = {"destroys_data": True} if _DELETION.match(name) else {}  # a later call may store what it deleted
+    return ToolContract(name, Effect.UNCLASSIFIED, options | deletes, "no contract").tool
 
 
 def make_call(call: OutgoingCall) -> Any:
