@@ -27,7 +27,7 @@ import re
 from typing import NamedTuple
 
 import stripe
-from tests.differential.programs import PROGRAM
+from tests.differential.programs import PROGRAM, SDK
 from tests.differential.runs import AGENT, OTHER, UNDO, compare
 from tests.differential.vendors.catalog import CONTRACTS, RESIDUES, read_residue
 
@@ -61,6 +61,13 @@ def find_prevented_duplicates(run):
     return found
 
 
+def _awaits_operator(run):
+    """Whether the workflow's end waits for a decision on a call that its SDK sent twice."""
+    unknown = {each.step_id for each in run.incidents if each.kind == "unknown"}
+    repeated = (each for each in run.calls if each.writes > 1 and each.action.retried_by == SDK)
+    return run.status.phase == "FINISHING" and any(unknown & each.steps.keys() for each in repeated)
+
+
 def _is_stamped_key(run, call):
     sharers = (each.action for each in run.calls if each.action and each.source == call.source)
     is_mixed = len({each.is_agent or each.uses_amends for each in sharers}) == 2
@@ -75,7 +82,7 @@ def judge_interruption(run, plain):
 
 def judge_success(run, plain):
     """Compare a run whose block ended normally with the same program's run without amends."""
-    if run.exit_error is not None or run.status.phase != "SUCCEEDED":
+    if run.exit_error is not None or not (run.status.phase == "SUCCEEDED" or _awaits_operator(run)):
         yield Violation(SUCCESS_DIFFERS, f"the workflow is {run.status.phase}, and its end raised {run.exit_error!r}")
     for (label, name), (own, other) in compare(run.state, plain.state).items():
         yield Violation(SUCCESS_DIFFERS, f"{label}: {name} is {own!r}, and {other!r} without amends")

@@ -38,3 +38,19 @@ def test_an_overwrite_that_can_be_restored_withholds_no_later_undo(world, family
 @pytest.mark.parametrize("fault", [LOSE_REQUEST, LOSE_RESPONSE])
 def test_an_equal_capture_does_not_hide_the_effect_of_a_first_try(world, fault, retried_by):
     run_cleanly(world, Program((act("messages", "messages.schedule", fault=fault, retried_by=retried_by),)))
+
+
+@pytest.mark.parametrize(
+    ("family", "update", "ending"),
+    [("billing", "{'cancel_at_period_end'", "customers.delete"), ("payments", "{'amount': $amount}", "intents.cancel")],
+)
+def test_an_update_of_an_object_that_others_have_ended_leaves_a_declared_residue(world, family, update, ending):
+    run = run_cleanly(world, Program((act(family, update, 5), act(family, ending, is_agent=False))))
+    assert [bool(call.changes) for call in run.calls] == [True, True]
+    assert run.incidents == []
+
+
+def test_a_success_with_a_duplicate_from_the_sdk_is_kept_and_reported(world):
+    action = act("issues", "issues.create", fault=LOSE_RESPONSE, retried_by=SDK)
+    run = run_cleanly(world, Program((action,), fails=False))
+    assert [each.tool_name for each in run.incidents] == ["github.issues.create"]

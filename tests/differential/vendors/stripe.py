@@ -49,14 +49,18 @@ def _is_settled(kind, _field, fields):
     return not Stripe.is_live(kind, fields) if kind == "charge" else kind == "payment_intent" and is_over
 
 
+def _has_ended(wanted, but=None):
+    return lambda kind, field, fields: kind == wanted and field != but and fields["status"] in _ENDED
+
+
 RESIDUES = (
+    Residue("if the payment intent has been cancelled", _has_ended("payment_intent", but="status")),
+    Residue("if the subscription has ended", _has_ended("subscription", but="status")),
     Residue(
         "the payment and its refund", lambda kind, field, fields: field != "+kept" and _is_settled(kind, field, fields)
     ),
     Residue("the authorization that the capture used", lambda _kind, field, _fields: field in ("held", "status")),
-    Residue(
-        "the cancelled subscription", lambda kind, _, fields: kind == "subscription" and fields["status"] in _ENDED
-    ),
+    Residue("the cancelled subscription", _has_ended("subscription")),
 )
 
 _EUROS = "'amount': $amount, 'currency': 'eur'"
