@@ -10,28 +10,31 @@ from types import TracebackType
 from typing import Any, Self
 
 from amends.compensators.declarative.connections import Connection
-from amends.console.decisions import approvals, rollback
-from amends.console.decisions.incidents import IncidentDecision, Refused, build_resolutions
-from amends.console.views.steps import LedgerEntry
+from amends.console.decisions import rollback
+from amends.console.decisions.incidents import Refused
+from amends.console.decisions.model import Action, ActionRequest, Target
+from amends.console.decisions.planning.context import Context
+from amends.console.decisions.planning.dispatch import plan_request
 from amends.producers import ProducerSettings, Runtime, workflow
 from amends.producers.standalone import use
-from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
-from amends.schemas.facts import Decision, Fact, Resolution, UndoEvent, UndoStatus
+from amends.schemas.commands import Incident, Phase, WorkflowEcho
+from amends.schemas.facts import Fact, UndoEvent, UndoStatus
 from amends.schemas.payload.codec import encode_payload
-from amends.schemas.rules.incident_decisions import UNDO_ANYWAY
+from amends.schemas.rules.approvals import APPROVAL_INCIDENT
+from amends.schemas.rules.incident_decisions import DECISION_NAMES, decision_names
 from amends.testing._agents import SandboxRuntime
 from amends.testing._clock import SkippingClock
 from amends.testing._compensator import Compensator, SeenTools
 from amends.testing._faults import Fault, FaultPlan
 from amends.testing._processor import Processor
 from amends.testing._scheduler import Scheduler
+from amends.testing._state import SandboxState
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.definition.tool import Tool
 
 ToolName = str | Callable[..., Any]
 
 APPROVAL_WITHIN_MS = 500
-APPROVAL_STANDS_MS = 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,8 +233,7 @@ class Sandbox:
 
     def incidents(self, id: str | None = None) -> list[Incident]:
         """Return the open incidents and approval requests, or those of one workflow, oldest first."""
-        found = self._parts.processor.incidents()
-        return [each for each in found if each.state is IncidentState.OPEN and id in (None, each.workflow_id)]
+        return SandboxState(self._parts.processor).open_incidents(id)
 
     # --- acting as an operator --------------------------------------------------------------------------------------
 
@@ -246,6 +248,8 @@ class Sandbox:
     ) -> None:
         """Decide an incident or an approval request, and settle.
 
+        The console's rules apply, and any risk that the console would warn of counts as accepted.
+
         Args:
             decision: As on the command line: `retry`, `edit-args`, `present`, `mark-absent`, `mark-undone`,
                 `accept-loss` or `undo-anyway`. For an approval request, `approve` or `reject`.
@@ -255,33 +259,23 @@ class Sandbox:
             ValueError: The decision does not apply. The message says why.
         """
         scheduler, processor = self._scheduler, self._parts.processor
-        latest = next((each for each in processor.incidents() if each.incident_id == incident.incident_id), incident)
-        edited = None if arguments is None else encode_payload(dict(arguments))
-        forced = decision.replace("_", "-") == UNDO_ANYWAY
-        named = Decision.RETRY if forced else Decision(decision.replace("-", "_"))
-        said = IncidentDecision(named, by, reason, arguments=edited, forced=forced)
-        for event in self._resolutions(latest, said):
-            processor.append(event)
-        scheduler.settle()
-
-    def _resolutions(self, incident: Incident, said: IncidentDecision) -> list[Resolution]:
-        processor, now_ms = self._parts.processor, self.now_ms
-        status = processor.statuses().get(incident.workflow_id)
-        if (request := approvals.parse_approval_request(incident)) is not None:
-            if said.decision not in (Decision.APPROVE, Decision.REJECT):
-                raise ValueError("an approval request accepts only these decisions: approve, reject")
-            stands_ms = APPROVAL_STANDS_MS if said.decision is Decision.APPROVE else None
-            event = approvals.build_approval_decision(request, said.decision, said.by, said.reason, now_ms, stands_ms)
-            if why := approvals.why_decision_has_no_effect(request, event, status, now_ms, request.id):
-                raise ValueError(why)
-            return [event]
-        records = processor.records(incident.workflow_id)
-        placed = [LedgerEntry(each.offset, each.appended_at_ms, each.event) for each in records]
-        phase = None if status is None else status.phase
+        name, is_approval = decision.replace("_", "-"), incident.kind == APPROVAL_INCIDENT
+        if is_approval and name not in (Action.APPROVE, Action.REJECT):
+            raise ValueError("an approval request accepts only these decisions: approve, reject")
+        if not is_approval and name not in DECISION_NAMES:
+            offered = ", ".join(decision_names(incident.kind)) or "none"
+            raise ValueError(f"an incident of kind {incident.kind!r} accepts only these decisions: {offered}")
+        edited = None if arguments is None else encode_payload(dict(arguments)).decode()
+        request = ActionRequest(
+            Action(name), Target.INCIDENT, incident.incident_id, reason, arguments=edited, accept_risk=True
+        )
         try:
-            return build_resolutions(incident, said, phase=phase, placed=placed, unread=(), now_ms=now_ms)
+            plan = plan_request(request, Context(SandboxState(processor), by, self.now_ms))
         except Refused as refused:
             raise ValueError(str(refused)) from None
+        for event in plan.events:
+            processor.append(event)
+        scheduler.settle()
 
     def roll_back(self, id: str = "test", *, by: str = "operator", reason: str = "requested in a test") -> None:
         """Roll a workflow back as an operator, even after its success, and settle.

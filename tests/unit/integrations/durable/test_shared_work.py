@@ -156,3 +156,11 @@ def test_the_callers_survive_a_restart_of_the_processor():
     sharing = Sharing((SECOND,), Verdict.IN_USE.value, 5)
     header = Header(WORK, 1, 2, Phase.SUCCEEDED, family=ParentLink(FIRST, 0), sharing=sharing)
     assert decode_header(encode_header(header)) == header
+
+
+def test_an_operator_cannot_close_the_parent_while_the_work_may_still_be_undone(engine):
+    engine.callers[WORK] = Callers(FIRST, unlisted="the engine cannot list them")
+    engine.end(FIRST, State.FAILED)
+    incidents = engine.incidents()
+    with pytest.raises(ValueError, match=incidents["shared_work"].incident_id[:8]):
+        engine.box.decide(incidents["child_waits"], "mark-undone")

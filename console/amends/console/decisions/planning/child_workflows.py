@@ -9,6 +9,7 @@ from __future__ import annotations
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.planning.context import Context
 from amends.processors.model.state import CLOSED_UNDO, Header
+from amends.processors.transitions.child_side import SHARED_WORK
 from amends.processors.transitions.parent_side import CHILD_WAITS, step_id_of
 from amends.schemas.commands import Incident, IncidentState, Phase
 from amends.schemas.keys import incident_id
@@ -17,6 +18,9 @@ from amends.schemas.text import shell_command
 
 DESCENDANTS_MAX = 200
 LINKS_MAX = 5
+
+_WITH_UNDO = frozenset({*DECISIONS, SHARED_WORK})
+"""The kinds of incident from which an undo can still follow."""
 
 
 def require_finished_child(incident: Incident, context: Context) -> None:
@@ -69,7 +73,7 @@ def _find_undecided(incident: Incident, context: Context) -> list[Incident]:
     found, waiting, seen = list[Incident](), [incident], {incident.incident_id}
     for parent in waiting:  # also visits the incidents that it appends
         for each in context.state.open_incidents(_child_of(parent)):
-            if each.kind in DECISIONS and each.incident_id not in seen and len(seen) < DESCENDANTS_MAX:
+            if each.kind in _WITH_UNDO and each.incident_id not in seen and len(seen) < DESCENDANTS_MAX:
                 seen.add(each.incident_id)
                 (waiting if each.kind == CHILD_WAITS else found).append(each)
     return found or waiting[1:]
