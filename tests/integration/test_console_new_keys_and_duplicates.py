@@ -104,18 +104,6 @@ def test_a_rollback_closes_a_duplicate_effect_because_it_undoes_both_calls(proce
     assert processor.incident().closed_by == "it was rolled back"
 
 
-def test_a_rollback_after_a_call_was_reverted_by_hand_needs_the_risk_accepted(processor, amends):
-    decide(processor, amends, duplicate(processor).incident_id, "mark-undone")
-    go = ("--reason", "r", "--yes")
-    for command in (("workflows", "undo", "order-1"), ("contain", "--agent", STARTED.agent_id)):
-        code, _, err = amends(*command, *go)
-        assert (code, "could undo it again" in err, "--accept-risk" in err) == (NEEDS_ATTENTION, True, True)
-    assert json.loads(amends("audit", "--action", "undo", "--json")[1]) == []
-    assert amends("workflows", "undo", "order-1", *go, "--accept-risk")[0] == OK
-    (row,) = json.loads(amends("audit", "--action", "undo", "--json")[1])
-    assert "could undo it again" in row["accepted_risk"]
-
-
 def test_a_mistyped_prefix_gets_no_advice_to_create_topics(processor, amends, monkeypatch):
     monkeypatch.setenv("AMENDS_KAFKA__TOPIC_PREFIX", processor.settings.topic_prefix + "x")
     code, _, err = amends("topics", "check")

@@ -58,15 +58,11 @@ def request_rollbacks(
     skipped = {found.workflow_id: why for found in subjects if (why := reason_to_skip(found, request))}
     candidates = [_action(found, request) for found in subjects if found.workflow_id not in skipped]
     planned = backend.actions.perform_all(candidates, request.by, dry_run=True)
-    risky = list[str]()
     for action, result in zip(candidates, planned, strict=True):
         if result.outcome is Outcome.CONFLICT:
             skipped[action.id] = result.message
-        elif require_accepted(result).risk:
-            show_note(f"Warning: {action.id}: {result.risk}")
-            if not request.accept_risk:
-                skipped[action.id] = "skipped: to go ahead anyway, use `amends workflows undo` with --accept-risk"
-                risky.append(action.id)
+        else:
+            require_accepted(result)
     if not as_json:
         show_table(
             ["workflow", "phase", "agent", "result"],
@@ -78,9 +74,8 @@ def request_rollbacks(
         )
     wanted = [action for action in candidates if action.id not in skipped]
     if subjects and not wanted:
-        why = "nothing was rolled back without --accept-risk" if risky else "nothing to roll back"
-        raise Stop(f"{why}: see the result column", NEEDS_ATTENTION)
-    results = [result for action, result in zip(candidates, planned, strict=True) if action.id not in skipped]
+        raise Stop("nothing to roll back: see the result column", NEEDS_ATTENTION)
+    results = [result for result in planned if result.ok]
     if wanted and not dry_run:
         confirm(f"Roll back {len(wanted)} workflow(s)?", yes=yes)
         results = backend.actions.perform_all(wanted, request.by)
@@ -94,8 +89,6 @@ def request_rollbacks(
     if failed:
         show_note(f"{len(failed)} of {len(wanted)} request(s) failed: {', '.join(action.id for action, _ in failed)}")
         require_accepted(min((result for _, result in failed), key=lambda result: result.outcome is Outcome.CONFLICT))
-    if risky and not dry_run:
-        raise Stop(f"{len(risky)} workflow(s) were not rolled back, because that needs --accept-risk", NEEDS_ATTENTION)
 
 
 def _action(subject: RollbackTarget, request: OperatorRequest) -> ActionRequest:
@@ -106,5 +99,4 @@ def _action(subject: RollbackTarget, request: OperatorRequest) -> ActionRequest:
         request.reason,
         version=subject.workflow_offset,
         savepoint=request.savepoint,
-        accept_risk=request.accept_risk,
     )

@@ -135,7 +135,6 @@ def undo_workflows(
     reason: Reason,
     savepoint: Annotated[str | None, typer.Option("--to", help="Undo only the steps after this savepoint.")] = None,
     by: By = None,
-    accept_risk: AcceptRisk = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: AsJson = False,
@@ -147,7 +146,7 @@ def undo_workflows(
     holds.
     """
     with open_backend(kafka) as backend:
-        request = OperatorRequest(backend.acting_name(by), reason, savepoint, accept_risk)
+        request = OperatorRequest(backend.acting_name(by), reason, savepoint)
         subjects = [find_rollback_target(backend, workflow_id) for workflow_id in dict.fromkeys(workflow_ids)]
         if savepoint is None:
             subjects = delegate_to_ancestors(subjects)

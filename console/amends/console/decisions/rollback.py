@@ -30,7 +30,6 @@ class OperatorRequest:
     by: str
     reason: str
     savepoint: str | None = None
-    accept_risk: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from amends.processors.aggregate.safeguards import manual_reverts
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_UNDO, Step, StoredIncident, replace, truncate_text
 from amends.processors.model.step_queries import find_open_incident
 from amends.processors.steps.call_attempts import without_incident
+from amends.processors.transitions import compensation
 from amends.processors.transitions.child_side import SHARED_WORK
 from amends.schemas.commands import Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, Decision, Resolution
@@ -30,8 +32,13 @@ def acknowledge(workflow: Workflow, event: Resolution, at_ms: int) -> None:
     kind = event.attributes[KIND]
     if event.step_id is None:
         workflow.without_incident(kind, at_ms, event.by)
-    else:
-        workflow.put(without_incident(workflow.steps[workflow.by_id[event.step_id]], kind, at_ms, event.by))
+        return
+    step = without_incident(workflow.steps[workflow.by_id[event.step_id]], kind, at_ms, event.by)
+    workflow.put(step)
+    if event.decision is Decision.MARK_UNDONE:
+        offset = workflow.header.folded_to
+        for reverted in manual_reverts.find_reverted(workflow, step, kind, event.by, offset, at_ms):
+            compensation.put(workflow, reverted, offset, at_ms)
 
 
 def acknowledge_page(workflow: Workflow, event: Resolution) -> None:

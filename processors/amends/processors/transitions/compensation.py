@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate import abandoned_steps, agent_undo, covered_order, covered_steps, repeated_calls
 from amends.processors.aggregate.safeguards.last_copies import find_outdated
+from amends.processors.aggregate.safeguards.manual_reverts import guard_reverted
 from amends.processors.aggregate.safeguards.withholding import guard_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
@@ -189,6 +190,7 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         step = repeated_calls.guard_repeated_call(workflow, guarded, offset, at_ms)
         if step is not guarded:  # it may be due again
             step = guard_undo(workflow, step, offset, at_ms)
+        step = guard_reverted(workflow, step, offset, at_ms)
     if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
     workflow.put(step)

@@ -36,7 +36,7 @@ class IncidentKind:
 
 _BY_HAND = (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS)
 _REVERT = "Revert the effect yourself and press `mark-undone`, or press `accept-loss` to leave it in place."
-_NOTED = "Press `mark-undone` if you have repaired it, or `accept-loss` to leave it. Both only close the incident."
+_NOTED = "Press `mark-undone` if you have repaired it, or `accept-loss` to leave it. Both close the incident."
 _IN_EFFECT = "The call is still in effect, and the workflow cannot close."
 
 UNKNOWN_KIND = IncidentKind(
@@ -252,7 +252,7 @@ _KINDS = {
         at_stake="The call took effect or may have, and the agent does not know.",
         check="Look the call up at the service.",
         press="Revert the effect yourself and press `mark-undone`, or press `accept-loss` to leave it in place. "
-        "Rolling the workflow back also closes the incident.",
+        "Rolling the workflow back also closes the incident, and leaves out a call that you have marked as undone.",
         decisions=_BY_HAND,
         is_notice=True,
     ),
@@ -262,9 +262,9 @@ _KINDS = {
         "through. Or a client retried a request by itself, and the rollback could undo only its last try.",
         at_stake="Something was done twice, such as a charge.",
         check="Find both effects at the service.",
-        press="Revert one of the two calls yourself and press `mark-undone`, or keep both with `accept-loss`. Rolling "
-        "the workflow back undoes both, so do not do that after you have reverted one. After a client's retry, revert "
-        "only an effect that you still find.",
+        press="Revert one of the two calls yourself and press `mark-undone`, or keep both with `accept-loss`. After a "
+        "client's retry, revert only an effect that you still find. A rollback after `mark-undone` cannot tell which "
+        "call you reverted, so it checks each first, or asks you.",
         decisions=_BY_HAND,
         is_notice=True,
     ),

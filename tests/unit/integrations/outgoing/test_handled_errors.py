@@ -98,6 +98,19 @@ def test_a_later_rollback_undoes_a_handled_request(rig, run, is_reported):
     assert (rig.incidents(), len(rig.service.refunds), rig.sandbox.phase()) == ([], 2, Phase.COMPENSATED)
 
 
+@pytest.mark.parametrize("options", [PROBED, {}], ids=["found", "unknown"])
+@pytest.mark.parametrize("wait", ["1s", "3h"], ids=["in memory", "evicted"])
+def test_a_later_rollback_leaves_out_a_request_that_was_reverted_by_hand(options, wait):
+    with payment_rig(KEYED if options else {}, **options) as rig:
+        in_block(rig, lambda: order_with_tip(rig, LOSE_RESPONSE))
+        assert rig.incidents() == ["abandoned_call"]
+        rig.sandbox.decide(rig.sandbox.incidents()[0], "mark-undone")
+        rig.sandbox.advance(wait)
+        assert (rig.incidents(), rig.sandbox.phase()) == ([], Phase.SUCCEEDED)
+        rig.sandbox.roll_back()
+        assert (rig.incidents(), rig.service.refunds, rig.sandbox.phase()) == ([], ["ch_1001"], Phase.COMPENSATED)
+
+
 def test_the_success_does_not_wait_for_the_probe():
     with payment_rig(KEYED, **PROBED, settles_in="5m") as rig:
         began_ms = rig.sandbox.now_ms

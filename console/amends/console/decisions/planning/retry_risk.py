@@ -1,16 +1,16 @@
-"""Decides whether a retry or a rollback could do harm, above all by undoing a call twice. No I/O."""
+"""Decides whether a retry could do harm, above all by undoing a call twice. No I/O."""
 
 from __future__ import annotations
 
 from amends.console.decisions.planning.child_workflows import find_deciding_ancestor
 from amends.console.decisions.planning.context import Context
-from amends.console.decisions.planning.history import Effect, RunHistory
-from amends.processors.model.state import CLOSED_UNDO, Undo
+from amends.console.decisions.planning.history import RunHistory
+from amends.processors.model.state import Undo
 from amends.processors.steps.undo_attempts import UNDO_FAILED, can_be_tried_again
 from amends.schemas.commands import Incident
 from amends.schemas.contract import Contract, Idempotency
-from amends.schemas.facts import Decision, Resolution, UndoEvent, UndoStatus
-from amends.schemas.rules.incident_decisions import BREAKER_OPEN, KIND
+from amends.schemas.facts import UndoEvent, UndoStatus
+from amends.schemas.rules.incident_decisions import BREAKER_OPEN
 
 KEY_MARGIN_MS = 60_000
 """How long a key must still be remembered. A retry that reaches the ledger after the key expires is sent anyway."""
@@ -38,27 +38,6 @@ def find_retry_risk(incident: Incident, context: Context) -> str:
     if not (undo.doubt or is_untracked):
         return ""
     return _why_repeat_is_unsafe(contract, _first_sent_at_ms(step.step_id, undo, history) or now_ms, now_ms)
-
-
-def find_rollback_risk(history: RunHistory) -> str:
-    """Return why a rollback could undo a call twice, or "" if it is safe.
-
-    On an incident that blocks nothing, `mark-undone` only closes the incident, so a rollback still includes the call.
-    """
-    for decision in history.decisions:
-        event = decision.event
-        if not isinstance(event, Resolution) or event.decision is not Decision.MARK_UNDONE:
-            continue
-        step = history.step(event.step_id)
-        is_closed = step is not None and step.undo is not None and step.undo.state in CLOSED_UNDO
-        counts = decision.effect in (Effect.APPLIED, Effect.UNKNOWN)
-        if KIND in event.attributes and event.step_id is not None and counts and not is_closed:
-            call = "a call" if step is None else step.tool_name
-            return (
-                f"{decision.by} has marked {call} as reverted by hand, and a rollback could undo it again. "
-                "Check the service first."
-            )
-    return ""
 
 
 def _is_held_back(undo: Undo, reason: str) -> bool:

@@ -10,7 +10,7 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import Effect, RecordedDecision, RunHistory
 from amends.console.decisions.planning.incident_plans import require_undecided
 from amends.console.decisions.planning.plan import Conflict, NotFound, Plan, find_rival, lost_to
-from amends.console.decisions.planning.retry_risk import find_retry_risk, find_rollback_risk
+from amends.console.decisions.planning.retry_risk import find_retry_risk
 from amends.console.decisions.retry import build_retry_event, describe_withheld, find_retryable_incidents
 from amends.console.decisions.rollback import (
     OperatorRequest,
@@ -68,7 +68,6 @@ def plan_rollback(request: ActionRequest, context: Context) -> Plan:
         run.workflow_id,
         run.workflow_offset,
         version=run.workflow_offset,
-        risk=find_rollback_risk(history),
     )
 
 

@@ -1,0 +1,56 @@
+"""Keep a later rollback from reverting again what an operator has reverted by hand.
+
+`mark_undone` on an `abandoned_call` says that this call is reverted, so it closes the step's undo in advance.
+
+On any other incident of a step that blocks nothing, it does not say what was reverted: a `duplicate_effect` has two
+calls, and the operator chose one. Each call that may be meant gets a note, and its undo then starts in doubt. It runs
+if it can check first or is harmless to repeat, and otherwise goes to an operator.
+"""
+
+from __future__ import annotations
+
+from amends.processors.aggregate import covered_steps
+from amends.processors.aggregate.view import WorkflowView
+from amends.processors.model.state import ABSENT, CLOSED_UNDO, UNDO_DUE, UNDONE, Step, Undo, replace, truncate_text
+from amends.processors.model.step_notes import find_note, with_note, without_note
+from amends.processors.model.step_queries import call_status
+from amends.schemas.keys import retried_step
+from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
+
+MAYBE_REVERTED = "note_maybe_reverted"
+"""An operator may have reverted the call. The note's text is the operator's name."""
+
+
+def find_reverted(workflow: WorkflowView, step: Step, kind: str, by: str, offset: int, at_ms: int) -> list[Step]:
+    """Return the steps that change when an operator answers `mark_undone` to a step's incident of this kind."""
+    by = truncate_text(by)
+    if kind == ABANDONED_CALL and step.undo is None:
+        undo = Undo(UNDONE, covered_before=offset, over_offset=offset, pending_by=by, evidence=f"decided by {by}")
+        # Open incidents show the undo's version from now on, and a version never falls.
+        return [replace(step, undo=replace(undo, version=max(each.version for each in step.incidents)))]
+    meant = _find_tries(workflow, step) if kind == "duplicate_effect" else [step]
+    return [with_note(each, MAYBE_REVERTED, offset, at_ms, by) for each in meant if _may_be_undone_later(each)]
+
+
+def guard_reverted(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
+    """Return a step with its due undo in doubt, if an operator may have reverted the call."""
+    if not step.incidents or step.undo is None or step.undo.state is not UNDO_DUE:
+        return step
+    if (by := find_note(step, MAYBE_REVERTED)) is None:
+        return step
+    why = f"{by[:100]} marked an incident about {step.tool_name} as undone, so this call may have been reverted by hand"
+    return covered_steps.doubted(without_note(step, MAYBE_REVERTED), workflow.contract_of(step), why, offset, at_ms)
+
+
+def _find_tries(workflow: WorkflowView, step: Step) -> list[Step]:
+    """Return all steps that are tries of the same call as this one, including itself."""
+    names = _names(step)
+    return [other for other in workflow.steps if not names.isdisjoint(_names(other))]
+
+
+def _names(step: Step) -> set[str]:
+    return {step.step_id, *(retried_step(attempt.name) for attempt in step.attempts)} - {""}
+
+
+def _may_be_undone_later(step: Step) -> bool:
+    return call_status(step) is not ABSENT and (step.undo is None or step.undo.state not in CLOSED_UNDO)
