@@ -1,12 +1,13 @@
-"""The action service's reads, directly from Kafka."""
+"""The reads of the action service and of the commands, directly from Kafka."""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import cached_property
 
 from amends.console.actions.interfaces import DECIDING_PARTITION
-from amends.console.operations.read_topics import decode_ledger_entry, open_reader, read_one, read_topics
+from amends.console.operations.read_topics import apply_records, decode_ledger_entry, open_reader, read_one, read_topics
 from amends.console.views.read_model import (
     DeadLetterRow,
     LatestByKey,
@@ -20,7 +21,7 @@ from amends.kafka.consume.group_consumer import HEAD
 from amends.kafka.errors import TopicsWrong
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
-from amends.kafka.signing.keyring import load_keyring
+from amends.kafka.signing.keyring import Keyring, load_keyring
 from amends.schemas.commands import Incident, IncidentState, WorkflowEcho
 from amends.schemas.keys import BREAKER_RESET_PREFIX, partition_for
 
@@ -29,13 +30,17 @@ class KafkaState:
     """Reads topics on demand. It reads each partition from its start once, and after that only what is new."""
 
     def __init__(self, settings: KafkaSettings) -> None:
-        self._settings, self._keyring = settings, load_keyring(settings)
+        self._settings = settings
         self._lock = threading.RLock()
         self._incidents, self._statuses = LatestByKey(Incident), LatestByKey(WorkflowEcho)
         self._ledger: dict[TopicPartition, dict[bytes, list[Record]]] = {}
         self._partitions: dict[str, int] = {}
         self._next: dict[TopicPartition, int] = {}
         self._fresh: set[TopicPartition] = set()
+
+    @cached_property
+    def _keyring(self) -> Keyring | None:
+        return load_keyring(self._settings)
 
     def refresh(self) -> None:
         with self._lock:
@@ -46,8 +51,12 @@ class KafkaState:
     def incident(self, incident_id: str) -> Incident | None:
         return self._table(self._incidents, self._settings.topics.incidents).get(incident_id)
 
+    def incidents(self) -> list[Incident]:
+        """Return every incident, open or closed."""
+        return self._table(self._incidents, self._settings.topics.incidents).rows()
+
     def open_incidents(self, workflow_id: str | None = None) -> Sequence[Incident]:
-        rows = self._table(self._incidents, self._settings.topics.incidents).rows()
+        rows = self.incidents()
         return [row for row in rows if row.state is IncidentState.OPEN and workflow_id in (None, row.workflow_id)]
 
     def status(self, workflow_id: str) -> WorkflowEcho | None:
@@ -60,16 +69,18 @@ class KafkaState:
         lane, *numbers = dead_letter_id.rsplit(":", 2)
         if len(numbers) != 2 or not all(number.isdecimal() and len(number) < 19 for number in numbers):
             return None
-        topics = self._settings.topics
-        topic = topics.ledger_dead_letters if lane == "ledger" else topics.undo_dead_letters(lane)
+        topic = self.dead_letter_topic(lane)
         try:
             record = read_one(self._settings, TopicPartition(topic, int(numbers[0])), int(numbers[1]))
         except TopicsWrong:
             return None
         if record is None:
             return None
-        incidents = self._table(self._incidents, topics.incidents).rows()
-        return with_current_incidents([dead_letter_row(record, lane)], incidents)[0]
+        return with_current_incidents([dead_letter_row(record, lane)], self.incidents())[0]
+
+    def dead_letter_topic(self, lane: str) -> str:
+        topics = self._settings.topics
+        return topics.ledger_dead_letters if lane == "ledger" else topics.undo_dead_letters(lane)
 
     def unread_offsets(self, workflow_id: str) -> Collection[int]:
         records = read_topics(self._settings, [self._settings.topics.ledger_dead_letters])
@@ -80,9 +91,12 @@ class KafkaState:
             place = self._place(self._settings.topics.ledger, key)
             if place not in self._fresh or key.encode() not in self._ledger.get(place, ()):
                 self.prefetch([key])
-            records = self._ledger[place][key.encode()]
-            admitted = records if self._keyring is None else self._keyring.admitted(records)
-            return [decode_ledger_entry(record) for record in admitted]
+            return self.decode_admitted(self._ledger[place][key.encode()])
+
+    def decode_admitted(self, records: Iterable[Record]) -> list[LedgerEntry]:
+        """Decode ledger records, without the decisions that are ignored for their signature."""
+        admitted = records if self._keyring is None else self._keyring.admitted(records)
+        return [decode_ledger_entry(record) for record in admitted]
 
     def prefetch(self, keys: Collection[str]) -> None:
         with self._lock:
@@ -102,8 +116,7 @@ class KafkaState:
         """Bring a table up to date: the partition of `key`, or all of it."""
         with self._lock:
             every = (TopicPartition(topic, number) for number in range(self._partitions_of(topic)))
-            for record in self._read_new(every if key is None else [self._place(topic, key)]):
-                table.apply_record(record)
+            apply_records(table, self._read_new(every if key is None else [self._place(topic, key)]))
         return table
 
     def _partitions_of(self, topic: str) -> int:

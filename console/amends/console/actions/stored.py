@@ -6,8 +6,8 @@ from collections.abc import Collection, Sequence
 
 from amends.console.actions.interfaces import DECIDING_PARTITION
 from amends.console.actions.kafka_state import original_offsets
-from amends.console.store import DeadLetterQuery, IncidentQuery, Store
-from amends.console.views.read_model import DeadLetterRow, WorkflowFilter
+from amends.console.store import DeadLetterQuery, Store
+from amends.console.views.read_model import DeadLetterRow, IncidentFilter, WorkflowFilter
 from amends.console.views.steps import LedgerEntry
 from amends.kafka.errors import ReadTimedOut
 from amends.schemas.commands import Incident, Phase, WorkflowEcho
@@ -32,12 +32,12 @@ class StoredState:
 
     def incident(self, incident_id: str) -> Incident | None:
         found = (
-            self._store.incident_records(IncidentQuery(closed_too=True, id_prefix=incident_id)) if incident_id else []
+            self._store.incident_records(IncidentFilter(closed_too=True, id_prefix=incident_id)) if incident_id else []
         )
         return next((incident for incident in found if incident.incident_id == incident_id), None)
 
     def open_incidents(self, workflow_id: str | None = None) -> Sequence[Incident]:
-        return self._store.incident_records(IncidentQuery(workflow=workflow_id))
+        return self._store.incident_records(IncidentFilter(workflow=workflow_id))
 
     def status(self, workflow_id: str) -> WorkflowEcho | None:
         return self._store.status(workflow_id)

@@ -12,9 +12,9 @@ from amends.console.api.errors import ApiRoute, not_found
 from amends.console.api.queries import Paged, Read, to_page
 from amends.console.api.services import Console
 from amends.console.client.messages import Page, Reply
-from amends.console.store import DeadLetterQuery, IncidentQuery, Store
+from amends.console.store import DeadLetterQuery, Store
 from amends.console.store.rows import IncidentDetail, IncidentRow
-from amends.console.views.read_model import DeadLetterRow
+from amends.console.views.read_model import DeadLetterRow, IncidentFilter
 
 router = APIRouter(route_class=ApiRoute, tags=["incidents"])
 
@@ -47,13 +47,13 @@ class DeadLetterParameters(Paged):
 def list_incidents(console: Console, query: Annotated[IncidentParameters, Query()]) -> Page[IncidentRow]:
     """List open incidents, newest first."""
     state, store = query.state(console), console.store
-    page = store.incidents(query.to_filter(IncidentQuery), after=query.after, limit=query.limit)
+    page = store.incidents(query.to_filter(IncidentFilter), after=query.after, limit=query.limit)
     return to_page(page, state, (_whole(store, row) for row in page.rows) if query.full else None)
 
 
 def _whole(store: Store, row: IncidentRow) -> IncidentRow:
     wanted = row.incident.incident_id
-    found = store.incident_records(IncidentQuery(closed_too=True, id_prefix=wanted))
+    found = store.incident_records(IncidentFilter(closed_too=True, id_prefix=wanted))
     return replace(row, incident=next((each for each in found if each.incident_id == wanted), row.incident))
 
 

@@ -167,8 +167,8 @@ class ApiBackend(Backend):
         for page in self._pages(LedgerRecord, "/workflows/records", None, {"id": workflow_id}):
             yield from page.items
 
-    def find_incidents(self, wanted: IncidentFilter, limit: int | None, id_prefix: str = "") -> Listing[Incident]:
-        found = self._list(IncidentRow, "/incidents", limit, **asdict(wanted), id_prefix=id_prefix, full=True)
+    def find_incidents(self, wanted: IncidentFilter, limit: int | None) -> Listing[Incident]:
+        found = self._list(IncidentRow, "/incidents", limit, **asdict(wanted), full=True)
         return Listing([row.incident for row in found.rows], found.total)
 
     def dead_letter_lanes(self, *, configured_too: bool = False) -> list[str]:

@@ -106,7 +106,7 @@ class Backend(ABC):
         """Yield every ledger record with a workflow's key."""
 
     @abstractmethod
-    def find_incidents(self, wanted: IncidentFilter, limit: int | None, id_prefix: str = "") -> Listing[Incident]: ...
+    def find_incidents(self, wanted: IncidentFilter, limit: int | None) -> Listing[Incident]: ...
 
     @abstractmethod
     def find_dead_letters(
@@ -161,7 +161,7 @@ class Backend(ABC):
 
     def incident(self, wanted: str) -> Incident:
         """Return the incident whose id is or starts with `wanted`."""
-        found = by_prefix(self.find_incidents(IncidentFilter(closed_too=True), None, wanted).rows, wanted)
+        found = by_prefix(self.find_incidents(IncidentFilter(closed_too=True, id_prefix=wanted), None).rows, wanted)
         rows = {row.incident_id: row for row in found}
         return require_single_match(rows, wanted, "incidents", none=f"there is no incident {wanted!r}")
 

@@ -16,12 +16,10 @@ from amends.console.client.messages import LedgerRecord, NameKind
 from amends.console.operations.cluster import existing_lanes
 from amends.console.operations.read_topics import (
     decode_ledger_entry,
-    read_incidents,
     read_one,
     read_partition,
     read_topics,
     read_workflow_status,
-    read_workflow_statuses,
 )
 from amends.console.operations.write_decision import login_name
 from amends.console.store import AuditQuery, Store
@@ -45,23 +43,23 @@ from amends.schemas.keys import record_key
 
 
 class KafkaBackend(Backend):
-    """Reads each compacted topic at most once. The actions read for themselves, so they see later changes."""
+    """Shares its reader with the actions, which then read only what has been appended to a compacted topic since."""
 
     def __init__(self, settings: KafkaSettings) -> None:
-        self._settings = settings
+        self._settings, self._state = settings, KafkaState(settings)
         self._statuses: dict[str, WorkflowEcho] | None = None
 
     @cached_property
     def actions(self) -> ActionService:
-        return ActionService(KafkaState(self._settings), KafkaLedger(self._settings))
+        return ActionService(self._state, KafkaLedger(self._settings))
 
     @cached_property
     def _incidents(self) -> list[Incident]:
-        return sorted(read_incidents(self._settings), key=lambda row: (row.opened_at_ms, row.incident_id), reverse=True)
+        return sorted(self._state.incidents(), key=lambda row: (row.opened_at_ms, row.incident_id), reverse=True)
 
     def _all_statuses(self) -> Iterable[WorkflowEcho]:
         if self._statuses is None:
-            self._statuses = {row.workflow_id: row for row in read_workflow_statuses(self._settings)}
+            self._statuses = {row.workflow_id: row for row in self._state.statuses(WorkflowFilter())}
         return self._statuses.values()
 
     @property
@@ -91,8 +89,7 @@ class KafkaBackend(Backend):
 
     def ledger_entries(self, workflow_id: str, from_offset: int | None = None) -> list[LedgerEntry]:
         records = read_partition(self._settings, self.ledger_topic, record_key(workflow_id), from_offset=from_offset)
-        keyring = load_keyring(self._settings)
-        return [decode_ledger_entry(record) for record in (records if keyring is None else keyring.admitted(records))]
+        return self._state.decode_admitted(records)
 
     def ledger_event(self, incident: Incident, offset: int) -> Fact | None:
         record = read_one(self._settings, TopicPartition(self.ledger_topic, incident.partition), offset)
@@ -101,9 +98,8 @@ class KafkaBackend(Backend):
     def ledger_records(self, workflow_id: str) -> Iterator[LedgerRecord]:
         return map(LedgerRecord.from_record, read_partition(self._settings, self.ledger_topic, record_key(workflow_id)))
 
-    def find_incidents(self, wanted: IncidentFilter, limit: int | None, id_prefix: str = "") -> Listing[Incident]:
-        found = [row for row in self._incidents if wanted.wants(row) and row.incident_id.startswith(id_prefix)]
-        return Listing.first(found, limit)
+    def find_incidents(self, wanted: IncidentFilter, limit: int | None) -> Listing[Incident]:
+        return Listing.first([row for row in self._incidents if wanted.wants(row)], limit)
 
     def dead_letter_lanes(self, *, configured_too: bool = False) -> list[str]:
         return [*existing_lanes(self._settings), *(self._settings.lanes if configured_too else ())]
@@ -121,12 +117,7 @@ class KafkaBackend(Backend):
         return Listing.first(sorted(found, key=lambda row: (row.dead_at_ms, row.id), reverse=True), limit)
 
     def find_dead_letter(self, lane: str, partition: int, offset: int) -> DeadLetterRow | None:
-        record = read_one(self._settings, TopicPartition(self._dead_letter_topic(lane), partition), offset)
-        return None if record is None else with_current_incidents([dead_letter_row(record, lane)], self._incidents)[0]
-
-    def _dead_letter_topic(self, lane: str) -> str:
-        topics = self._settings.topics
-        return topics.ledger_dead_letters if lane == LEDGER else topics.undo_dead_letters(lane)
+        return self._state.dead_letter(f"{lane}:{partition}:{offset}")
 
     def _read_dead_letters(self, lane: str | None) -> list[DeadLetterRow]:
         """Read the dead letters of one lane or of all, and name on standard error each lane that cannot be read."""
@@ -135,7 +126,7 @@ class KafkaBackend(Backend):
         expected = used | set(settings.lanes if "lanes" in settings.model_fields_set else ())
         rows: list[DeadLetterRow] = []
         for name in sorted(existing | expected) if lane is None else [lane]:
-            topic = self._dead_letter_topic(name)
+            topic = self._state.dead_letter_topic(name)
             if name not in existing:
                 missing = f"lane {name} is not shown: {topic} does not exist, or you lack the Describe ACL on it"
                 if lane is not None:

@@ -52,7 +52,8 @@ def _asked(backend: Backend, request: PendingApproval) -> StepEvent | None:
 
 
 def _find(backend: Backend, wanted: str) -> PendingApproval:
-    incidents = backend.find_incidents(IncidentFilter(True, APPROVAL_INCIDENT), None, wanted.partition(".")[0]).rows
+    named = IncidentFilter(True, APPROVAL_INCIDENT, id_prefix=wanted.partition(".")[0])
+    incidents = backend.find_incidents(named, None).rows
     found = {request.id: request for request in newest_first(incidents)}
     return require_single_match(found, wanted, "requests", none=f"there is no approval request {wanted!r}")
 

@@ -36,6 +36,7 @@ from amends.schemas.rules.incident_decisions import (
     UNCONFIRMED_BY,
     decision_label,
 )
+from amends.schemas.rules.incident_kinds import find_kind
 
 if TYPE_CHECKING:
     Choice = Action
@@ -190,7 +191,7 @@ def resolve(
             accept_risk=accept_risk,
         )
         person = backend.acting_name(by)
-        if request.action is Action.UNDO_ANYWAY and not as_json:
+        if find_kind(row.kind).risk_if_forced and not as_json:
             show_values(*read_values(backend, row))
         result = decide(
             backend,

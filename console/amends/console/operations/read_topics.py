@@ -82,13 +82,18 @@ def read_workflow_statuses(settings: KafkaSettings) -> list[WorkflowEcho]:
 
 
 def _current_rows(kind: type[Row], records: Iterable[Record]) -> list[Row]:
-    """Return the latest row of each key, and say on standard error if records had to be left out."""
     table = LatestByKey(kind)
+    apply_records(table, records)
+    return table.rows()
+
+
+def apply_records(table: LatestByKey[Row], records: Iterable[Record]) -> None:
+    """Apply records to a table, and say on standard error if some had to be left out."""
+    known = len(table.unreadable)
     for record in records:
         table.apply_record(record)
-    if unread := table.unreadable:
+    if unread := table.unreadable[known:]:
         show_note(f"{len(unread)} record(s) cannot be read by this version of amends, in {unread[0].topic}")
-    return table.rows()
 
 
 def read_workflow_status(settings: KafkaSettings, workflow_id: str) -> WorkflowEcho | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from amends.console.views.read_model import IncidentFilter
 from amends.schemas.commands import Phase
 
 
@@ -27,18 +28,8 @@ class WorkflowQuery:
     started_since_ms: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class IncidentQuery:
-    """Selects incidents. A tool or lane of "" selects the incidents that have none."""
-
-    closed_too: bool = False
-    kind: str | None = None
-    workflow: str | None = None
-    tool: str | None = None
-    lane: str | None = None
-    agent: str | None = None
-    tenant: str | None = None
-    id_prefix: str = ""
+IncidentQuery = IncidentFilter
+"""The name under which the store exports that class."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from decimal import Decimal
 from typing import Any
 
 from amends.console.store.database import Reader
-from amends.console.store.filters import AuditQuery, DeadLetterQuery, IncidentQuery
+from amends.console.store.filters import AuditQuery, DeadLetterQuery
 from amends.console.store.paging import (
     Where,
     build_page,
@@ -24,7 +24,7 @@ from amends.console.store.rows import AuditRow, IncidentChange, IncidentRow, Pag
 from amends.console.views.causes import find_cause
 from amends.console.views.incident_versions import combine_partition_records, is_open
 from amends.console.views.money import Money, add_money
-from amends.console.views.read_model import DeadLetterRow, with_current_incidents
+from amends.console.views.read_model import DeadLetterRow, IncidentFilter, with_current_incidents
 from amends.schemas.commands import DeadLetter, Incident, IncidentState
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN
@@ -96,7 +96,7 @@ def build_incident_row(db: Reader, incident: Incident) -> IncidentRow:
     )
 
 
-def _match_incidents(query: IncidentQuery) -> Where:
+def _match_incidents(query: IncidentFilter) -> Where:
     where = Where(kind=query.kind, workflow_id=query.workflow, tool=query.tool, lane=query.lane, agent=query.agent)
     if not query.closed_too:
         where.add("t.is_open")
@@ -107,14 +107,14 @@ def _match_incidents(query: IncidentQuery) -> Where:
     return where
 
 
-def _from_incidents(query: IncidentQuery) -> str:
+def _from_incidents(query: IncidentFilter) -> str:
     """Return the FROM clause. Without statistics, SQLite would read all incidents by time to find the few open ones."""
     if query.workflow is not None:
         return "incidents t INDEXED BY incidents_by_workflow"
     return "incidents t" if query.closed_too or query.id_prefix else "incidents t INDEXED BY incidents_open"
 
 
-def list_incidents(db: Reader, query: IncidentQuery, after: str | None, limit: int | None) -> Page[IncidentRow]:
+def list_incidents(db: Reader, query: IncidentFilter, after: str | None, limit: int | None) -> Page[IncidentRow]:
     where, table = _match_incidents(query), _from_incidents(query)
     total = db.one(f"SELECT count(*) FROM {table} WHERE {where}", *where.parameters)
     if after:
@@ -135,7 +135,7 @@ def find_incident(db: Reader, incident_id: str) -> Incident | None:
     return combine_partition_records(decode_as(Incident, value) for (value,) in parts) if parts else None
 
 
-def list_incident_records(db: Reader, query: IncidentQuery) -> list[Incident]:
+def list_incident_records(db: Reader, query: IncidentFilter) -> list[Incident]:
     where = _match_incidents(query)
     sql = f"SELECT id FROM {_from_incidents(query)} WHERE {where} ORDER BY opened_at_ms DESC, id DESC"
     return [found for (name,) in db.all(sql, *where.parameters) if (found := find_incident(db, name)) is not None]

@@ -11,7 +11,6 @@ from decimal import Decimal
 from itertools import accumulate
 
 from amends.console.store.database import Reader
-from amends.console.store.filters import IncidentQuery
 from amends.console.store.incident_queries import (
     list_incident_records,
     read_incident_row,
@@ -24,6 +23,7 @@ from amends.console.store.paging import Where
 from amends.console.store.rows import CauseRow, LaneRow, Overview, PauseRow, RatePoint, Totals, WaitingUndo
 from amends.console.views.causes import Cause
 from amends.console.views.money import Money
+from amends.console.views.read_model import IncidentFilter
 from amends.kafka.admin.cluster_facts import GroupFacts
 from amends.processors.model.state import CLOSED_PHASES
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
@@ -140,7 +140,7 @@ def list_pauses(db: Reader) -> tuple[PauseRow, ...]:
     )
     return tuple(
         PauseRow(*target, each.attributes.get("paused_by", ""), db.one(sql, each.incident_id) or "", each.opened_at_ms)
-        for each in list_incident_records(db, IncidentQuery(kind=PAUSED_KIND))
+        for each in list_incident_records(db, IncidentFilter(kind=PAUSED_KIND))
         if (target := target_of(each)) is not None
     )
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from amends.console.store import incident_queries, overview_queries, workflow_queries
 from amends.console.store.database import Database, Reader
 from amends.console.store.events import read_records, replay_stored
-from amends.console.store.filters import AuditQuery, DeadLetterQuery, IncidentQuery, WorkflowQuery
+from amends.console.store.filters import AuditQuery, DeadLetterQuery, WorkflowQuery
 from amends.console.store.overview_queries import ClusterView
 from amends.console.store.paging import Where
 from amends.console.store.progress import Progress
@@ -36,7 +36,7 @@ from amends.console.store.rows import (
 from amends.console.store.writer import Writer
 from amends.console.views.changed_values import find_comparison
 from amends.console.views.money import Money
-from amends.console.views.read_model import DeadLetterRow, WorkflowFilter
+from amends.console.views.read_model import DeadLetterRow, IncidentFilter, WorkflowFilter
 from amends.console.views.replay import DEFAULT_CONFIG, parse_event
 from amends.console.views.run_detail import WaitingStep
 from amends.console.views.steps import LedgerEntry
@@ -264,20 +264,20 @@ class Store:
     # --- incidents, dead letters and decisions ------------------------------------------------------------------------
 
     def incidents(
-        self, query: IncidentQuery | None = None, after: str | None = None, limit: int | None = PAGE
+        self, query: IncidentFilter | None = None, after: str | None = None, limit: int | None = PAGE
     ) -> Page[IncidentRow]:
         with self._database.reading() as db:
-            return incident_queries.list_incidents(db, query or IncidentQuery(), after, limit)
+            return incident_queries.list_incidents(db, query or IncidentFilter(), after, limit)
 
     def approvals(
         self, closed_too: bool = False, after: str | None = None, limit: int | None = PAGE
     ) -> Page[IncidentRow]:
-        return self.incidents(IncidentQuery(closed_too, APPROVAL_INCIDENT), after, limit)
+        return self.incidents(IncidentFilter(closed_too, APPROVAL_INCIDENT), after, limit)
 
-    def incident_records(self, query: IncidentQuery | None = None) -> list[Incident]:
+    def incident_records(self, query: IncidentFilter | None = None) -> list[Incident]:
         """Return the matching incidents whole, newest first."""
         with self._database.reading() as db:
-            return incident_queries.list_incident_records(db, query or IncidentQuery())
+            return incident_queries.list_incident_records(db, query or IncidentFilter())
 
     def incident(self, incident_id: str) -> IncidentDetail | None:
         with self._database.reading() as db:

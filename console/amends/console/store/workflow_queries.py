@@ -12,12 +12,12 @@ from typing import Any, NamedTuple
 
 from amends.console.store.database import Reader, sort_key
 from amends.console.store.events import replay_stored
-from amends.console.store.filters import IncidentQuery, WorkflowQuery
+from amends.console.store.filters import WorkflowQuery
 from amends.console.store.incident_queries import list_incidents, sum_amounts
 from amends.console.store.paging import Where, build_page, parse_sort_cursor, prefix_range, rows_wanted
 from amends.console.store.rows import Page, TimelineEvent, WorkflowDetail, WorkflowRow
 from amends.console.views.event_text import classify_event, describe_ledger_event
-from amends.console.views.read_model import WorkflowFilter
+from amends.console.views.read_model import IncidentFilter, WorkflowFilter
 from amends.console.views.replay import StoredRecord
 from amends.console.views.run_detail import StepValues, describe_step, describe_workflow_wait
 from amends.console.views.timeline import UNREADABLE, ChildRow, is_heartbeat
@@ -222,7 +222,7 @@ def find_workflow(
     deadlines = [step.window_closes_at_ms for step in steps if step.outstanding]
     if header.deadline_ms is not None and header.phase in (Phase.RUNNING, Phase.FINISHING):
         deadlines.append(header.started_at_ms + header.deadline_ms)
-    incidents = list_incidents(db, IncidentQuery(closed_too=True, workflow=workflow_id), None, INCIDENTS_MAX).rows
+    incidents = list_incidents(db, IncidentFilter(closed_too=True, workflow=workflow_id), None, INCIDENTS_MAX).rows
     children = ((step.first_offset, step.child) for step in workflow.steps)
     return WorkflowDetail(
         row=row,

@@ -131,7 +131,7 @@ def with_open_incidents(rows: Iterable[WorkflowEcho], incidents: Iterable[Incide
 
 @dataclass(frozen=True, slots=True)
 class IncidentFilter:
-    """Selects incidents. A field that is None matches everything."""
+    """Selects incidents. A field that is None matches everything. A tool or lane of "" matches the lack of one."""
 
     closed_too: bool = False
     kind: str | None = None
@@ -139,8 +139,12 @@ class IncidentFilter:
     tool: str | None = None
     lane: str | None = None
     agent: str | None = None
+    tenant: str | None = None  # Only the console's database can select by it.
+    id_prefix: str = ""
 
     def wants(self, row: Incident) -> bool:
+        if self.tenant is not None:
+            raise ValueError("an incident record cannot be selected by tenant")
         return (
             (self.closed_too or row.state is IncidentState.OPEN)
             and self.kind in (None, row.kind)
@@ -148,6 +152,7 @@ class IncidentFilter:
             and self.tool in (None, row.tool_name)
             and self.lane in (None, row.lane)
             and self.agent in (None, row.agent_id)
+            and row.incident_id.startswith(self.id_prefix)
         )
 
 

@@ -18,7 +18,8 @@ from amends.console.auth.identity import Permission
 from amends.console.auth.pages import LoginPage
 from amends.console.auth.rules import csrf_token, identity_of
 from amends.console.decisions.runbook import runbook_section
-from amends.console.store import DeadLetterQuery, IncidentQuery
+from amends.console.store import DeadLetterQuery
+from amends.console.views.read_model import IncidentFilter
 from amends.console.views.times import format_timestamp
 from amends.console.web import links
 from amends.console.web.display import money, text, times, words
@@ -84,7 +85,7 @@ def render_page(request: Request, template: str, *, status: int = 200, **context
         "notice": request.app.state.notices.get(request.query_params.get("notice", "")),
         "full": "full" in request.query_params,
         "open_counts": {
-            "incidents": (store.incidents(IncidentQuery(), limit=1).total or 0) - approvals,
+            "incidents": (store.incidents(IncidentFilter(), limit=1).total or 0) - approvals,
             "approvals": approvals,
             "dead-letters": store.dead_letters(DeadLetterQuery(open_only=True), limit=1).total,
         },

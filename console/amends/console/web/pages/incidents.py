@@ -8,7 +8,8 @@ from amends.console.api.services import services_of
 from amends.console.decisions.approvals import PendingApproval, parse_approval_request
 from amends.console.decisions.model import Target
 from amends.console.decisions.runbook import RUNBOOK
-from amends.console.store import IncidentDetail, IncidentQuery
+from amends.console.store import IncidentDetail
+from amends.console.views.read_model import IncidentFilter
 from amends.console.web.pages.actions import offered_actions
 from amends.console.web.pages.bulk import bulk_actions_for
 from amends.console.web.rendering import render_page
@@ -29,7 +30,7 @@ def list_incidents(
 ) -> Response:
     store = services_of(request).store
     chosen = {"kind": kind or None, "tool": tool or None, "lane": lane or None, "tenant": tenant or None}
-    query = IncidentQuery(closed, kind=kind or None, tool=tool or None, lane=lane or None, tenant=tenant or None)
+    query = IncidentFilter(closed, kind=kind or None, tool=tool or None, lane=lane or None, tenant=tenant or None)
     page = store.incidents(query, after)
     kinds = {kind} if kind else {row.incident.kind for row in page.rows}
     return render_page(
@@ -80,7 +81,7 @@ def find_incident(request: Request, incident_id: str) -> IncidentDetail:
     """Return the incident with this id or unique id prefix, or answer 404."""
     store = services_of(request).store
     if (detail := store.incident(incident_id)) is None:
-        rows = store.incidents(IncidentQuery(closed_too=True, id_prefix=incident_id), limit=2).rows
+        rows = store.incidents(IncidentFilter(closed_too=True, id_prefix=incident_id), limit=2).rows
         detail = store.incident(rows[0].incident.incident_id) if len(rows) == 1 else None
     if detail is None:
         raise HTTPException(404, f"There is no incident {incident_id!r}. If it is new, reload in a moment.")

@@ -9,7 +9,8 @@ from fastapi import APIRouter, HTTPException, Query, Request, Response
 
 from amends.console.api.services import services_of
 from amends.console.decisions.model import Target
-from amends.console.store import IncidentQuery, WorkflowQuery
+from amends.console.store import WorkflowQuery
+from amends.console.views.read_model import IncidentFilter
 from amends.console.web.pages.actions import offered_actions
 from amends.console.web.rendering import render_page
 from amends.schemas.commands import Phase
@@ -41,7 +42,7 @@ def list_workflows(request: Request, q: str = "", state: str = "", after: str | 
         page=store.workflows(replace(_STATES[state][1], text=text), after),
         states={name: label for name, (label, _) in _STATES.items()},
         # A page names its incident by id, and the search box is where an operator pastes it.
-        incidents=store.incidents(IncidentQuery(True, id_prefix=text), limit=3).rows if len(text) >= 8 else (),
+        incidents=store.incidents(IncidentFilter(True, id_prefix=text), limit=3).rows if len(text) >= 8 else (),
     )
 
 
