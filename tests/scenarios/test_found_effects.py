@@ -331,3 +331,18 @@ def test_an_order_that_is_made_again_under_an_id_that_an_earlier_call_found_is_n
         orders.clear()
         order("cart-1", "second")
     assert REFUNDS == ["order-000001"]
+
+
+@pytest.mark.parametrize("parent_fails", [False, True])
+def test_a_child_that_receives_its_parents_order_does_not_refund_it(sandbox, parent_fails):
+    order = get_or_create({})
+    with sandbox.failing_workflow() if parent_fails else workflow("test"):
+        order("cart-a")
+        with suppress(LookupError), workflow("child"):
+            order("cart-a")
+            raise LookupError
+    sandbox.settle()
+    assert (REFUNDS, [each.kind for each in sandbox.incidents("child")]) == (
+        ["order-000001"] * parent_fails,
+        ["undo_withheld"],
+    )

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from amends.kafka.monitoring.tracing import Span
 from amends.producers.deduplication.call_log import CallLog
+from amends.producers.deduplication.family_ids import MadeIds, with_family_origin
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
@@ -164,6 +165,7 @@ class Scope:
         self._children: set[Scope] = set()  # children started inside this scope that are not idle yet
         self._calls_until_ms = 0  # when its most recent call would count as hung
         self._parent: Scope | None = None
+        self._made_ids: MadeIds = {}  # shared with its parent and children in this process
         self._early: list[WorkflowEcho] = []
         self._known_epoch: int | None = None  # the latest epoch that the agent knows about
         self._continued_in = -1  # the epoch in which it last continued after a rollback
@@ -423,7 +425,8 @@ class Scope:
 
     def queue(self, event: OutboxEvent) -> None:
         """Queue an event to be written in the background. Never waits."""
-        self._track_outgoing(event, is_awaited=False)
+        tracked = self._track_outgoing(event, is_awaited=False)
+        event = tracked if isinstance(event, StepEvent) else event
         with self._lock:
             if self._outbox is None:
                 self._outbox = Outbox(self._send, self.board.announce)
@@ -453,6 +456,8 @@ class Scope:
             if event.status is WorkflowStatus.SAVEPOINT:
                 return replace(event, attributes={**event.attributes, BEHIND: str(self._acknowledged_to)})
             return event
+        if event.generated_id:
+            event = with_family_origin(self._made_ids, event)
         with self._lock:
             if event.is_request:
                 self._track_requests()
@@ -582,6 +587,7 @@ class Scope:
         """Register a child started inside this scope, so that it learns of this workflow's rollbacks immediately."""
         with self._lock:
             child._parent = self
+            child._made_ids = self._made_ids
             self._children.add(child)
 
     def undo_can_hit_repeat(self) -> bool:
