@@ -11,6 +11,7 @@ from amends.producers import workflow
 from amends.schemas.facts import Decision, Origin, Party, Resolution
 from amends.testing import Sandbox
 from amends.tools import KEY, Absent, InUse, Present, Step, compensable, current_step
+from amends.tools.errors import ContractError
 
 REFUNDS = []
 
@@ -346,3 +347,19 @@ def test_a_child_that_receives_its_parents_order_does_not_refund_it(sandbox, par
         ["order-000001"] * parent_fails,
         ["undo_withheld"],
     )
+
+
+@pytest.mark.parametrize(
+    ("option", "message"),
+    [
+        ({"existed_when": "output.created =="}, "not valid JMESPath"),
+        ({"existed_when": "body.created"}, "must start from input or captured or output"),
+        ({"destroys_data": "input.town"}, "no argument 'town'"),
+    ],
+)
+def test_a_wrong_condition_is_refused_when_the_tool_is_declared(option, message):
+    def book(city: str) -> dict[str, Any]:
+        return {"city": city}
+
+    with pytest.raises(ContractError, match=rf"test_found_effects\.py:\d+: .*{message}"):
+        compensable("desk.book", **option)(book)

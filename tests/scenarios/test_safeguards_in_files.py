@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import threading
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -176,4 +177,10 @@ def test_an_interrupted_overwrite_is_restored(sandbox, call, tool):
 def test_a_check_for_other_users_needs_the_other_answers_of_verify(tmp_path):
     (tmp_path / "wrong.yaml").write_text(FILE.replace("      still_there_when: 200\n", ""))
     with pytest.raises(ContractError, match=r"wrong\.yaml:13: .*in_use_when.*Add still_there_when"):
+        Catalog([str(tmp_path / "wrong.yaml")])
+
+
+def test_a_missing_object_cannot_mean_that_others_use_it(tmp_path):
+    (tmp_path / "wrong.yaml").write_text(re.sub("in_use_when: .*", "in_use_when: 404", FILE))
+    with pytest.raises(ContractError, match=r"wrong\.yaml:\d+: .*in_use_when: the status 404 cannot prove"):
         Catalog([str(tmp_path / "wrong.yaml")])

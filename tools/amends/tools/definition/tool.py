@@ -112,6 +112,7 @@ class Tool:
         parameters = self.shape.recorded.values()
         if all(p.kind is inspect.Parameter.POSITIONAL_OR_KEYWORD for p in parameters):
             self._defaults = {p.name: p.default for p in parameters}
+        validation.check_conditions(self, self.terms)
 
     def __repr__(self) -> str:
         return f"<tool {self.name} ({self.effect}) at {self.location}>"

@@ -214,8 +214,6 @@ def _check_call_expression(
         if not path or path[0] not in roots:
             hint = hint_at_literal(text)
             raise ContractError(f'{where} must start from {" or ".join(roots)}, such as "{example}".{hint}')
-        if path[0] == "captured" and tool.capture is None:
-            raise ContractError(f"{where} reads `captured`, but {tool.name} captures nothing. Add a `.capture`.")
         if path[0] == "input":
             _check_input(tool, where, path[1:])
 
@@ -252,14 +250,25 @@ def check_probe(tool: ToolDeclaration, handler: Handler) -> None:
         )
 
 
+def check_conditions(tool: ToolDeclaration, terms: Contract) -> None:
+    """Check the tool's `CONDITIONS` as far as that is possible before its handlers are declared."""
+    for option, (roots, example) in CONDITIONS.items():
+        if text := getattr(terms, option):
+            _check_call_expression(tool, option, text, example, roots)
+
+
 def check_whole(tool: ToolDeclaration, contract: Contract) -> None:
     """Check the rules that involve several handlers, once all of them are declared."""
     undo, verify = contract.undo, tool.verify
     if contract.accepted_when:
         _check_call_expression(tool, "accepted_when", contract.accepted_when, "output.status == 'pending'")
-    for option, (roots, example) in CONDITIONS.items():
-        if text := getattr(contract, option):
-            _check_call_expression(tool, option, text, example, roots)
+    for option in CONDITIONS:
+        text = getattr(contract, option)
+        if text and tool.capture is None and any(path[0] == "captured" for path in paths_read(text)):
+            raise ContractError(
+                f"{tool.location}: {option} = {text!r} reads `captured`, but {tool.name} captures nothing. "
+                "Add a `.capture`."
+            )
     for option, text in amount_expressions(contract).items():
         _check_call_expression(tool, option, text, f"input.{option}")
     if tool.probe is not None and not is_lane(lane_of(contract)):

@@ -278,6 +278,8 @@ def _may_mean(status: object, meaning: str) -> bool:
         return meaning == "key_refused_when"  # the outcome stays unknown
     if type(status) is not int or status // 100 not in (2, 4) or status == 408:
         return False
+    if status in (404, 410) and meaning == "in_use_when":
+        return False
     if status == 202:
         return meaning == "accepted_when"
     return status not in CALLER_REJECTED or meaning.startswith("refused")
