@@ -115,18 +115,19 @@ def test_secrets_and_bodies_are_not_recorded(sandbox, connect, bucket, name):
     assert read_object(connect("s3"), bucket, "k") == b"confidential body"
 
 
-def test_a_secret_inside_an_ordinary_parameter_is_not_recorded(sandbox, connect, bucket):
+@pytest.mark.parametrize(("tags", "incidents"), [("kind=export", []), ("token=hunter2", ["changed_since"])])
+def test_a_secret_inside_an_ordinary_parameter_is_not_recorded(sandbox, connect, bucket, tags, incidents):
     key = "exports/token=4242424242424242"  # the undo needs it, whatever it looks like
     with sandbox.failing_workflow():
         connect("s3").put_object(
             Bucket=bucket,
             Key=key,
             Metadata={"source": "postgres://app:hunter2@db/shop"},
-            Tagging="token=hunter2",
+            Tagging=tags,  # tags that are not recorded cannot be told from those of another writer
             WebsiteRedirectLocation="https://files.example/a?X-Amz-Signature=hunter2",
         )
     assert b"hunter2" not in b"".join(map(encode, sandbox.events()))
-    assert read_object(connect("s3"), bucket, key) is None
+    assert (read_object(connect("s3"), bucket, key) is None, incident_kinds(sandbox)) == (not incidents, incidents)
 
 
 def test_a_stream_that_cannot_seek_is_sent_whole(sandbox, connect, bucket):
