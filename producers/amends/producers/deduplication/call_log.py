@@ -120,6 +120,7 @@ class CallLog:
         # canonical call -> count and step of a later try that was matched early
         self._matched_early: dict[str, tuple[int, KnownStep]] = {}
         self.undo_can_hit_repeat = False  # some call has a naturally idempotent undo, or the caller's key
+        self.has_shared_key = False  # such a call has a key that another workflow can repeat
         self.salt = ""  # part of the ids of new steps; the status record supplies it
         self.children = KnownChildren()
 
@@ -166,6 +167,7 @@ class CallLog:
         self._register_contract(call.contract)
         if call.own_key and call.contract.undo is not None:  # a repeat would receive a replay of what is being undone
             self.undo_can_hit_repeat = True
+            self.has_shared_key = self.has_shared_key or call.is_key_shared
         known = None if step is None else self._answer(call, identity, step, wall_ms)
         if step is not None and known is not None:
             self._own_keys.record(call, step)

@@ -594,6 +594,10 @@ class Scope:
         """Return whether this scope or a nested child has an undo that could also revert a repeat of its call."""
         return self._call_log.undo_can_hit_repeat
 
+    def has_shared_key(self) -> bool:
+        """Return whether this scope or a nested child has a call to undo under a key that the program chose."""
+        return self._call_log.has_shared_key
+
     def _with_parent_status(self, status: StatusView) -> StatusView:
         above = None if self._parent is None else self._parent.standing
         return (
@@ -689,6 +693,7 @@ class Scope:
             self.leave(STOPPED_LEASE_MS)
         if self._parent is not None and self._call_log.undo_can_hit_repeat:
             self._parent._call_log.undo_can_hit_repeat = True
+            self._parent._call_log.has_shared_key |= self._call_log.has_shared_key
         self.alive = False
 
     def forget(self) -> None:

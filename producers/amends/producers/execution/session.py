@@ -432,7 +432,9 @@ class Session:
             ending = succeed_flow(scope.terms, undo_abandoned=self._options.undo_abandoned, handled=scope.handled())
         else:
             ending = fail_flow(scope.terms, error, scope.secrets)
-        return await_rollback_flow(scope.terms, ending) if scope.undo_can_hit_repeat() else ending
+        if not scope.undo_can_hit_repeat():
+            return ending
+        return await_rollback_flow(scope.terms, ending, has_shared_key=scope.has_shared_key())
 
     def end_span(self, error: BaseException | None) -> None:
         """End the workflow's span, if there is one."""

@@ -90,6 +90,7 @@ def build_admit(
         approval,
         call.unrecorded,
         call.own_key,
+        call.is_key_shared,
     )
 
 

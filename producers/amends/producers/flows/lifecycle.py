@@ -271,14 +271,17 @@ def fail_flow(config: ScopeConfig, error: BaseException, secrets: Collection[str
     return Failed(f"{type(error).__name__}: {why.message}"[:500])
 
 
-def await_rollback_flow(config: ScopeConfig, ending: EndFlow) -> EndFlow:
+def await_rollback_flow(config: ScopeConfig, ending: EndFlow, *, has_shared_key: bool = False) -> EndFlow:
     """Run `ending` and, if the workflow is an unsuccessful child, wait up to `confirm_within_ms` for its rollback.
 
-    Otherwise the parent might immediately repeat a call that the child's undo is about to revert.
+    Otherwise the parent might immediately repeat a call that the child's undo is about to revert. A workflow
+    without a parent waits only if it `has_shared_key`, because its retry would receive a replay of that call.
     """
     outcome = yield from ending
     status: StatusView | None = yield ReadStatus()
-    if isinstance(outcome, Failed | Turned) and status is not None and status.parent_id and not status.stopped:
+    if status is None or status.stopped:
+        return outcome
+    if isinstance(outcome, Failed | Turned) and (status.parent_id or has_shared_key):
         yield AwaitRollback(status.epoch, UNKNOWN_OFFSET, config.confirm_within_ms, whole=True)
     return outcome
 

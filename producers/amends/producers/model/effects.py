@@ -257,6 +257,7 @@ class Admit(Record):
     approval: bool = False  # the call needs approval first
     unrecorded: Unrecorded = NOTHING_UNRECORDED
     own_key: str | None = None  # see `RequestOptions`; None for other calls
+    is_key_shared: bool = False  # the program chose `own_key`, so another workflow may use it too
 
 
 class AdmitAgain(Record):

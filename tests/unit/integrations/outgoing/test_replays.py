@@ -66,6 +66,18 @@ def test_the_retry_of_a_failed_child_does_not_succeed_with_the_payment_that_is_b
     assert (len(rig.service.refunds), rig.service.held) == (1, 0)
 
 
+@pytest.mark.parametrize("in_child", [False, True])
+def test_the_retry_of_a_failed_job_does_not_succeed_with_the_payment_that_is_being_refunded(rig, in_child):
+    rig.sandbox.fail_undo("payments.pay", times=2)
+    with contextlib.suppress(KeyError), workflow("first"):
+        with workflow("child") if in_child else contextlib.nullcontext():
+            rig.pay("cart-1")
+        raise KeyError
+    with pytest.raises(Rejected, match="has since been undone"), workflow("second"):
+        rig.pay("cart-1")
+    assert (len(rig.service.refunds), rig.service.held) == (1, 0)
+
+
 def test_a_replay_whose_object_cannot_be_read_is_not_reported_as_a_success(rig):
     rig.service.pay("cart-1")
     rig.service.read_faults.append((403, {}))
