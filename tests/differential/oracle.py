@@ -109,6 +109,8 @@ def judge_rollback(run):
     yield from _find_removed_foundations(run, expected)
     yield from _find_lost_data(run, expected, named)
     for fact, (wanted, found) in compare(expected, run.state).items():
+        if fact[1].startswith("+") and _is_equal_removal(run, fact[0]):
+            continue
         judge = _judge_sum if fact[1].startswith("+") else _judge_value
         if rule := judge(run, fact, history.get(fact, []), wanted, found, named):
             yield Violation(rule, f"{fact[0]}: {fact[1]} is {found!r}, and would be {wanted!r} without the workflow")
@@ -151,7 +153,10 @@ def _judge_value(run, fact, history, wanted, found, named):
 
 def _judge_sum(run, fact, history, wanted, found, named):
     """Require that what is left of the workflow's additions is that of some calls with an incident."""
-    own = [(call, new - old) for call, old, new in history if call.actor == AGENT]
+    own = []
+    for call, old, new in (each for each in history if each[0].actor == AGENT):
+        tries = max(1, call.writes)  # a call that was retried may have added twice, and been undone once
+        own += [(call, (new - old) / tries)] * tries
     removers = (call for call, _ in own if fact[0] not in call.after)
     if fact[0] not in run.state and (named.intersection(removers) or _is_ended_by(run, fact[0], named)):
         return None
@@ -193,6 +198,19 @@ def _is_equal_write(run, fact, writes):
     return is_overwrite and any(each.source == last.source or repr(value) in each.source for each in unanswered)
 
 
+def _is_equal_removal(run, label):
+    """Whether the second actor's last write removed an object that one of the workflow's calls had removed before."""
+    calls = [each for each in run.calls if each.actor != UNDO and (label, "exists") in each.changes]
+    removers = [each.actor for each in calls if label not in each.after]
+    return AGENT in removers and calls[-1].actor == OTHER and label not in calls[-1].after
+
+
+def _repeats_the_workflow(run, at, fact):
+    """Whether the call with an index gave a field a value that an earlier call of the workflow had given it."""
+    stored = [each.changes[fact][1] for each in run.calls[:at] if each.actor == AGENT and fact in each.changes]
+    return not fact[1].startswith("+") and run.calls[at].changes[fact][1] in stored
+
+
 def _find_removed_foundations(run, expected):
     """Find objects that an undo removed or ended, although the second actor's remaining work depends on them."""
     is_live = functools.partial(_is_live, run)
@@ -201,6 +219,7 @@ def _find_removed_foundations(run, expected):
             remains = any(
                 new is not None and is_live(undo.before, label) and expected.get(label, {}).get(name) == new
                 for (label, name), (_, new) in call.changes.items()
+                if not _repeats_the_workflow(run, at, (label, name))
             )
             for label in call.built_on if remains else ():
                 if is_live(call.after, label) and is_live(undo.before, label) and not is_live(undo.after, label):
@@ -210,8 +229,17 @@ def _find_removed_foundations(run, expected):
 def _find_lost_data(run, expected, named):
     in_ledger = _find_data({call: call.before_images for call in named})
     stored = {data for call in run.calls if call.actor == UNDO for data in _find_data(call.before)}
-    for data in sorted((stored & _find_data(expected)) - _find_data(run.state) - in_ledger):
+    for data in sorted((stored & _find_data(expected)) - _find_own_data(run) - _find_data(run.state) - in_ledger):
         yield Violation(LAST_COPY_LOST, f"{data!r} is stored nowhere")
+
+
+def _find_own_data(run):
+    """Return the data that the workflow was the first to store. Others can have it only as an equal write or a copy."""
+    seen, own = _find_data(run.initial), set()
+    for call in run.calls:
+        own |= _find_data(call.after) - seen if call.actor == AGENT else set()
+        seen |= _find_data(call.after)
+    return own
 
 
 def _find_data(state):
