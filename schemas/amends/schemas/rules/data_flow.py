@@ -97,7 +97,7 @@ def is_id_name(name: str) -> bool:
 
 def id_fields(output: object) -> dict[str, str | int]:
     """Return the ids by which a decoded output names objects: its top-level id fields, or itself if it is one value."""
-    fields = output if isinstance(output, dict) else {"id": output} if is_id(str(output)) else {}
+    fields: dict[Any, Any] = output if isinstance(output, dict) else {"id": output} if is_id(str(output)) else {}
     named = ((name, value) for name, value in fields.items() if isinstance(name, str) and is_id_name(name))
     found = [(name[:_TEXT_MAX], value) for name, value in named if type(value) in (str, int) and value != ""]
     return dict(found[:IDS_MAX])
