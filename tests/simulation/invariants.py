@@ -167,12 +167,14 @@ def of_budgets(case: Case, terms: PartitionConfig) -> list[Broken]:
 
 
 def _whenever_asked(header: Header, forgotten: Set[int]) -> Header:
-    """The same, but for where its parent asked last under an announcement that a forgotten instance bears, too: that
-    one hears the repeats no more, and who is held hears them in its place. The case forgets nobody."""
+    """Return the header without what the parent's latest request set, if a forgotten instance shares its announcement.
+
+    The held instance then receives the repeats of that request, whereas the reference fold forgets no instance.
+    """
     if header.family is None or forgotten.isdisjoint(header.family.announced):
         return header
     asks = (a._replace(offset=NOWHERE, as_of=NOWHERE) if a.announced in forgotten else a for a in header.family.asks)
-    return replace(header, family=header.family._replace(asks=tuple(asks)), folded_to=NOWHERE)
+    return replace(header, family=header.family._replace(asks=tuple(asks)), folded_to=NOWHERE, destroyed_by="")
 
 
 def _difference(held: Header, expected: Header) -> str:
