@@ -259,6 +259,17 @@ def test_the_workflows_own_tags_rules_and_volumes_are_no_obstacle(sandbox, ec2):
     assert (region(ec2), sandbox.incidents()) == (before, [])
 
 
+def test_an_instance_that_someone_restarted_after_the_workflows_stop_is_kept(sandbox, ec2):
+    with sandbox.failing_workflow():
+        instance = launch(ec2)
+        ec2.stop_instances(InstanceIds=[instance])
+        with elsewhere():
+            ec2.start_instances(InstanceIds=[instance])
+    assert (region(ec2)["instances"][instance], incident_kinds(sandbox)) == (("running", {}), ["changed_since"])
+    force(sandbox)
+    assert (instance in region(ec2)["instances"], sandbox.phase()) == (False, "COMPENSATED")
+
+
 def test_a_later_stop_counts_only_if_it_is_not_the_workflows_own(sandbox, ec2):
     with elsewhere():
         ours, theirs = launch(ec2), launch(ec2)

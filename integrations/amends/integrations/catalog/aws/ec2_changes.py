@@ -26,7 +26,7 @@ Instance = Mapping[str, Any]
 _STOP_TIME = re.compile(r"\((\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)")  # as in "User initiated (2025-01-31 08:00:00 GMT)"
 _REMEMBERED_MAX = 10_000
 _switches: OrderedDict[tuple[str, str], float] = OrderedDict()
-"""In the agent: when each workflow last started or stopped each instance."""
+"""In the agent: when each workflow last launched, started or stopped each instance."""
 _switches_lock = threading.Lock()
 
 
@@ -51,7 +51,7 @@ def list_additions(api: Api, step: Step, instance: Instance) -> list[str]:
 
 
 def remember_switch(ids: Iterable[str], at: float | None) -> None:
-    """In the agent: note that the current workflow has started or stopped instances."""
+    """In the agent: note that the current workflow has launched, started or stopped instances."""
     if at is None:
         return
     with _switches_lock:

@@ -45,6 +45,7 @@ def _review_launch(earlier: Mapping[str, str], response: Mapping[str, Any]) -> F
     replayed = {name: state for name, state in earlier.items() if name in returned}
     if _select(returned, _GONE) or _select(replayed, _GONE):
         return Finding.UNDONE
+    remember_switch(returned.keys() - replayed.keys(), read_time(response))
     return Finding.EXISTED if replayed else Finding.OWN
 
 
@@ -138,7 +139,13 @@ def switch_back(step: Step) -> Undone | InUse:
         return in_use
     if alive:  # also those that look as they did before, because the listing may lag
         response = api("start_instances" if wanted is _ON else "stop_instances", InstanceIds=alive)
-        leave_note(api, step, _describe(api, alive), step.captured.get(_FOLLOWING, ()), read_time(response))
+        following = step.captured.get(_FOLLOWING, ())
+        # The undo of the workflow's earlier launch, start or stop would take such a change for this undo's.
+        reverted = [each for each in _select(_read_previous_states(response)[0], wanted) if each in following]
+        uses = [f"{each} was {'started' if wanted is _ON else 'stopped'} by someone else" for each in reverted]
+        if in_use := check_unused("an instance", lambda: uses, may_lag=False):
+            return in_use
+        leave_note(api, step, _describe(api, alive), following, read_time(response))
     return Undone()
 
 
