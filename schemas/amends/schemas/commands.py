@@ -43,6 +43,8 @@ class UndoEntry(Record):
     guarded: bool = False  # Call `verify` before the undo, because it can answer that others use the effect.
     forced: bool = False  # An operator wants the undo to run although others have changed or used its target.
     overwrites: str = ""  # With `forced`: the digest of the value that the operator saw. No other is overwritten.
+    shields: bool = False
+    """An earlier call's undo may change the same record, so an operator decides if another writer reverted this one."""
 
 
 class UndoCommand(Record):

@@ -389,6 +389,29 @@ def test_a_counter_that_a_hidden_retry_changed_twice_goes_to_an_operator(sandbox
     assert (items(table)[0]["visits"], incident_kinds(sandbox)) == (2, ["changed_since"])
 
 
+@pytest.mark.parametrize(("names", "incidents"), [(["second"], []), (["first", "second"], ["changed_since"])])
+def test_a_value_that_someone_put_back_is_not_taken_for_an_earlier_calls(sandbox, table, names, incidents):
+    run_elsewhere(table, "SET #name = :x", x="original")
+    put_back = ["original", *names][-2]
+    with sandbox.failing_workflow():
+        for name in names:
+            run(table, "SET #name = :x", x=name)
+        run_elsewhere(table, "SET #name = :x", x=put_back)
+    assert (items(table)[0]["name"], incident_kinds(sandbox)) == (put_back, incidents)
+    if incidents:
+        force(sandbox)
+    assert (items(table)[0]["name"], sandbox.phase()) == ("original", "COMPENSATED")
+
+
+def test_an_item_that_someone_put_back_after_its_deletion_is_kept(sandbox, table):
+    with sandbox.failing_workflow():
+        table.put_item(Item=OTHER)
+        table.delete_item(Key=OTHER)
+        with elsewhere():
+            table.put_item(Item=OTHER)
+    assert (OTHER in items(table), incident_kinds(sandbox)) == (True, ["changed_since"])
+
+
 def test_a_new_item_keeps_the_attributes_that_others_have_added(sandbox, table):
     with sandbox.failing_workflow():
         upsert(table)

@@ -30,6 +30,10 @@ _CHANGED = (
     "the resource has changed since the call: it holds neither the value that the call wrote nor the previous value. "
     "It was not restored, so that the newer value is kept"
 )
+_REVERTED = (
+    "another writer has put back the value from before the call, and may rely on it. The undo of an earlier call of "
+    "this workflow may change or remove that value. Mark this call as undone to let the rollback continue"
+)
 _AFTER_IMAGE_UNKNOWN = (
     "the resource no longer holds its previous value, and what the call wrote is unknown (the call was interrupted, or "
     "its write could not be read). The current value may come from another writer, so it was not restored"
@@ -43,18 +47,22 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
         if contains_not_kept(value):
             return Inconclusive(Failure("amends.OddEnd", f"the captured {what} has a part that cannot be recorded"))
     now = _as_stored(seen)
-    if now == _as_stored(step.captured):
-        return MatchesBeforeImage("the resource holds the value it had before the call")
     written = _written(step, contract)
     is_known = not isinstance(written, Missing) and not contains_not_kept(written)
-    if is_known and now == _as_stored(written):
-        return MatchesAfterImage()
-    return MatchesNeitherImage(
-        Failure(CHANGED_SINCE, _CHANGED if is_known else _AFTER_IMAGE_UNKNOWN),
-        current=encode_bounded(seen, SHOWN_BYTES_MAX).data,
-        expected=encode_bounded(written, SHOWN_BYTES_MAX).data if is_known else None,
-        current_digest=digest(now),
-    )
+    is_as_written = is_known and now == _as_stored(written)
+
+    def describe(message: str) -> MatchesNeitherImage:
+        return MatchesNeitherImage(
+            Failure(CHANGED_SINCE, message),
+            current=encode_bounded(seen, SHOWN_BYTES_MAX).data,
+            expected=encode_bounded(written, SHOWN_BYTES_MAX).data if is_known else None,
+            current_digest=digest(now),
+        )
+
+    if now == _as_stored(step.captured):
+        if_reverted = describe(_REVERTED) if is_known and not is_as_written else None
+        return MatchesBeforeImage("the resource holds the value it had before the call", if_reverted)
+    return MatchesAfterImage() if is_as_written else describe(_CHANGED if is_known else _AFTER_IMAGE_UNKNOWN)
 
 
 def _as_stored(value: object) -> bytes:

@@ -129,6 +129,7 @@ class MatchesBeforeImage(Struct, frozen=True):
     """The resource holds the value that it had before the call, so there is nothing to restore."""
 
     evidence: str = ""
+    if_reverted: MatchesNeitherImage | None = None  # the finding for operators, if the call wrote another value
 
 
 class MatchesNeitherImage(Struct, frozen=True):

@@ -192,6 +192,8 @@ def _outcome_without_restore(
             return member.event(UndoStatus.FAILED, error=_OVERWRITTEN, retryable=False)
         case MatchesBeforeImage() if member.entry.unsettled:
             return member.event(UndoStatus.DEFERRED, evidence="the call's write may not be visible yet")
+        case MatchesBeforeImage(if_reverted=MatchesNeitherImage() as reverted) if member.entry.shields:
+            return _outcome_without_restore(member, reverted)
         case MatchesBeforeImage():
             status = UndoStatus.UNDONE if member.entry.verify_first else UndoStatus.NOTHING_TO_UNDO
             return replace(member.event(status, evidence=shows.evidence), verified=True)

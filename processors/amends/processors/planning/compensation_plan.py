@@ -15,6 +15,7 @@ from msgspec import Struct, field
 
 from amends.processors.aggregate.covered_steps import may_cover
 from amends.processors.aggregate.reconciliation_schedule import NEVER, Due
+from amends.processors.aggregate.safeguards.overwrites import follows_own_write
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
     CLOSED_PHASES,
@@ -248,6 +249,9 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
     if is_used and not is_key_remembered(terms, undo.first_opened_at_ms, now_ms):
         idempotency = Idempotency.NEITHER
     guarded = contract.verify is not None and contract.verify.guards
+    covered_by = tuple(c.step_id for c in may_cover(workflow, step)) if workflow.coverage.has_coverers else ()
+    # Only then does the before-image show that someone else has reverted the call.
+    is_untried = undo.generation == 0 and not (undo.doubt or undo.forced) and call_status(step) is CallStatus.PRESENT
     return UndoEntry(
         step_id=step.step_id,
         tool_name=step.tool_name,
@@ -271,10 +275,11 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
         overwritten=compares and _is_overwritten(workflow, step),
         polls=now_ms < undo.accepted_until_ms and shows_whether_undone(contract),
         not_after_ms=safe_retry_ends_ms(undo, contract),
-        covered_by=tuple(c.step_id for c in may_cover(workflow, step)) if workflow.coverage.has_coverers else (),
+        covered_by=covered_by,
         guarded=guarded,
         forced=undo.forced,
         overwrites=undo.current_digest if undo.forced else "",
+        shields=compares and is_untried and not covered_by and follows_own_write(workflow, step),
     )
 
 

@@ -57,7 +57,7 @@ FINGERPRINTS: Mapping[type[Record], str] = {
     Resolution: "89611c01f7284c91",
     Timeout: "805b4a93e5c364e2",
     Carry: "66b9f7f83b50eaf4",
-    UndoCommand: "2b41ad4ce657a85a",
+    UndoCommand: "e5188ed1475ec269",
     ProbeCommand: "15064c99b20f38da",
     ResendCommand: "b2dad88865c35dd3",
     WorkflowEcho: "b5f4f3cfca63075a",

@@ -87,7 +87,7 @@ LEFT_OUT = frozenset({
     ("WorkflowEvent", "handled"),
     ("UndoEvent", "current"), ("UndoEvent", "expected"), ("UndoEvent", "current_digest"),
     ("Resolution", "written"), ("Resolution", "origin"), ("Resolution", "generated_id"),
-    ("UndoEntry", "guarded"), ("UndoEntry", "forced"), ("UndoEntry", "overwrites"),
+    ("UndoEntry", "guarded"), ("UndoEntry", "forced"), ("UndoEntry", "overwrites"), ("UndoEntry", "shields"),
 })  # fmt: skip
 """The (record, field) pairs that the older release works without."""
 

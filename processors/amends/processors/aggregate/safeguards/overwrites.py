@@ -6,9 +6,14 @@ without an incident, until the operator has decided. Like an abandoned undo, it 
 
 If another writer has changed the record, the undo of the call that created it waits too, because it would remove that
 writer's change. An undo that only offsets its call, such as a refund, does not.
+
+A writer who reverts the later call leaves the very value that the earlier call wrote. Only the later undo can notice
+that, so it is told whether an earlier undo concerns its record.
 """
 
 from __future__ import annotations
+
+from bisect import bisect_left
 
 from amends.processors.aggregate.safeguards.index import record_of
 from amends.processors.aggregate.safeguards.records import made_record_of, may_be_same_record
@@ -16,6 +21,26 @@ from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import UNDO_DUE, Step
 from amends.processors.model.step_queries import find_open_incident
 from amends.schemas.contract import Effect
+
+_EARLIER_MAX = 64
+
+
+def follows_own_write(workflow: WorkflowView, step: Step) -> bool:
+    """Whether the undo of an earlier step may change or remove the record that `step` overwrote.
+
+    To keep planning linear, only the nearest steps are compared, and any before those are assumed to.
+    """
+    end, contract = bisect_left(workflow.order, (step.first_offset, step.number)), workflow.contract_of(step)
+    for _, number in reversed(workflow.order[max(0, end - _EARLIER_MAX) : end]):
+        if number not in workflow.outstanding:
+            continue
+        earlier = workflow.steps[number]
+        if number in workflow.safeguards.overwrites:
+            if may_be_same_record(earlier, workflow.contract_of(earlier), step, contract):
+                return True
+        elif _removes(workflow, earlier) and made_record_of(earlier, step):
+            return True
+    return end > _EARLIER_MAX
 
 
 def find_waiting(workflow: WorkflowView) -> dict[int, int]:
@@ -31,12 +56,17 @@ def find_waiting(workflow: WorkflowView) -> dict[int, int]:
             blocking |= is_overwrite << number
             changed |= (is_overwrite and find_open_incident(step.incidents, "changed_since") is not None) << number
         elif blocking and number in workflow.outstanding and step.undo is not None and step.undo.state is UNDO_DUE:
-            removes = step.effect is Effect.REVERSIBLE or number in workflow.safeguards.deleting
+            removes = _removes(workflow, step)
             later = _find_related(workflow, step, blocking if is_overwrite else changed if removes else 0)
             if later is not None:
                 waiting[number] = waiting.get(later, later)
                 blocking |= is_overwrite << number
     return waiting
+
+
+def _removes(workflow: WorkflowView, step: Step) -> bool:
+    """Whether the step's undo removes what the call made, instead of only offsetting it."""
+    return step.effect is Effect.REVERSIBLE or step.number in workflow.safeguards.deleting
 
 
 def _find_related(workflow: WorkflowView, step: Step, candidates: int) -> int | None:
