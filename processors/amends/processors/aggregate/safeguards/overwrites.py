@@ -30,15 +30,13 @@ def follows_own_write(workflow: WorkflowView, step: Step) -> bool:
 
     To keep planning linear, only the nearest steps are compared, and any before those are assumed to.
     """
-    end, contract = bisect_left(workflow.order, (step.first_offset, step.number)), workflow.contract_of(step)
+    end = bisect_left(workflow.order, (step.first_offset, step.number))
     for _, number in reversed(workflow.order[max(0, end - _EARLIER_MAX) : end]):
         if number not in workflow.outstanding:
             continue
         earlier = workflow.steps[number]
-        if number in workflow.safeguards.overwrites:
-            if may_be_same_record(earlier, workflow.contract_of(earlier), step, contract):
-                return True
-        elif _removes(workflow, earlier) and made_record_of(earlier, step):
+        can_change = number in workflow.safeguards.overwrites or _removes(workflow, earlier)
+        if can_change and _find_related(workflow, earlier, 1 << step.number) is not None:
             return True
     return end > _EARLIER_MAX
 
