@@ -220,6 +220,7 @@ def _of_deed(case: Case, world: World, deed: AppliedEffect, *, keeps_a1: bool) -
         or (_is_incident(step) and phase is not Phase.COMPENSATED)
         or case.is_held_up(workflow, case.started[step_id])
         or _waits_with_another(case, workflow, step)
+        or _waits_behind_later_write(case, world, workflow, deed)
     )
     if marked and gone_at_ms(case, world, workflow, deed) is None and not told and keeps_a1:
         words = f"deed {deed.number} of {deed.tool} is still there, and nobody is told (it is {phase})"
@@ -271,6 +272,13 @@ def _waits_with_another(case: Case, workflow: Workflow, step: Step) -> bool:
         if other.first_offset < step.first_offset and (is_dead or case.is_held_up(workflow, other.first_offset)):
             return True
     return False
+
+
+def _waits_behind_later_write(case: Case, world: World, workflow: Workflow, deed: AppliedEffect) -> bool:
+    """Whether an operator must decide about a later call of the workflow that wrote to the same register."""
+    later = (each for each in world.deeds[deed.number + 1 :] if deed.register and each.register == deed.register)
+    steps = (workflow.find(case.steps.get(each.reference, "")) for each in later)
+    return any(step and step.undo and step.undo.state is UndoState.DEAD and _is_incident(step) for step in steps)
 
 
 def gone_at_ms(case: Case, world: World, workflow: Workflow, deed: AppliedEffect) -> int | None:
