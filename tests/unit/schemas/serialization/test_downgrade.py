@@ -79,6 +79,8 @@ def test_what_is_written_as_a_release_bears_its_fingerprint_and_says_the_same(re
     assert data[2:10] == fingerprint_of(schemas[name])
     found = decode(data)
     lost = {field for holder, field in since(OLDEST) if holder == name}
+    if getattr(record, "origin", Origin.OWN) is not Origin.OWN:  # its undo arguments are replaced by a reason
+        lost |= {"undo_arguments", "attributes"}
     for field in dataclasses.fields(record):
         kept = getattr(record, field.name)
         if field.name not in lost and not _holds_records(kept):

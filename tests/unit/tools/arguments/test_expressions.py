@@ -111,8 +111,8 @@ def test_what_was_not_kept_is_never_an_argument(mark: Any) -> None:
 
 def test_a_cut_output_resolves_nothing() -> None:
     cut = decode_payload(encode_bounded({"id": "ch_1", "body": "x" * 10_000}, 1_000).data)
-    assert "finds nothing" in reason(contract(a="output.id"), output=cut)
-    assert "finds nothing" in reason(contract(a="output.digest"), output=cut)
+    assert "a truncated value" in reason(contract(a="output.id"), output=cut)
+    assert "a truncated value" in reason(contract(a="output.digest"), output=cut)
 
 
 def test_arguments_over_four_kilobytes_are_not_resolved() -> None:
