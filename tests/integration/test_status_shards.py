@@ -257,7 +257,8 @@ def test_an_open_workflow_hears_of_a_rollback_after_the_topic_is_deleted(setting
     runtime = agent(3)
     with contextlib.suppress(WorkflowTurned), workflow("w", runtime=runtime) as wf:
         eventually(lambda: phase_of(wf))
+        eventually(lambda: not runtime.ledger._status_reader._read_from)  # it now relies on its shard alone
         delete_status_topic(settings)
         request_rollback(agent(6))
-        eventually(lambda: phase_of(wf) is Phase.COMPENSATED)
+        eventually(lambda: phase_of(wf) is Phase.COMPENSATED, 90)
     succeed("next", runtime)

@@ -327,6 +327,8 @@ class StatusReader:
             consumer.remove(quiet)
         if self._is_active and now >= self._ends_at + ENDS_EVERY_S:
             self._observe_ends(consumer, REFRESH_MS)
+            if self._shard is not None:  # this raises if the topic has been deleted, which polling does not report
+                consumer.partitions_of(self._shard.topic, REFRESH_MS)
 
     def _warn_unrouted(self) -> None:
         logger.log(
