@@ -1,4 +1,4 @@
-"""Find what would make a proposal do harm. Every suggestion passes these rules, whoever made it. No I/O.
+"""Find what would make a proposal do harm. Every suggestion passes these rules, from any source. No I/O.
 
 A clear sign rejects the suggestion, because a file of proposals may be accepted unread. A weaker sign adds a note.
 

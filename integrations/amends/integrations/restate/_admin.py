@@ -48,7 +48,7 @@ class Admin:
         if not (rows := self._select("*", "sys_invocation_status", invocation_id)):
             return Callers(unlisted="Restate no longer knows the invocation, so its callers cannot be listed")
         row, first = rows[0], rows[0].get("invoked_by_id", "")
-        found = self._query(
+        found = self._query(  # `_select` returned rows, so the id matches `_INVOCATION_ID`
             f"SELECT id, entry_type FROM sys_journal WHERE entry_lite_json LIKE '%\"{invocation_id}\"%'"  # noqa: S608
         )
         is_called = any((each["id"], each["entry_type"]) == (first, "Command: Call") for each in found)

@@ -1,7 +1,7 @@
 """Find what others have done to an EC2 instance since a call launched, started or stopped it.
 
 EC2 shows when an instance was last started or stopped, but not by whom. If a workflow stops an instance and starts it
-again, the undo of the start stops it, which looks like somebody else's stop to the undo of the first call. So that undo
+again, the undo of the start stops it, which looks like another user's stop to the undo of the first call. So that undo
 leaves a note with its time in a tag, and the undo of the workflow's first start or stop removes the tag.
 """
 

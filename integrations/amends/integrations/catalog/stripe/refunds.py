@@ -1,6 +1,6 @@
 """Refund the part of a charge that one call took, and check that it is refunded.
 
-If the call took all the money of a charge, every refund counts towards its undo, whoever made it. If the charge has
+If the call took all the money of a charge, every refund counts towards its undo, from any caller. If the charge has
 other captures too, the undo marks its refund, and a refund without a mark may have been meant for any of them.
 """
 
