@@ -319,6 +319,7 @@ def _about_undo(
         generation=entry.generation,
         owner=owner,
         forced=entry.forced,
+        follows_own_write=entry.shields,
         reported_done=isinstance(effect, AskVerify) and effect.reported_done,
     )
     offsets = (entry.started_offset, entry.outcome_offset)

@@ -252,6 +252,7 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
     covered_by = tuple(c.step_id for c in may_cover(workflow, step)) if workflow.coverage.has_coverers else ()
     # Only then does the before-image show that someone else has reverted the call.
     is_untried = undo.generation == 0 and not (undo.doubt or undo.forced) and call_status(step) is CallStatus.PRESENT
+    restores = compares or step.number in workflow.safeguards.overwrites
     return UndoEntry(
         step_id=step.step_id,
         tool_name=step.tool_name,
@@ -279,7 +280,7 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
         guarded=guarded,
         forced=undo.forced,
         overwrites=undo.current_digest if undo.forced else "",
-        shields=compares and is_untried and not covered_by and follows_own_write(workflow, step),
+        shields=restores and is_untried and not covered_by and follows_own_write(workflow, step),
     )
 
 
