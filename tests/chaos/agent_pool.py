@@ -11,14 +11,12 @@ from tests.chaos.tools import LANES
 from tests.killing.components import Components
 
 from amends.local.supervision.components import ManagedProcess
-from amends.processors.runtime.watchdog import EXIT_CODE
+from amends.processors.runtime.watchdog import COMMIT_HANGS, EXIT_CODE
 
 PROCESSES_OF_AGENTS, AGENTS_EACH = 6, 5
 AGENTS_END_MS = 90_000
 NO_ANSWER = 75
 """How a part ends that finds no brokers when it starts: whoever looks after it starts it again."""
-HANGS = "have not ended"
-"""What a processor says that ends because its client hangs in a commit (confluentinc/librdkafka#5456)."""
 
 
 @dataclass
@@ -65,7 +63,8 @@ class AgentPool(Components):
             return dict(self.said)
 
     def _may_end(self, part: ManagedProcess, code: int | None) -> bool:
-        return super()._may_end(part, code) or (code == EXIT_CODE and HANGS in part.log_tail())
+        # After a broker fault, the Kafka client can hang in a commit. The watchdog's exit is the remedy for that.
+        return super()._may_end(part, code) or (code == EXIT_CODE and COMMIT_HANGS in part.log_tail())
 
     def _replace(self, part: ManagedProcess) -> None:
         if part.name.startswith("agents"):

@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from typing import NoReturn
 
 EXIT_CODE = 71
+COMMIT_HANGS = "have not finished in"
+"""The words that tell a stuck commit from the other stalls in the exit message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +67,7 @@ class Watchdog:
         if now_ms - self._looped_at_ms >= self._stall_ms:
             return f"the main loop has been blocked for {now_ms - self._looped_at_ms} ms: a call never returned"
         if hang:
-            return f"checkpoints of partitions {hang} have not finished in {self._stall_ms} ms: a call never returned"
+            return f"checkpoints of partitions {hang} {COMMIT_HANGS} {self._stall_ms} ms: a call never returned"
         if now_ms - self._moved_at_ms >= self._stall_ms:
             return (
                 f"no event was applied and no state restored for {now_ms - self._moved_at_ms} ms, "
