@@ -20,6 +20,7 @@ from amends.schemas.facts import CHANGED_SINCE, Failure
 from amends.schemas.keys import digest
 from amends.schemas.payload.codec import canonical, contains_not_kept, decoded_form, encode_bounded
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
+from amends.tools.answers import REVERTED
 from amends.tools.arguments.expressions import MISSING, Missing, written_by_call
 from amends.tools.step import Step
 
@@ -29,10 +30,6 @@ SHOWN_BYTES_MAX = 64 * 1024
 _CHANGED = (
     "the resource has changed since the call: it holds neither the value that the call wrote nor the previous value. "
     "It was not restored, so that the newer value is kept"
-)
-_REVERTED = (
-    "another writer has put back the value from before the call, and may rely on it. The undo of an earlier call of "
-    "this workflow may change or remove that value. Mark this call as undone to let the rollback continue"
 )
 _AFTER_IMAGE_UNKNOWN = (
     "the resource no longer holds its previous value, and what the call wrote is unknown (the call was interrupted, or "
@@ -60,7 +57,7 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
         )
 
     if now == _as_stored(step.captured):
-        if_reverted = describe(_REVERTED) if is_known and not is_as_written else None
+        if_reverted = describe(REVERTED) if is_known and not is_as_written else None
         return MatchesBeforeImage("the resource holds the value it had before the call", if_reverted)
     return MatchesAfterImage() if is_as_written else describe(_CHANGED if is_known else _AFTER_IMAGE_UNKNOWN)
 

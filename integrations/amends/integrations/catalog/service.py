@@ -12,6 +12,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from amends.integrations.outgoing.redaction import redact
+from amends.tools.answers import REVERTED as REVERTED
 from amends.tools.step import Step
 
 Json = dict[str, Any]
