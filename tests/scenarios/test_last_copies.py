@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from unittest.mock import patch
 
 import pytest
@@ -10,7 +10,7 @@ import pytest
 from amends.processors.transitions import compensation
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import compensable, irreversible, reversible, unclassified
+from amends.tools import AmendsError, compensable, irreversible, reversible, unclassified
 
 
 class Drive:
@@ -160,14 +160,141 @@ def test_data_that_was_deleted_first_and_stored_afterwards_is_kept(sandbox):
     assert list(drive.files) == ["done/a"]
 
 
-def test_a_deletion_before_a_savepoint_does_not_hold_back_the_rollback_to_it(sandbox):
+def test_a_rollback_to_a_savepoint_keeps_what_was_deleted_before_it_and_stored_after_it(sandbox):
     drive = Drive(destroys_data=True)
-    with workflow("test") as wf:
+    with suppress(AmendsError), workflow("test") as wf:
         drive.erase("inbox/a")
         wf.savepoint("empty")
         drive.copy()
         wf.undo_to("empty")
+    assert list(drive.files) == ["done/a"]
+    assert "undo_withheld" in incidents(sandbox)
+
+
+def test_a_restorable_deletion_before_a_savepoint_does_not_hold_back_the_rollback_to_it(sandbox):
+    drive = Drive()
+    with workflow("test") as wf:
+        drive.take("inbox/a")
+        wf.savepoint("empty")
+        drive.copy()
+        wf.undo_to("empty")
         assert (drive.files, incidents(sandbox)) == ({}, {})
+
+
+@contextmanager
+def nested(*names):
+    with ExitStack() as stack:
+        for name in names:
+            stack.enter_context(workflow(name))
+        yield
+
+
+FAMILIES = [
+    pytest.param((), ("b",), id="parent, then child"),
+    pytest.param((), ("b", "bb"), id="parent, then grandchild"),
+    pytest.param(("a",), (), id="child, then parent"),
+    pytest.param(("a", "aa"), (), id="grandchild, then parent"),
+    pytest.param(("a",), ("b",), id="siblings"),
+    pytest.param(("a", "aa"), ("b", "bb"), id="cousins"),
+]
+
+
+@pytest.mark.parametrize("copier_fails", [False, True])
+@pytest.mark.parametrize(("eraser", "copier"), FAMILIES)
+def test_data_that_one_relative_deleted_and_another_stored_is_kept(sandbox, eraser, copier, copier_fails):
+    drive = Drive(destroys_data=True)
+    with suppress(RuntimeError), sandbox.failing_workflow():
+        with nested(*eraser):
+            drive.erase("inbox/a")
+        with nested(*copier):
+            drive.charge("order-1")
+            drive.copy()
+            if copier_fails:
+                raise RuntimeError("the copier fails by itself")
+    assert (list(drive.files), drive.refunds) == (["done/a"], ["charge-of-order-1"])
+    assert "undo_withheld" in incidents(sandbox, copier[-1] if copier else "test")
+
+
+@pytest.mark.parametrize(("eraser", "copier"), FAMILIES)
+def test_a_relatives_restorable_deletion_holds_back_nothing(sandbox, eraser, copier):
+    drive = Drive()
+    with suppress(RuntimeError), sandbox.failing_workflow():
+        with nested(*eraser):
+            drive.take("inbox/a")
+        with nested(*copier):
+            drive.copy()
+            raise RuntimeError("the copier fails by itself")
+    assert (list(drive.files), sandbox.phase()) == (["inbox/a"], "COMPENSATED")
+
+
+def test_a_deletion_that_the_service_refused_holds_back_nothing_in_a_child(sandbox):
+    drive = Drive(destroys_data=True, refused_by=KeyError)
+    with suppress(RuntimeError), sandbox.failing_workflow():
+        with suppress(KeyError):
+            drive.erase("inbox/missing")
+        with workflow("child"):
+            drive.copy()
+            raise RuntimeError("the copier fails by itself")
+    assert (list(drive.files), sandbox.phase()) == (["inbox/a"], "COMPENSATED")
+
+
+def test_a_deletion_in_a_child_that_failed_protects_the_parents_copy(sandbox):
+    drive = Drive(destroys_data=True)
+    with sandbox.failing_workflow():
+        with suppress(RuntimeError), workflow("child"):
+            drive.erase("inbox/a")
+            raise RuntimeError("the child fails after it has read and deleted the file")
+        drive.copy()
+    assert list(drive.files) == ["done/a"]
+
+
+@pytest.mark.parametrize("eraser", [(), ("a",)])
+def test_a_resumed_parents_reference_tells_a_child_elsewhere_of_the_deletion(sandbox, eraser):
+    drive = Drive(destroys_data=True)
+    with workflow("test") as wf:
+        with nested(*eraser):
+            drive.erase("inbox/a")
+        wf.leave_open("1h")
+    with workflow("test", on_existing="resume") as wf:
+        reference = wf.reference()
+        wf.leave_open("1h")
+    with suppress(RuntimeError), workflow("remote", parent=reference):
+        drive.copy()
+        raise RuntimeError("the copier fails by itself")
+    assert list(drive.files) == ["done/a"]
+    assert "an earlier call of its parent test" in incidents(sandbox, "remote")["undo_withheld"].detail
+
+
+@pytest.mark.parametrize("erases", [False, True])
+def test_an_undo_that_covers_a_copy_counts_as_deleting_it(sandbox, erases):
+    drive = Drive()
+
+    @compensable("drive.make_folder")
+    def make_folder() -> dict:
+        return {"id": "folder-1234"}
+
+    @compensable("drive.put_into")
+    def put_into(folder_id: str) -> None:
+        drive.files[folder_id] = "the only copy"
+
+    @make_folder.undo(arguments={"id": "output.id"}, covers=["drive.put_into"])
+    def remove_folder(id: str) -> None:
+        drive.files.pop(id, None)
+
+    @put_into.undo(arguments={"id": "input.folder_id"}, deletes_data=True)
+    def take_out(id: str) -> None:
+        del drive.files[id]
+
+    with sandbox.failing_workflow():
+        put_into(make_folder()["id"])
+        if erases:
+            drive.erase("inbox/a")
+    assert list(drive.files) == (["folder-1234"] if erases else ["inbox/a"])
+    if erases:
+        drive.files["inbox/a"] = "the only copy"
+        sandbox.decide(incidents(sandbox)["irreversible"], "mark-undone")
+    assert (list(drive.files), sandbox.phase()) == (["inbox/a"], "COMPENSATED")
+    assert sandbox.undone() == ["drive.make_folder"]
 
 
 @pytest.mark.parametrize(("copier", "eraser"), [("child", None), (None, "child"), ("first", "second")])

@@ -182,6 +182,15 @@ class Contract:
     existed_when: str = ""  # JMESPath over `input`, `captured` and `output`: the call found its effect already there.
 
 
+def is_restorable(contract: Contract | None) -> bool:
+    """Whether the undo puts back what the call replaced, from a before-image in the ledger."""
+    if contract is None or contract.undo is None or not contract.captures or NO_BEFORE_IMAGE in contract.attributes:
+        return False
+    if contract.restores in (COMPARE, HANDLER) or contract.effect is Effect.REVERSIBLE:
+        return True
+    return any("captured" in text for text in contract.undo.arguments.values())
+
+
 def does_calls_later(contract: Contract) -> bool:
     """Return whether the tool declares that its service may accept a call (202) and process it later."""
     return contract.call.answers_later or contract.accepted_when != ""

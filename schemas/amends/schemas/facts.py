@@ -236,7 +236,9 @@ class WorkflowEvent(Record):
     traceparent: str | None = None
     attributes: Mapping[str, str] = field(default_factory=dict)
     policy: bytes | None = None  # STARTED: the encoded `Policy`, or None for the default.
-    destroyed_by: str = ""  # In a parent's request: a call outside the child that destroyed data and is not undone.
+    destroyed_by: str = ""
+    """A call that destroyed data and is not undone. In a child's STARTED and a parent's request, it is outside the
+    child. In CHILD_CLOSED, it is inside the child, which is still running."""
 
     handled: tuple[str, ...] = ()  # SUCCEEDED, HEARTBEAT: the steps of the requests whose errors the program handled.
 

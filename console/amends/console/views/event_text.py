@@ -62,6 +62,7 @@ _WORKFLOW = {
 }
 CLOSED_AS = {
     "": "",
+    "RUNNING": "destroyed data that cannot be restored",
     "FINISHING": "reported success",
     "COMPENSATED": "undone",
     "CLOSED_WITH_LOSS": "closed with a loss",

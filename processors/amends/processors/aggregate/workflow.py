@@ -21,7 +21,7 @@ from amends.processors.aggregate.linear_order import STEPS_MAX, LinearOrder
 from amends.processors.aggregate.reconciliation_schedule import NOTHING_DUE, ReconciliationSchedule
 from amends.processors.aggregate.repeated_calls import undo_target_key
 from amends.processors.aggregate.safeguards.index import NO_SAFEGUARDS, SafeguardIndex
-from amends.processors.aggregate.safeguards.last_copies import find_postponed
+from amends.processors.aggregate.safeguards.last_copies import covers_deletion, find_postponed
 from amends.processors.aggregate.safeguards.overwrites import find_waiting
 from amends.processors.aggregate.view import UndoTargetKey
 from amends.processors.model.policy import policy_of
@@ -294,7 +294,8 @@ class Workflow(Struct):
             self.coverage.note_use(step)
         if self.safeguards is NO_SAFEGUARDS:
             self.safeguards = SafeguardIndex()
-        self.safeguards.note(step, contract, marked=marked, outstanding=outstanding)
+        deletes = terms is not None and (terms.deletes_data or (bool(terms.covers) and covers_deletion(self, step)))
+        self.safeguards.note(step, contract, marked=marked, outstanding=outstanding, deletes=deletes)
         if not self._names_data and step.flow is not None:
             self._names_data = self.coverage.is_used or may_be_independent(step.flow)
         more = (_MARKED if marked else 0) | (_OUTSTANDING if outstanding else 0)

@@ -336,7 +336,7 @@ class Header(Record, array_like=True, gc=False):
     unconfirmed: tuple[UnconfirmedDecision, ...] = ()  # oldest first
     resumptions: tuple[tuple[str, int], ...] = ()  # (agent, when it last resumed the workflow), oldest first
     superseded_offset: int = NOWHERE  # the STARTED of the next run
-    destroyed_by: str = ""  # as its parent last reported: a call outside it that destroyed data and is not undone
+    destroyed_by: str = ""  # as its parent last said: a call outside it that destroyed data and is not undone
     is_reviewing: bool = False  # it has succeeded, and the outcome of a handled request is still being found out
     sharing: Sharing | None = None
 

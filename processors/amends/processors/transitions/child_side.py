@@ -151,7 +151,9 @@ def resumed(workflow: Workflow, event: WorkflowEvent) -> None:
     announced = (*family.announced, at)
     if len(announced) > ANNOUNCED_MAX:
         announced = (announced[0], *announced[2:])
-    workflow.put_header(replace(workflow.header, family=family._replace(announced=announced)))
+    destroyed_by = workflow.header.destroyed_by or truncate_text(event.destroyed_by)
+    family = family._replace(announced=announced)
+    workflow.put_header(replace(workflow.header, family=family, destroyed_by=destroyed_by))
 
 
 def asked(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:

@@ -98,6 +98,8 @@ def advance_child(step: Step, what: CallStatus, at_ms: int) -> Step:
 
 def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> Step | None:
     """Return a child's step after its answer, or None if the answer is unsolicited or stale."""
+    if event.destroyed_by:
+        return _with_deletion(workflow, event)
     started_offset = int_attribute(event, CHILD_STARTED_OFFSET)
     step = workflow.find(step_id_of(event.child_workflow_id or "", started_offset))
     end, as_of = _ENDS.get(event.closed_as or ""), int_attribute(event, AS_OF)
@@ -141,6 +143,13 @@ def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> Workf
         attributes={CHILD_STARTED_OFFSET: str(_started_offset(step)), SINCE_MS: str(since_ms)},
         destroyed_by=find_destroyer(workflow, step),
     )
+
+
+def _with_deletion(workflow: Workflow, event: WorkflowEvent) -> Step | None:
+    """Return the step of a child that says that it has destroyed data for good, or None if the child is not known."""
+    child_id = event.child_workflow_id
+    step = next((s for s in reversed(workflow.steps) if s.child is not None and s.child.workflow_id == child_id), None)
+    return None if step is None else replace(step, destroys=True)
 
 
 def _started_offset(step: Step) -> int:

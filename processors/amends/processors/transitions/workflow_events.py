@@ -84,6 +84,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             observe=event.attributes.get("mode") == "observe",
             policy=policy_text_to_store(event.policy),
             family=child_side.parent_link_from(event),
+            destroyed_by=truncate_text(event.destroyed_by),
             sharing=Sharing() if SHARED in event.attributes and child_side.parent_link_from(event) else None,
             resumptions=status_shards.first_subscription(event),
         )

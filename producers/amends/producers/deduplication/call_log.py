@@ -30,7 +30,6 @@ effect, whatever its count.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import lru_cache
 
 from amends.producers.deduplication.equivalence import are_equivalent
 from amends.producers.deduplication.known_steps import (
@@ -38,6 +37,7 @@ from amends.producers.deduplication.known_steps import (
     SUCCEEDED,
     WITHOUT_EFFECT,
     KnownStep,
+    decoded_contract,
     is_key_expired,
     result_for_repeat,
 )
@@ -78,7 +78,6 @@ from amends.schemas.facts import (
 )
 from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
-from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.step import OWN_KEY
 
 _MAY_BE_UNDONE = "the same call was made earlier, and it is unknown whether a later call by the agent has undone it"
@@ -131,7 +130,7 @@ class CallLog:
         """Add the events written by other scopes of this workflow, in ledger order."""
         for offset, event in history:
             if isinstance(event, StepEvent):
-                self._register_contract(_contract(event.contract) if event.contract else None)
+                self._register_contract(decoded_contract(event.contract))
                 self._join(event, here=False, kept=True)
                 if event.status is STARTED:
                     self._remembered[event.call_digest] = holds_opaque(event.input_payload or b"")
@@ -531,14 +530,6 @@ class CallLog:
             step.undo_arguments = event.undo_arguments or step.undo_arguments
         elif event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
             step.absent.update(event.attempts)
-
-
-@lru_cache(maxsize=1_024)
-def _contract(data: bytes) -> Contract | None:
-    try:
-        return decode_as(Contract, data)
-    except UnreadableRecord:
-        return None
 
 
 def _asks_the_same(step: KnownStep, call: Admit) -> bool:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from msgspec import Struct, field
 
 from amends.producers.model.effects import Admit, Pending, Recorded, StatusView
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, is_rolled_back
-from amends.schemas.contract import CallTerms, Idempotency
+from amends.schemas.contract import CallTerms, Contract, Idempotency
 from amends.schemas.facts import StepStatus
+from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 # Every call compares these several times, and before Python 3.12 reading an enum's attribute is slow.
@@ -114,3 +117,12 @@ def is_key_expired(terms: CallTerms, step: KnownStep, wall_ms: int) -> bool:
     if terms.idempotency is not Idempotency.KEY or reusable_ms is None:
         return False
     return wall_ms - step.first_wall_ms >= reusable_ms
+
+
+@lru_cache(maxsize=1_024)
+def decoded_contract(data: bytes | None) -> Contract | None:
+    """Return the contract that a STARTED event carries, or None if it has none that can be read."""
+    try:
+        return decode_as(Contract, data) if data else None
+    except UnreadableRecord:
+        return None

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from amends.kafka.monitoring.tracing import Span
 from amends.producers.deduplication.call_log import CallLog
+from amends.producers.deduplication.family_deletions import build_deletion_notice, find_deletion
 from amends.producers.deduplication.family_ids import MadeIds, with_family_origin
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.execution import clock
@@ -166,6 +167,8 @@ class Scope:
         self._calls_until_ms = 0  # when its most recent call would count as hung
         self._parent: Scope | None = None
         self._made_ids: MadeIds = {}  # shared with its parent and children in this process
+        self._deletion = ""  # a call in this workflow or its children that destroyed data for good
+        self._deletion_before = ""  # such a call that its parent knew of when it started
         self._early: list[WorkflowEcho] = []
         self._known_epoch: int | None = None  # the latest epoch that the agent knows about
         self._continued_in = -1  # the epoch in which it last continued after a rollback
@@ -187,6 +190,8 @@ class Scope:
             with self._lock:
                 admission = self._call_log.admit_again(effect)
             return self._answered(admission)
+        if isinstance(effect, LoadHistory):
+            return self._load(effect.history)
         with self._lock:
             return self._apply_to_call_log(effect)
 
@@ -244,15 +249,18 @@ class Scope:
             self.queue(replace(beat, attributes={KEPT if keep else ABANDONED: step_id}))
         return True
 
-    def _apply_to_call_log(self, effect: Effect) -> Any:
-        if isinstance(effect, LoadHistory):
-            status = self.standing
-            history = effect.history if status is None else filter_by_run(effect.history, status.workflow_offset)
+    def _load(self, history: History) -> None:
+        status = self.standing
+        history = history if status is None else filter_by_run(history, status.workflow_offset)
+        with self._lock:
             if any(isinstance(event, StepEvent) and event.is_request for _, event in history):
                 self._track_requests()
             if self._results is not None:
                 self._results.remember(history)
-            return self._call_log.remember(history)
+            self._call_log.remember(history)
+        self._report_deletion(find_deletion(event for _, event in history))
+
+    def _apply_to_call_log(self, effect: Effect) -> Any:
         if isinstance(effect, KnowsCall):
             return self._call_log.knows(effect.call_digest)
         if isinstance(effect, MatchSavepoint):
@@ -453,11 +461,14 @@ class Scope:
     def _track_outgoing(self, event: OutboxEvent, *, is_awaited: bool = True) -> OutboxEvent:
         now_ms = self._sent_at_ms = clock.elapsed_ms()
         if not isinstance(event, StepEvent):
-            if event.status is WorkflowStatus.SAVEPOINT:
+            if event.status is WorkflowStatus.STARTED:
+                self._deletion_before = event.destroyed_by
+            elif event.status is WorkflowStatus.SAVEPOINT:
                 return replace(event, attributes={**event.attributes, BEHIND: str(self._acknowledged_to)})
             return event
         if event.generated_id:
             event = with_family_origin(self._made_ids, event)
+        ended = None
         with self._lock:
             if event.is_request:
                 self._track_requests()
@@ -473,8 +484,10 @@ class Scope:
                 if lease_ms < terms.lease_ms:  # the heartbeats are already frequent enough for the workflow's lease
                     self._process.hurry(lease_ms)
             else:
-                self._open.pop(event.attempt, None)
+                ended = self._open.pop(event.attempt, None)
                 self._call_log.note(event, is_awaited=is_awaited)
+        if ended is not None and ended.started.destroys:
+            self._report_deletion(find_deletion((ended.started, event)))
         if event.attributes and (why := event.attributes.get(UNDO_UNRESOLVED)) is not None:
             logger.warning("%s in workflow %r cannot be undone: %s", event.tool_name, event.workflow_id, why)
         return event
@@ -581,7 +594,17 @@ class Scope:
     def build_reference_flow(self, child_id: str | None = None) -> ReferenceFlow:
         """Return the flow that builds a parent reference for one child, or for any if `child_id` is None."""
         with self._lock:
-            return reference_flow(self.terms, self._call_log.children.offset_range(child_id))
+            finished = self._call_log.children.offset_range(child_id)
+        return reference_flow(self.terms, finished, self._deletion or self._deletion_before)
+
+    def _report_deletion(self, deletion: str) -> None:
+        """Note a deletion in this scope and the enclosing ones, and tell the parent of each."""
+        scope = self if deletion and not self.terms.is_upgrading else None
+        while scope is not None and not scope._deletion:
+            scope._deletion, status = deletion, scope.standing
+            if status is not None and status.parent_id:
+                self.queue(build_deletion_notice(scope.terms, status, clock.wall_ms(), deletion))
+            scope = scope._parent
 
     def adopt(self, child: Scope) -> None:
         """Register a child started inside this scope, so that it learns of this workflow's rollbacks immediately."""

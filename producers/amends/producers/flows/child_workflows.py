@@ -41,6 +41,7 @@ from amends.schemas.rules.parent_child import CHILD_OFFSET, CHILD_STARTED_OFFSET
 
 _NAME = "amends-parent"
 _ENDED = "amends-ended-parent"
+_HAS_DESTROYED = "+destroyed"
 _HEX = re.compile(r"([0-9a-f]{2}){1,1024}")
 
 STOPPED_LEASE_MS = 24 * 3_600_000
@@ -57,9 +58,12 @@ class ParentReference(Record):
     finished: tuple[int, ...] = ()  # first and last offset of the events in which children of earlier scopes finished
     has_ended: bool = False  # it has reported success, so finished children can be matched but no new ones start
     tenant: str = ""
+    destroyed_by: str = ""  # a call that has destroyed data for good. The text form says only that there is one.
 
     def __str__(self) -> str:
         name = "+".join([_ENDED if self.has_ended else _NAME, *map(str, self.finished)])
+        if self.destroyed_by:
+            name += _HAS_DESTROYED
         if self.tenant:
             name += f"@{self.tenant.encode().hex()}"
         return f"{name}:{self.workflow_offset}:{self.epoch}:{self.lease_ms}:{self.workflow_id}"
@@ -74,7 +78,7 @@ class ParentReference(Record):
         """Parse the output of `str(reference)`. Raises `ValueError` for any other text."""
         head, *numbers = text.split(":", 4)
         head, at, tenant = head.partition("@")
-        name, *finished = head.split("+")
+        name, *finished = head.removesuffix(_HAS_DESTROYED).split("+")
         workflow_id = numbers.pop() if len(numbers) == 4 else ""
         are_numbers = all(n.isascii() and n.isdigit() for n in (*numbers, *finished))
         is_well_formed = are_numbers and (not at or _HEX.fullmatch(tenant) is not None)
@@ -84,7 +88,8 @@ class ParentReference(Record):
             )
         offset, epoch, lease_ms = (int(number) for number in numbers)
         tenant = bytes.fromhex(tenant).decode(errors="replace")
-        return cls(workflow_id, offset, epoch, lease_ms, tuple(map(int, finished)), name == _ENDED, tenant)
+        deletion = f"an earlier call of its parent {workflow_id}" if head.endswith(_HAS_DESTROYED) else ""
+        return cls(workflow_id, offset, epoch, lease_ms, tuple(map(int, finished)), name == _ENDED, tenant, deletion)
 
 
 class Announced(Record):
@@ -144,7 +149,7 @@ ReferenceFlow = Generator[Effect, Any, ParentReference]
 AnnounceFlow = Generator[Effect, Any, Announced]
 
 
-def reference_flow(config: ScopeConfig, finished: tuple[int, ...] = ()) -> ReferenceFlow:
+def reference_flow(config: ScopeConfig, finished: tuple[int, ...] = (), destroyed_by: str = "") -> ReferenceFlow:
     """Return a reference to a scope's workflow. Children in the `finished` range can be matched even after its success.
 
     Raises:
@@ -161,8 +166,9 @@ def reference_flow(config: ScopeConfig, finished: tuple[int, ...] = ()) -> Refer
     if has_ended and not finished:
         raise error_messages.finished(config.workflow_id, status)
     tenant = "" if config.beside_older_agents else config.tenant  # 0.2.0 cannot read a reference that has one
+    deletion = "" if config.is_upgrading else destroyed_by  # nor can 0.3.0 read this
     return ParentReference(
-        config.workflow_id, status.workflow_offset, status.epoch, config.lease_ms, finished, has_ended, tenant
+        config.workflow_id, status.workflow_offset, status.epoch, config.lease_ms, finished, has_ended, tenant, deletion
     )
 
 

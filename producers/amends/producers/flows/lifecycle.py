@@ -360,6 +360,7 @@ def _build_started_event(
         policy=opening.policy,
         parent_workflow_id=None if parent is None else parent.workflow_id,
         parent_workflow_offset=UNKNOWN_OFFSET if parent is None else parent.workflow_offset,
+        destroyed_by="" if parent is None else parent.destroyed_by,
         workflow_offset=met,
         child_started_at_ms=None if announced is None else announced.at_ms,
         timestamp_ms=wall_ms,

@@ -6,10 +6,10 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from amends.processors.aggregate.safeguards.records import is_overwrite, is_restorable
+from amends.processors.aggregate.safeguards.records import is_overwrite
 from amends.processors.model.state import ABSENT, UNDO_DEAD, Step, UndoState
 from amends.processors.model.step_queries import call_status, generated_target
-from amends.schemas.contract import COMPARE, Contract, Effect
+from amends.schemas.contract import COMPARE, Contract, Effect, is_restorable
 from amends.schemas.facts import Origin
 
 _WITHOUT_UNDO: Final = (Effect.IRREVERSIBLE, Effect.UNCLASSIFIED)
@@ -21,7 +21,7 @@ class SafeguardIndex(Struct):
     deleting: dict[int, int] = field(default_factory=dict)  # outstanding steps whose undo deletes data
     recovering: dict[int, int] = field(default_factory=dict)  # steps that destroyed data and are being undone
     lost: dict[int, int] = field(default_factory=dict)  # steps that destroyed data and are not being undone
-    beyond_repair: dict[int, int] = field(default_factory=dict)  # marked steps that destroyed data and kept no image
+    beyond_repair: dict[int, int] = field(default_factory=dict)  # steps that destroyed data and kept no before-image
     overwrites: dict[int, int] = field(default_factory=dict)  # outstanding steps that overwrote a record
     by_target: dict[tuple[str, bytes], list[int]] = field(default_factory=dict)  # see `generated_target`
     waiting: dict[int, int] | None = None  # see `overwrites.find_waiting`; None until it is computed again
@@ -29,8 +29,8 @@ class SafeguardIndex(Struct):
     unrelated: dict[int, int] = field(default_factory=dict)  # per step, a bit mask of later writes to other records
     compared: dict[int, tuple[object, ...]] = field(default_factory=dict)  # what `unrelated` was derived from
 
-    def note(self, step: Step, contract: Contract | None, *, marked: bool, outstanding: bool) -> None:
-        """Bring one step up to date."""
+    def note(self, step: Step, contract: Contract | None, *, marked: bool, outstanding: bool, deletes: bool) -> None:
+        """Bring one step up to date. `deletes` says whether its undo deletes data."""
         number, self.waiting = step.number, None
         if number in self.compared and self.compared[number] != record_of(step):
             self.unrelated, self.compared = {}, {}
@@ -39,8 +39,8 @@ class SafeguardIndex(Struct):
             if number not in same:
                 same.append(number)
         if contract is not None and contract.undo is not None:
-            if contract.undo.deletes_data:
-                _set(self.deleting, step, outstanding)
+            if deletes or number in self.deleting:
+                _set(self.deleting, step, deletes and outstanding)
             if contract.captures:
                 _set(self.overwrites, step, outstanding and is_overwrite(step, contract))
         if destroys_data(step, contract) or number in self.recovering or number in self.lost:
@@ -53,7 +53,7 @@ class SafeguardIndex(Struct):
         is_being_undone = outstanding and state is not UNDO_DEAD
         _set(self.recovering, step, remains and is_being_undone)
         _set(self.lost, step, remains and not is_being_undone)
-        _set(self.beyond_repair, step, remains and marked and bool(step.destroys) and not is_restorable(contract))
+        _set(self.beyond_repair, step, remains and bool(step.destroys) and not is_restorable(contract))
 
 
 NO_SAFEGUARDS: Final = SafeguardIndex()

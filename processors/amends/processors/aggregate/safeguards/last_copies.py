@@ -5,10 +5,13 @@ cannot see where data went, so any call that destroyed data may have destroyed t
 
 - An undo that deletes data waits while a later call that destroyed data is being undone.
 - If that call is not being undone, because it needs an operator, was accepted as a loss or is kept, the undo is
-  withheld. So is it if an earlier call, which is also rolled back, destroyed data of which no before-image was kept:
-  the agent may have read the data, deleted it and then stored it elsewhere.
+  withheld. So is it if an earlier call destroyed data of which no before-image was kept: the agent may have read the
+  data, deleted it and then stored it elsewhere.
+- An undo that covers a call whose own undo deletes data counts as deleting it.
 - A parent applies the same rule to a child workflow as a whole, and names the destroying call in its request. While
   the child waits for an operator, the parent sends the request again whenever that name changes.
+- A child's agent tells the parent of such an earlier deletion, and a parent's agent tells the children that it starts
+  afterwards, because they may fail by themselves (`producers.deduplication.family_deletions`).
 """
 
 from __future__ import annotations
@@ -17,7 +20,24 @@ from collections.abc import Collection, Mapping
 
 from amends.processors.aggregate.covered_steps import is_covered_by_another
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import NOWHERE, UNDO_DEAD, Step
+from amends.processors.model.state import ABSENT, NOWHERE, UNDO_DEAD, Step
+from amends.processors.model.step_queries import call_status
+
+
+def covers_deletion(workflow: WorkflowView, step: Step) -> bool:
+    """Whether the step's undo may also revert a call whose own undo deletes data, directly or transitively."""
+    seen, coverers = {step.number}, [step]
+    while coverers:
+        coverer = coverers.pop()
+        contract = workflow.contract_of(coverer)
+        if contract is None or contract.undo is None:
+            continue
+        if contract.undo.deletes_data and call_status(coverer) is not ABSENT:
+            return True
+        covered = workflow.coverage.covered_by(coverer, contract.undo.covers) - seen
+        seen |= covered
+        coverers += (workflow.steps[n] for n in covered if workflow.steps[n].first_offset > coverer.first_offset)
+    return False
 
 
 def find_postponed(workflow: WorkflowView, waiting: Collection[int]) -> set[int]:

@@ -5,18 +5,9 @@ from __future__ import annotations
 from functools import lru_cache
 
 from amends.processors.model.state import Step
-from amends.schemas.contract import COMPARE, HANDLER, NO_BEFORE_IMAGE, Contract, Effect
+from amends.schemas.contract import COMPARE, NO_BEFORE_IMAGE, Contract
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, newly_made
-
-
-def is_restorable(contract: Contract | None) -> bool:
-    """Whether the undo puts back what the call replaced, from a before-image in the ledger."""
-    if contract is None or contract.undo is None or not contract.captures or NO_BEFORE_IMAGE in contract.attributes:
-        return False
-    if contract.restores in (COMPARE, HANDLER) or contract.effect is Effect.REVERSIBLE:
-        return True
-    return any("captured" in text for text in contract.undo.arguments.values())
 
 
 def is_overwrite(step: Step, contract: Contract) -> bool:
