@@ -228,7 +228,7 @@ def test_a_relatives_restorable_deletion_holds_back_nothing(sandbox, eraser, cop
 
 
 def test_a_deletion_that_the_service_refused_holds_back_nothing_in_a_child(sandbox):
-    drive = Drive(destroys_data=True, refused_by=KeyError)
+    drive = Drive(destroys_data=True, refused_by=(KeyError,))
     with suppress(RuntimeError), sandbox.failing_workflow():
         with suppress(KeyError):
             drive.erase("inbox/missing")
