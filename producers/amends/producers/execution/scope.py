@@ -15,7 +15,7 @@ from msgspec import Struct
 from amends.kafka.monitoring.tracing import Span
 from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.family_deletions import build_deletion_notice, find_deletion
-from amends.producers.deduplication.family_ids import MadeIds, with_family_origin
+from amends.producers.deduplication.family_ids import FamilyIds
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
@@ -166,7 +166,7 @@ class Scope:
         self._children: set[Scope] = set()  # children started inside this scope that are not idle yet
         self._calls_until_ms = 0  # when its most recent call would count as hung
         self._parent: Scope | None = None
-        self._made_ids: MadeIds = {}  # shared with its parent and children in this process
+        self._made_ids = FamilyIds()  # shared with its parent and children in this process
         self._deletion = ""  # a call in this workflow or its children that destroyed data for good
         self._deletion_before = ""  # such a call that its parent knew of when it started
         self._early: list[WorkflowEcho] = []
@@ -467,7 +467,8 @@ class Scope:
                 return replace(event, attributes={**event.attributes, BEHIND: str(self._acknowledged_to)})
             return event
         if event.generated_id:
-            event = with_family_origin(self._made_ids, event)
+            attempt = self._open.get(event.attempt)
+            event = self._made_ids.with_origin(event, None if attempt is None else attempt.started)
         ended = None
         with self._lock:
             if event.is_request:
