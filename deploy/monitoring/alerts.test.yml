@@ -86,6 +86,19 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, lane: payments}
       exp_annotations: {summary: 'Commands are waiting in lane payments, which has no compensator', runbook_url: docs/operations/runbook.md#lane_unserved}
+- name: AmendsEffectLost
+  interval: 1m
+  input_series:
+  - {series: 'amends_effects_lost{tool="charge",workflow="retry",undone_by="first"}', values: 1x5}
+  alert_rule_test:
+  - alertname: AmendsEffectLost
+    eval_time: 0m
+    exp_alerts: []
+  - alertname: AmendsEffectLost
+    eval_time: 2m
+    exp_alerts:
+    - exp_labels: {severity: critical, tool: charge, workflow: retry, undone_by: first}
+      exp_annotations: {summary: Workflow retry relies on a charge that first has undone, runbook_url: docs/operations/alerts.md#lost-effects}
 - name: AmendsUndoWaiting
   interval: 1m
   input_series:

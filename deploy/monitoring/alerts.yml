@@ -49,6 +49,13 @@ groups:
         annotations:
           summary: 'Commands are waiting in lane {{ $labels.lane }}, which has no compensator'
           runbook_url: '{{ $externalLabels.amends_docs_url }}docs/operations/runbook.md#lane_unserved'
+      - alert: AmendsEffectLost
+        expr: max without (instance, pod) (amends_effects_lost) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Workflow {{ $labels.workflow }} relies on a {{ $labels.tool }} that {{ $labels.undone_by }} has undone'
+          runbook_url: '{{ $externalLabels.amends_docs_url }}docs/operations/alerts.md#lost-effects'
       - alert: AmendsUndoWaiting
         expr: max without (instance, pod) (amends_undo_oldest_waiting_seconds unless amends_lane_paused) > 1800
         for: 5m

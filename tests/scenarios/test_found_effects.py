@@ -6,8 +6,10 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
+from tests.support.sandbox_console import read_into_console
 
 from amends.producers import workflow
+from amends.producers.deduplication import family_ids
 from amends.schemas.facts import Decision, Origin, Party, Resolution
 from amends.testing import Sandbox
 from amends.tools import KEY, Absent, InUse, Present, Step, compensable, current_step
@@ -349,6 +351,23 @@ def test_a_child_that_receives_its_parents_order_does_not_refund_it(sandbox, par
     )
 
 
+@pytest.mark.parametrize(("child_tool", "earlier_orders"), [("shop.find_order", 0), ("shop.order", 3)])
+def test_a_child_keeps_its_parents_order_after_many_ids_or_through_another_tool(
+    sandbox, monkeypatch, child_tool, earlier_orders
+):
+    monkeypatch.setattr(family_ids, "IDS_MAX", 2)
+    orders = {}
+    tools = {name: get_or_create(orders, name) for name in {"shop.order", child_tool}}
+    with workflow("test"):
+        for cart in (*map(str, range(earlier_orders)), "a"):
+            tools["shop.order"](f"cart-{cart}")
+        with suppress(LookupError), workflow("child"):
+            tools[child_tool]("cart-a")
+            raise LookupError
+    sandbox.settle()
+    assert (REFUNDS, [each.kind for each in sandbox.incidents("child")]) == ([], ["undo_withheld"])
+
+
 @pytest.mark.parametrize(
     ("option", "message"),
     [
@@ -363,3 +382,30 @@ def test_a_wrong_condition_is_refused_when_the_tool_is_declared(option, message)
 
     with pytest.raises(ContractError, match=rf"test_found_effects\.py:\d+: .*{message}"):
         compensable("desk.book", **option)(book)
+
+
+@pytest.mark.parametrize("found", ["before it was made", "while it was there", "after it was undone"])
+def test_the_console_reports_only_the_removal_of_the_label_that_another_workflow_found(sandbox, found):
+    labels = set()
+    label = labels_tool(labels, "output.added == `false`")
+
+    def find(when):
+        sandbox.advance("5s")
+        if when == found:
+            was_there = bool(labels)
+            labels.add("bug")
+            with workflow("finder"):
+                label("bug")
+            if not was_there:
+                labels.clear()
+        sandbox.advance("5s")
+
+    find("before it was made")
+    with workflow("maker"):
+        label("bug")
+    find("while it was there")
+    sandbox.roll_back("maker")
+    find("after it was undone")
+    with read_into_console(sandbox) as store:
+        lost = [(each.workflow_id, each.undone_by) for each in store.lost_effects(sandbox.now_ms)]
+    assert (labels, lost) == (set(), [("finder", "maker")] if found == "while it was there" else [])

@@ -6,12 +6,13 @@ from dataclasses import replace
 from decimal import Decimal
 
 from amends.console.metrics.exposition import render_totals
-from amends.console.store.rows import Freshness, LaneRow, PauseRow, Totals
+from amends.console.store.rows import Freshness, LaneRow, LostEffect, PauseRow, Totals
 from amends.console.views.causes import Cause
 from amends.console.views.money import Money
 
 NOW_MS = 100_000
 FRESH = Freshness(as_of_ms=98_000, connected=True, caught_up=True, records_behind=7)
+LOST = LostEffect("retry", 7, "s", "charge", "first", 0, 90_000)
 TOTALS = Totals(
     workflows_started=50,
     workflows_closed={"succeeded": 8, "compensated": 2},
@@ -31,4 +32,4 @@ TOTALS = Totals(
 
 
 def sample_metrics(freshness: Freshness = FRESH, **changes: object) -> bytes:
-    return render_totals(replace(TOTALS, **changes), freshness, NOW_MS)
+    return render_totals(replace(TOTALS, **changes), freshness, NOW_MS, [LOST])

@@ -20,7 +20,7 @@ from amends.schemas.rules.operator_actions import LANE, TOOL
 
 if TYPE_CHECKING:
     from amends.console.store import Store
-    from amends.console.store.rows import Freshness, Totals
+    from amends.console.store.rows import Freshness, LostEffect, Totals
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 SERIES_MAX = 200
@@ -35,16 +35,16 @@ Samples = Iterable[tuple[tuple[str, ...], float | None]]
 
 def render_metrics(store: Store, now_ms: int) -> bytes:
     """Return the response to a scrape. Blocks while it reads the store."""
-    return render_totals(store.totals(), store.freshness(), now_ms)
+    return render_totals(store.totals(), store.freshness(), now_ms, store.lost_effects(now_ms))
 
 
-def render_totals(totals: Totals, freshness: Freshness, now_ms: int) -> bytes:
+def render_totals(totals: Totals, freshness: Freshness, now_ms: int, lost: Iterable[LostEffect] = ()) -> bytes:
     class Scrape(Collector):
         def collect(self) -> Iterator[Metric]:
             yield from _console(freshness, now_ms)
             # While the store is first built, its totals describe the past and would raise false alerts.
             if freshness.as_of_ms is not None:
-                yield from (*_workflows(totals), *_incidents(totals, now_ms), *_undos(totals, now_ms))
+                yield from (*_workflows(totals), *_incidents(totals, now_ms), *_undos(totals, now_ms), _lost(lost))
 
     return generate_latest(Scrape())
 
@@ -102,6 +102,13 @@ def _undos(totals: Totals, now_ms: int) -> Iterator[Metric]:
         buckets=[(floatToGoString(bound_s), count) for bound_s, count in totals.undo_time_buckets],  # type: ignore[no-untyped-call]
         sum_value=totals.undo_time_sum_s,
     )
+
+
+def _lost(effects: Iterable[LostEffect]) -> Metric:
+    """Give each pair of workflows its own series, so that silencing one alert does not hide the next."""
+    samples = [((each.tool, each.workflow_id, each.undone_by), 1) for each in effects]
+    message = "Effects that a workflow relies on and that another workflow's rollback undid in the last seven days"
+    return _gauge("effects_lost", message, samples, "tool", "workflow", "undone_by")
 
 
 def _by_name(counts: Mapping[str, int], phases: Iterable[Phase]) -> Samples:

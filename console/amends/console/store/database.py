@@ -16,11 +16,24 @@ from typing import Any
 logger = logging.getLogger(__name__)
 
 APPLICATION_ID = 0x616D6E64
-VERSION = 2
+VERSION = 3
 """Increase this when the tables or the meaning of their rows change, and add the step to `_MIGRATIONS`."""
 
+_EFFECTS_SCHEMA = """
+CREATE TABLE effects (
+    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, target TEXT, is_undone INT, is_replay INT, from_ms INT,
+    until_ms INT, PRIMARY KEY (workflow_id, run, step_id)
+);
+CREATE INDEX effects_by_target ON effects (target, is_undone);
+CREATE TABLE lost_effects (
+    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, undone_by TEXT, undone_by_run INT, at_ms INT,
+    PRIMARY KEY (workflow_id, run, step_id)
+) WITHOUT ROWID;
+CREATE INDEX lost_effects_by_time ON lost_effects (at_ms)
+"""
+
 # A rebuild would lose what Kafka has compacted away, such as the history of incidents, so older files are migrated.
-_MIGRATIONS = {1: ("ALTER TABLE audit ADD COLUMN accepted_risk TEXT DEFAULT ''",)}
+_MIGRATIONS = {1: ("ALTER TABLE audit ADD COLUMN accepted_risk TEXT DEFAULT ''",), 2: tuple(_EFFECTS_SCHEMA.split(";"))}
 """The statements that bring a database from a version to the next. A database of an unknown version is rebuilt."""
 
 # `sort` is `sort_key` of a record's time and position, so order and cursors are the same after a rebuild.
@@ -170,7 +183,7 @@ class Database:
             for (name,) in Reader(connection).all("SELECT name FROM sqlite_schema WHERE type = 'table'"):
                 if not name.startswith("sqlite_"):
                     connection.execute(f'DROP TABLE "{name}"')
-            for statement in _SCHEMA.split(";"):
+            for statement in f"{_SCHEMA};{_EFFECTS_SCHEMA}".split(";"):
                 connection.execute(statement)
             connection.execute(f"PRAGMA application_id={APPLICATION_ID}")
             connection.execute(f"PRAGMA user_version={VERSION}")

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from amends.console.store.database import Reader, sort_key
 from amends.console.store.decision_writer import DecisionWriter
 from amends.console.store.events import INSERT_EVENT, build_event_row, read_records, replay_stored
+from amends.console.store.lost_effects import note_effects
 from amends.console.views.decision_outcomes import RunState, is_operator_decision
 from amends.console.views.replay import Gaps, StoredRecord, WorkflowReplay, parse_event
 from amends.console.views.run_detail import find_next_retry_ms
@@ -129,8 +130,8 @@ class LedgerWriter:
         self._connection.execute(
             "DELETE FROM terms WHERE sort IN (SELECT sort FROM runs WHERE workflow_id = ?)", (workflow_id,)
         )
-        self._connection.execute("DELETE FROM runs WHERE workflow_id = ?", (workflow_id,))
-        self._connection.execute("DELETE FROM steps WHERE workflow_id = ?", (workflow_id,))
+        for table in ("runs", "steps", "effects", "lost_effects"):
+            self._connection.execute(f"DELETE FROM {table} WHERE workflow_id = ?", (workflow_id,))  # noqa: S608
         self._changes.pop(workflow_id, None)
         named = {offset: run for run, _, offset in moves}
         moves.clear()
@@ -206,6 +207,7 @@ class LedgerWriter:
             execute("DELETE FROM steps WHERE workflow_id = ? AND run = ?", (replay.workflow_id, run))
             sql = "INSERT INTO steps VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
             self._connection.executemany(sql, _build_step_rows(replay, workflow))
+        note_effects(self._connection, workflow, change.at_ms)
 
 
 def _is_open(workflow: Workflow) -> bool:

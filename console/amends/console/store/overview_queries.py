@@ -19,6 +19,7 @@ from amends.console.store.incident_queries import (
     sum_stakes,
 )
 from amends.console.store.ledger_writer import UNDO_TIME_BUCKETS_S
+from amends.console.store.lost_effects import list_lost_effects
 from amends.console.store.paging import Where
 from amends.console.store.rows import CauseRow, LaneRow, Overview, PauseRow, RatePoint, Totals, WaitingUndo
 from amends.console.views.causes import Cause
@@ -64,6 +65,7 @@ def read_overview(db: Reader, cluster: ClusterView, now_ms: int) -> Overview:
         processors=cluster.processors.members,
         processor_lag=cluster.processors.lag,
         open_workflows=_count_open_workflows(db),
+        lost_effects=list_lost_effects(db, now_ms),
     )
 
 

@@ -145,6 +145,19 @@ class RatePoint:
 
 
 @dataclass(frozen=True, slots=True)
+class LostEffect:
+    """An effect that a step found already there, and that the rollback of another workflow has undone."""
+
+    workflow_id: str  # the workflow that still relies on the effect
+    workflow_offset: int
+    step_id: str
+    tool: str
+    undone_by: str  # the workflow that was rolled back
+    undone_by_offset: int
+    at_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class Overview:
     """What an operator needs to see first."""
 
@@ -159,6 +172,7 @@ class Overview:
     processors: int | None
     processor_lag: int | None  # ledger records after the processors' last checkpoint
     open_workflows: Mapping[str, int]  # by phase
+    lost_effects: tuple[LostEffect, ...] = ()  # of the last seven days, newest first
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,6 +227,7 @@ class WorkflowDetail:
     incidents: tuple[IncidentRow, ...]  # open and closed
     steps_omitted: int = 0
     events_omitted: int = 0
+    lost_effects: tuple[LostEffect, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

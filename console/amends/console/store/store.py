@@ -15,6 +15,7 @@ from amends.console.store import incident_queries, overview_queries, workflow_qu
 from amends.console.store.database import Database, Reader
 from amends.console.store.events import read_records, replay_stored
 from amends.console.store.filters import AuditQuery, DeadLetterQuery, WorkflowQuery
+from amends.console.store.lost_effects import list_lost_effects
 from amends.console.store.overview_queries import ClusterView
 from amends.console.store.paging import Where
 from amends.console.store.progress import Progress
@@ -24,6 +25,7 @@ from amends.console.store.rows import (
     IncidentDetail,
     IncidentRow,
     LaneRow,
+    LostEffect,
     Overview,
     Page,
     PauseRow,
@@ -184,6 +186,11 @@ class Store:
     def totals(self) -> Totals:
         with self._database.reading() as db:
             return overview_queries.read_totals(db, self.cluster)
+
+    def lost_effects(self, now_ms: int) -> tuple[LostEffect, ...]:
+        """Return the effects that a rollback has recently undone although another workflow relies on them."""
+        with self._database.reading() as db:
+            return list_lost_effects(db, now_ms)
 
     def rates(self, now_ms: int, span_ms: int = 3_600_000, points: int = 60) -> tuple[RatePoint, ...]:
         with self._database.reading() as db:

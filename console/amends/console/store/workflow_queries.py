@@ -14,6 +14,7 @@ from amends.console.store.database import Reader, sort_key
 from amends.console.store.events import replay_stored
 from amends.console.store.filters import WorkflowQuery
 from amends.console.store.incident_queries import list_incidents, sum_amounts
+from amends.console.store.lost_effects import list_lost_effects_of_run
 from amends.console.store.paging import Where, build_page, parse_sort_cursor, prefix_range, rows_wanted
 from amends.console.store.rows import Page, TimelineEvent, WorkflowDetail, WorkflowRow
 from amends.console.views.event_text import classify_event, describe_ledger_event
@@ -239,6 +240,7 @@ def find_workflow(
         incidents=tuple(each for each in incidents if each.incident.workflow_offset in (row.workflow_offset, -1)),
         steps_omitted=len(workflow.steps) - len(steps),
         events_omitted=recorder.lines - len(recorder.timeline),
+        lost_effects=list_lost_effects_of_run(db, workflow_id, row.workflow_offset),
     )
 
 

@@ -197,7 +197,7 @@ class Writer:
             *(partition, oldest, PRUNED_AT_ONCE),
         ):
             self._ledger.forget(workflow_id)
-            for table in ("events", "steps", "runs"):
+            for table in ("events", "steps", "runs", "effects", "lost_effects"):
                 self._execute(f"DELETE FROM {table} WHERE workflow_id = ? AND run = ?", (workflow_id, run))
             self._execute("DELETE FROM terms WHERE sort = ?", (sort,))
         for (name,) in self._db.all(

@@ -382,8 +382,24 @@ class _Attempt:
             return Reported(outcome.output, {}, may_repeat=True, doubt=failure(doubt))
         if outcome.verdict is Verdict.ACCEPTED and (step := find_step()) is not None:
             step.accepted(outcome.reason)
+        if outcome.is_replay and outcome.origin is Origin.EXISTED:
+            self._warn_of_replay()
         origin = outcome.origin if outcome.origin is not Origin.OWN else self._compare_with_same_key(outcome.output)
         return Reported(outcome.output, {}, origin=origin, may_repeat=outcome.may_repeat and self._warn_of_repeat())
+
+    def _warn_of_replay(self) -> None:
+        """Warn that the call relies on an earlier request's effect, unless that may be this block's lost try."""
+        if self._runner is None or self._call.tool.contract.undo is None:
+            return
+        if self._digest not in _unanswered.get(self._runner, ()):
+            logger.warning(
+                "%s in workflow %r made nothing new, because the service replayed an earlier request with the same "
+                "idempotency key. If another workflow sent that request and is rolled back, the effect is undone even "
+                'if this workflow succeeds. Retry a job under the same workflow id with on_existing="resume", or give '
+                "each attempt its own key.",
+                self._call.tool.name,
+                self.scope.terms.workflow_id,
+            )
 
     def _warn_of_repeat(self) -> bool:
         """Warn if an earlier try of the client may have left an effect that the undo misses, and return whether so."""

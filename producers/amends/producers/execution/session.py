@@ -434,7 +434,24 @@ class Session:
             ending = fail_flow(scope.terms, error, scope.secrets)
         if not scope.undo_can_hit_repeat():
             return ending
-        return await_rollback_flow(scope.terms, ending, has_shared_key=scope.has_shared_key())
+        if scope.has_shared_key():
+            return self._warn_if_unfinished(await_rollback_flow(scope.terms, ending, has_shared_key=True))
+        return await_rollback_flow(scope.terms, ending)
+
+    def _warn_if_unfinished(self, ending: EndFlow) -> EndFlow:
+        """Run `ending`, and warn if a call under a key that the program chose may still be undone afterwards."""
+        outcome = yield from ending
+        status = self.scope.standing
+        if not isinstance(outcome, Failed | Turned) or status is None or status.stopped:  # then its parent waits
+            return outcome
+        if status.phase in (Phase.RUNNING, Phase.FINISHING) or status.open_undos or status.dead_undos:
+            logger.warning(
+                "workflow %r has failed, and its rollback has not finished. It sent an idempotency key that the "
+                "program chose, so a retry with that key can succeed on an effect that is undone afterwards. Give "
+                "the retry a new key, or delay it until the rollback has finished.",
+                self.id,
+            )
+        return outcome
 
     def end_span(self, error: BaseException | None) -> None:
         """End the workflow's span, if there is one."""

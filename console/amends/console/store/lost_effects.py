@@ -1,0 +1,85 @@
+"""Finds effects that one workflow's rollback undid although another workflow received them and relies on them.
+
+A typical case is a job's retry that gets the service's replay of the first attempt's payment, which is then refunded.
+No processor can see this, because the workflows may be on different partitions. So the console keeps both sides in
+`effects`, and adds a row to `lost_effects` when the second side arrives, whichever that is.
+"""
+
+# ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
+
+from __future__ import annotations
+
+import sqlite3
+
+from amends.console.store.database import Reader
+from amends.console.store.rows import LostEffect
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import PRESENT, TURNED_PHASES, UNDONE, Step
+from amends.processors.model.step_queries import call_status
+from amends.schemas.facts import Origin
+from amends.schemas.keys import digest
+
+SHOWN_FOR_MS = 7 * 86_400_000
+SHOWN_MAX = 100
+
+# `u` was undone and `r` received it. The undone call must have begun before the other ended. Its undo must have ended
+# after the other began, unless that is a replay, which can report an effect that is already gone. One second allows for
+# the clocks of different brokers.
+_MATCH = """
+    INSERT OR IGNORE INTO lost_effects
+    SELECT r.workflow_id, r.run, r.step_id, r.tool, u.workflow_id, u.run, max(u.until_ms, r.until_ms)
+    FROM effects u JOIN effects r ON r.target = u.target AND u.is_undone = 1 AND r.is_undone = 0
+    WHERE (u.workflow_id, u.run) != (r.workflow_id, r.run) AND u.from_ms <= r.until_ms + 1000
+    AND (r.is_replay OR r.from_ms <= u.until_ms + 1000) AND """
+
+
+def note_effects(connection: sqlite3.Connection, workflow: Workflow, last_at_ms: int) -> None:
+    """Store the effects that a run has undone or has found already there, and match them with those of other runs."""
+    header = workflow.header
+    for step in workflow.steps:
+        undone_offset = step.undo.over_offset if step.undo is not None and step.undo.state is UNDONE else None
+        is_undone = undone_offset is not None
+        if step.origin is Origin.OWN and not is_undone:
+            continue
+        name = header.workflow_id, header.started_offset, step.step_id
+        is_kept = not is_undone and step.number not in workflow.marked and header.phase not in TURNED_PHASES
+        target, is_exact = _identify(step)
+        is_received = is_kept and call_status(step) is PRESENT and (is_exact or step.origin is Origin.EXISTED)
+        if step.origin is not Origin.OWN and not is_received:  # the workflow no longer relies on it
+            own = "WHERE workflow_id = ? AND run = ? AND step_id = ?"
+            connection.execute(f"DELETE FROM effects {own} AND NOT is_undone", name)
+            connection.execute(f"DELETE FROM lost_effects {own}", name)
+        if not target or not (is_undone or is_received):
+            continue
+        until_offset = undone_offset if is_undone else max((each.ended_offset for each in step.attempts), default=None)
+        added = connection.execute(
+            "INSERT OR IGNORE INTO effects VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, "
+            "coalesce((SELECT at_ms FROM events WHERE workflow_id = ?1 AND offset = ?9), ?10))",
+            (
+                *(*name, step.tool_name, digest(f"{step.tool_name}\n".encode() + target)),
+                *(is_undone, is_exact and step.shared_key, step.first_at_ms, until_offset, last_at_ms),
+            ),
+        )
+        if added.rowcount:
+            connection.execute(_MATCH + ("u.rowid = ?" if is_undone else "r.rowid = ?"), (added.lastrowid,))
+
+
+def _identify(step: Step) -> tuple[bytes, bool]:
+    """Return what all calls of a tool that report one effect share, and whether it is more than their arguments."""
+    if step.generated_id:
+        return step.generated_id.encode() + (step.undo_arguments or b""), True
+    if step.shared_key and step.call_id.startswith("key-"):  # a digest of the request and its idempotency key
+        return step.call_id.encode(), True
+    return step.call_digest.encode(), False
+
+
+def list_lost_effects(db: Reader, now_ms: int) -> tuple[LostEffect, ...]:
+    """Return the recently lost effects, newest first."""
+    sql = "SELECT * FROM lost_effects WHERE at_ms >= ? ORDER BY at_ms DESC, workflow_id, step_id LIMIT ?"
+    return tuple(LostEffect(*row) for row in db.each(sql, now_ms - SHOWN_FOR_MS, SHOWN_MAX))
+
+
+def list_lost_effects_of_run(db: Reader, workflow_id: str, run: int) -> tuple[LostEffect, ...]:
+    """Return the effects that a run received and has lost, however long ago."""
+    sql = "SELECT * FROM lost_effects WHERE workflow_id = ? AND run = ? ORDER BY at_ms, step_id LIMIT ?"
+    return tuple(LostEffect(*row) for row in db.each(sql, workflow_id, run, SHOWN_MAX))
