@@ -118,6 +118,59 @@ def test_resources_are_undone_before_what_they_use(sandbox, connect, ec2, name):
     assert (region(ec2), sandbox.undone()[-2:]) == (before, ["aws.ec2.run_instances", "aws.ec2.create_security_group"])
 
 
+def set_team(ec2, ids, value):
+    if value is None:
+        ec2.delete_tags(Resources=ids, Tags=[{"Key": "team"}])
+    else:
+        ec2.create_tags(Resources=ids, Tags=[{"Key": "team", "Value": value}])
+
+
+@pytest.mark.parametrize(("first", "second"), [("b", "c"), ("b", "a"), ("b", None), (None, "c")])
+def test_a_tag_that_someone_put_back_is_restored_only_by_force(sandbox, ec2, instances, first, second):
+    before = region(ec2)
+    with sandbox.failing_workflow():
+        set_team(ec2, instances, first)
+        set_team(ec2, instances, second)
+        with elsewhere():
+            set_team(ec2, instances[1:], first)
+        theirs = region(ec2)
+    assert (region(ec2), incident_kinds(sandbox)) == (theirs, ["changed_since"])
+    force(sandbox)
+    assert (region(ec2), sandbox.phase()) == (before, "COMPENSATED")
+
+
+def test_a_new_instance_is_kept_if_someone_has_put_back_the_tag_of_its_launch(sandbox, ec2):
+    tags = [{"ResourceType": "instance", "Tags": [{"Key": "team", "Value": "a"}]}]
+    with sandbox.failing_workflow():
+        instance = launch(ec2, TagSpecifications=tags)
+        set_team(ec2, [instance], "b")
+        with elsewhere():
+            set_team(ec2, [instance], "a")
+    assert region(ec2)["instances"][instance] == ("running", {"team": "a"})
+    assert incident_kinds(sandbox) == ["changed_since"]
+
+
+def test_a_single_tag_call_that_someone_has_reverted_opens_no_incident(sandbox, ec2, instances):
+    before = region(ec2)
+    with sandbox.failing_workflow():
+        set_team(ec2, instances, "b")
+        with elsewhere():
+            set_team(ec2, instances, "a")
+    assert (region(ec2), sandbox.phase()) == (before, "COMPENSATED")
+
+
+@pytest.mark.parametrize("fault", [LOSE_REQUEST, LOSE_RESPONSE, "refusal"])
+def test_an_undo_does_not_take_the_tags_that_it_restored_for_another_writers(sandbox, moto, ec2, instances, fault):
+    denied = "<Response><Errors><Error><Code>UnauthorizedOperation</Code></Error></Errors></Response>"
+    before = region(ec2)
+    with sandbox.failing_workflow():
+        for value in ("b", "b", "c"):
+            set_team(ec2, instances, value)
+        action = Response(denied, status=403) if fault == "refusal" else fault
+        moto.faults.append((lambda sent: "CreateTags" in sent and instances[1] in sent, action))
+    assert (region(ec2), sandbox.phase()) == (before, "COMPENSATED")
+
+
 def test_a_tag_that_changed_since_is_kept(sandbox, ec2, instances):
     with sandbox.failing_workflow():
         CALLS["CreateTags"](ec2, instances)

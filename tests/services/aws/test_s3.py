@@ -179,6 +179,47 @@ def test_several_calls_on_one_key_are_undone(sandbox, s3, bucket):
     assert (history(s3, bucket), sandbox.phase()) == (before, "COMPENSATED")
 
 
+def remove_latest(s3, bucket):
+    """As another writer, remove the key's latest version or delete marker, which brings back the one before it."""
+    [version] = [id for key, id, _, is_latest in history(s3, bucket)[0] if key == KEY and is_latest]
+    with elsewhere():
+        s3.delete_object(Bucket=bucket, Key=KEY, VersionId=version)
+
+
+@pytest.mark.parametrize(("first", "second"), [(put, put), (put, copy), (put, complete), (put, delete), (delete, put)])
+def test_a_version_that_someone_brought_back_is_removed_only_by_force(sandbox, s3, bucket, first, second):
+    before = prepare(s3, bucket, "Enabled", earlier=True)
+    with sandbox.failing_workflow():
+        first(s3, bucket)
+        second(s3, bucket)
+        remove_latest(s3, bucket)
+        theirs = history(s3, bucket)
+    assert (history(s3, bucket), incident_kinds(sandbox)) == (theirs, ["changed_since"])
+    force(sandbox)
+    assert (history(s3, bucket), sandbox.phase()) == (before, "COMPENSATED")
+
+
+@pytest.mark.parametrize("calls", [1, 2])
+def test_no_incident_opens_if_someone_has_removed_all_the_workflows_versions(sandbox, s3, bucket, calls):
+    before = prepare(s3, bucket, "Enabled", earlier=calls == 1)
+    with sandbox.failing_workflow():
+        for _ in range(calls):
+            put(s3, bucket)
+        for _ in range(calls):
+            remove_latest(s3, bucket)
+    assert (history(s3, bucket), sandbox.phase()) == (before, "COMPENSATED")
+
+
+@pytest.mark.parametrize("versioning", ["", "Enabled"])
+def test_an_undo_does_not_take_its_own_lost_attempt_for_another_writer(sandbox, moto, s3, bucket, versioning):
+    before = prepare(s3, bucket, versioning, earlier=False)
+    with sandbox.failing_workflow():
+        put(s3, bucket)
+        put(s3, bucket)
+        moto.faults.append(("DELETE /", LOSE_RESPONSE))
+    assert (history(s3, bucket), sandbox.phase()) == (before, "COMPENSATED")
+
+
 @pytest.mark.parametrize("size", [10, PART + 10])
 def test_a_managed_transfer_is_undone(sandbox, s3, bucket, tmp_path, size):
     content, progress = bytes(range(10)) * (size // 10), []

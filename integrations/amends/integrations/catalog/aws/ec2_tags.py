@@ -5,13 +5,14 @@ A listing may lag behind a write, so the values after the call are computed and 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from amends.integrations.catalog.aws.api import Api, RefusedError
 from amends.integrations.catalog.aws.ownership import is_forced
 from amends.integrations.catalog.aws.visibility import read_confirmed
-from amends.tools import InUse, NothingToUndo, Present, Step, StillThere, Undone, Unknown
+from amends.integrations.catalog.service import REVERTED, UnclearError
+from amends.tools import InUse, NothingToUndo, Present, Step, StillThere, Undone, Unknown, current_step
 
 _FILTER_VALUES_MAX = 200
 
@@ -49,25 +50,17 @@ def restore_tags(step: Step, changes: list[dict[str, Any]]) -> Undone | NothingT
         return NothingToUndo("the tags have the values that they had before the call")
     if not forced and not step.output_known:
         return InUse("the call's response was lost, and another writer may have made the same change to the tags")
-    if not forced and (changed := read_confirmed(lambda: _list_changed(step))):
-        names = ", ".join(f"{each['key']!r} of {each['resource']}" for each in changed)
-        return InUse(f"these tags have changed since the call, so no tag was restored: {names}")
-    for resource in dict.fromkeys(each["resource"] for each in changes):
-        own = [each for each in changes if each["resource"] == resource]
-        added = [
-            {"Key": each["key"]} if forced else {"Key": each["key"], "Value": each["after"]}
-            for each in own
-            if each["before"] is None
-        ]
-        earlier = [{"Key": each["key"], "Value": each["before"]} for each in own if each["before"] is not None]
-        if added:  # with a value, the delete is conditional
-            try:
-                api("delete_tags", Resources=[resource], Tags=added)
-            except RefusedError as error:
-                if not error.code.endswith(".NotFound"):
-                    raise
-        if earlier:
-            api("create_tags", Resources=[resource], Tags=earlier)
+    if not forced and (objection := read_confirmed(lambda: _find_objection(step))):
+        return objection
+    for done, (method, parameters) in enumerate(_list_requests(changes, forced=forced)):
+        try:
+            api(method, **parameters)
+        except RefusedError as error:
+            if method == "delete_tags" and error.code.endswith(".NotFound"):
+                continue
+            if done:  # after a refusal, the next attempt would take the restored tags for another writer's work
+                raise UnclearError(f"only some tags were restored: {error}") from error
+            raise
     return Undone()
 
 
@@ -76,9 +69,34 @@ def are_tags_restored(step: Step) -> Undone | StillThere:
     return StillThere() if _differing(step, "before") else Undone()
 
 
-def _list_changed(step: Step) -> list[dict[str, Any]]:
+def _find_objection(step: Step) -> InUse | None:
+    """Return why the undo, or that of an earlier call, would overwrite another writer's tags."""
     tags = _read_tags(step.input)
-    return [e for e in step.captured if tags.get((e["resource"], e["key"])) not in (e["before"], e["after"])]
+    moved = [(e, now) for e in step.captured if (now := tags.get((e["resource"], e["key"]))) != e["after"]]
+    if changed := [each for each, now in moved if now != each["before"]]:
+        return InUse(f"these tags have changed since the call, so no tag was restored: {_name_tags(changed)}")
+    if moved and current_step().follows_own_write:
+        return InUse(f"no tag was restored because of {_name_tags(each for each, _ in moved)}: {REVERTED}")
+    return None
+
+
+def _name_tags(changes: Iterable[Mapping[str, Any]]) -> str:
+    return ", ".join(f"{each['key']!r} of {each['resource']}" for each in changes)
+
+
+def _list_requests(changes: list[dict[str, Any]], *, forced: bool) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the method and the parameters of each request that restores tags."""
+    for resource in dict.fromkeys(each["resource"] for each in changes):
+        own = [each for each in changes if each["resource"] == resource]
+        added = [
+            {"Key": each["key"]} if forced else {"Key": each["key"], "Value": each["after"]}
+            for each in own
+            if each["before"] is None
+        ]
+        if added:  # with a value, the delete is conditional
+            yield "delete_tags", {"Resources": [resource], "Tags": added}
+        if earlier := [{"Key": each["key"], "Value": each["before"]} for each in own if each["before"] is not None]:
+            yield "create_tags", {"Resources": [resource], "Tags": earlier}
 
 
 def _differing(step: Step, image: str) -> list[dict[str, Any]]:

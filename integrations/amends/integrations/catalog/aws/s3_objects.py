@@ -15,7 +15,19 @@ from amends.integrations.catalog.aws.api import Api, RefusedError
 from amends.integrations.catalog.aws.ownership import ROUNDING_S, check_unused, count_lost_tries, find_response_time
 from amends.integrations.catalog.aws.s3_buckets import list_uploads
 from amends.integrations.catalog.aws.s3_contents import address_bucket, is_same_object, list_edits, predict_content
-from amends.tools import Absent, InUse, NothingToUndo, NotUndone, Present, Step, StillThere, Undone, Unknown
+from amends.integrations.catalog.service import REVERTED
+from amends.tools import (
+    Absent,
+    InUse,
+    NothingToUndo,
+    NotUndone,
+    Present,
+    Step,
+    StillThere,
+    Undone,
+    Unknown,
+    current_step,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -104,6 +116,8 @@ def remove_version(step: Step) -> Undone | NothingToUndo | NotUndone | InUse:
     history = _list_history(api, call, is_strict=True)
     own = _find_own(step, history)
     if not own:
+        if current_step().follows_own_write and _is_reverted(step, history):
+            return InUse(f"{_name(call)}: {REVERTED}")
         return NothingToUndo("the key has no version from this call")
     if in_use := check_unused(_name(call), lambda: _list_changes(api, step, own[0]), may_lag=False):
         return in_use
@@ -161,18 +175,28 @@ def _explain_loss(step: Step) -> str:
 
 def _find_own(step: Step, history: list[Version]) -> list[Version]:
     """Return the entries that the call added, newest first. Another writer may have overwritten the version "null"."""
-    output, (objects, markers) = step.output, _split(history)
-    is_write = bool(_read_etag(step))
-    if "VersionId" in step.input or step.captured.get("existed") or not (is_write or output.get("DeleteMarker")):
+    if not _has_added_entry(step):
         return []
-    entries, known = (objects, step.captured["objects"]) if is_write else (markers, step.captured["markers"])
-    version = output.get("VersionId") or _NULL
+    objects, markers = _split(history)
+    entries, known = (objects, step.captured["objects"]) if _read_etag(step) else (markers, step.captured["markers"])
+    version = step.output.get("VersionId") or _NULL
     at = next((at for at, each in enumerate(entries) if each["id"] == version), None)
     if at is None:
         return []
     # Each of botocore's tries whose response was lost may have added an equal version just before this one.
     twins = [each for each in _added(entries[at + 1 :], known) if each["etag"] == entries[at]["etag"]]
     return [entries[at], *twins[: count_lost_tries(step)]]
+
+
+def _has_added_entry(step: Step) -> bool:
+    is_new = "VersionId" not in step.input and not step.captured.get("existed")
+    return is_new and bool(_read_etag(step) or step.output.get("DeleteMarker"))
+
+
+def _is_reverted(step: Step, history: list[Version]) -> bool:
+    """Given that the call's entry is gone, return whether one from before the call is the key's latest again."""
+    earlier = {(each["id"], each["etag"]) for each in (*step.captured["objects"], *step.captured["markers"])}
+    return _has_added_entry(step) and any(e["is_latest"] and (e["id"], e["etag"]) in earlier for e in history)
 
 
 def _read_etag(step: Step) -> str:
