@@ -70,6 +70,8 @@ async def test_the_capture_uses_the_clients_endpoint_and_credentials(sandbox, bu
 async def test_an_item_is_restored(bucket):
     schema = {"AttributeName": "id"}
     old = {"id": {"S": "1"}, "state": {"S": "old"}}
+    count = {"TableName": bucket, "Key": {"id": old["id"]}, "UpdateExpression": "ADD serial :x"}
+    count |= {"ExpressionAttributeValues": {":x": {"N": "1"}}, "ReturnValues": "UPDATED_NEW"}
     async with connect("dynamodb") as client:
         await client.create_table(
             TableName=bucket,
@@ -81,6 +83,7 @@ async def test_an_item_is_restored(bucket):
         with Sandbox() as sandbox, intercept(contracts=["aws"], unclassified="block"):
             async with sandbox.failing_workflow():
                 await client.put_item(TableName=bucket, Item={**old, "state": {"S": "new"}})
+                await asyncio.gather(*(client.update_item(**count) for _ in range(4)))
             assert (await client.get_item(TableName=bucket, Key={"id": old["id"]}))["Item"] == old
 
 

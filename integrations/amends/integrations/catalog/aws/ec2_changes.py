@@ -16,10 +16,9 @@ from typing import Any
 
 from amends.integrations.catalog.aws.api import Api
 from amends.integrations.catalog.aws.ownership import OWN_TAG, ROUNDING_S, list_foreign_tags
-from amends.producers.execution.tool_runner import ScopeRunner
+from amends.integrations.outgoing.boto.item_locks import find_workflow_id
 from amends.schemas.rules.data_flow import id_digest
 from amends.tools import Step
-from amends.tools.calling.blocks import find_owner
 
 Instance = Mapping[str, Any]
 
@@ -55,7 +54,7 @@ def remember_switch(ids: Iterable[str], at: float | None) -> None:
     if at is None:
         return
     with _switches_lock:
-        for key in ((_find_workflow(), each) for each in ids):
+        for key in ((find_workflow_id(), each) for each in ids):
             _switches[key] = at
             _switches.move_to_end(key)
         while len(_switches) > _REMEMBERED_MAX:
@@ -64,7 +63,7 @@ def remember_switch(ids: Iterable[str], at: float | None) -> None:
 
 def follows_own_switch(instance: Instance) -> bool:
     """In the agent: return whether the instance's last start or stop was a call of the current workflow."""
-    at = _switches.get((_find_workflow(), instance["InstanceId"]))
+    at = _switches.get((find_workflow_id(), instance["InstanceId"]))
     return at is not None and _find_last_switch(instance) <= at + ROUNDING_S
 
 
@@ -86,11 +85,6 @@ def leave_note(
     others = (each for each in instances if each["InstanceId"] not in noted)
     if finished := [each["InstanceId"] for each in others if _read_note(each).startswith(workflow)]:
         api("delete_tags", Resources=finished, Tags=[{"Key": OWN_TAG}])
-
-
-def _find_workflow() -> str:
-    owner = find_owner()
-    return owner.scope.terms.workflow_id if isinstance(owner, ScopeRunner) else ""
 
 
 def _read_note(instance: Instance) -> str:

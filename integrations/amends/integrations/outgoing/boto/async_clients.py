@@ -14,6 +14,7 @@ from typing import Any
 
 from amends.integrations.outgoing.boto.calls import Response, build_call, find_tool, locate
 from amends.integrations.outgoing.boto.hooks import EXCHANGE, call_with_hooks
+from amends.integrations.outgoing.boto.item_locks import locking_items_async
 from amends.integrations.outgoing.boto.locations import Sender, current_sender, sending_with
 from amends.integrations.outgoing.boto.origins import review_in_thread
 from amends.integrations.outgoing.clients.layers import handled_above
@@ -63,8 +64,9 @@ async def _make_request(original: Callable[..., Any], client: Any, operation: An
         twin = await _find_twin(client)
         location = await asyncio.to_thread(locate, twin, tool)
     call = build_call(tool, location, exchange, request, send_and_review)
-    with sending_with(None if twin is None else Sender(twin, call.own_key, tool.name)):
-        return await make_call_async(replace(call, replay=partial(_replay, call.replay), is_undone=_is_undone))
+    async with locking_items_async(tool.name, exchange.parameters):
+        with sending_with(None if twin is None else Sender(twin, call.own_key, tool.name)):
+            return await make_call_async(replace(call, replay=partial(_replay, call.replay), is_undone=_is_undone))
 
 
 async def _is_undone(_output: Any) -> bool:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations.outgoing.boto.coverage import find_interceptions, find_unclassified_policy
+from amends.integrations.outgoing.boto.item_locks import locking_items
 from amends.integrations.outgoing.boto.locations import (
     Finding,
     Sender,
@@ -60,7 +61,7 @@ def send_as_step(client: Any, exchange: Exchange, request: dict[str, Any], send:
     if tool is None:
         return send()
     call = build_call(tool, locate(client, tool), exchange, request, send)
-    with sending_with(Sender(client, call.own_key, tool.name)):
+    with locking_items(tool.name, exchange.parameters), sending_with(Sender(client, call.own_key, tool.name)):
         response: Response = make_call(call)
     return response
 

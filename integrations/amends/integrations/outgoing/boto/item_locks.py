@@ -1,0 +1,84 @@
+"""Make a workflow's concurrent updates of one DynamoDB item take turns.
+
+Updates that overlap read the same before-image, and may reach DynamoDB in another order than the ledger shows. The undo
+of each would then take the others for another writer's work and open an incident. The locks are local to the process,
+and a call that has waited too long goes ahead, which risks only that incident.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any
+
+from amends.producers.execution.tool_runner import ScopeRunner
+from amends.tools.calling.blocks import find_owner
+
+Names = set[tuple[str, str, str]]
+"""The workflow, table and key of each item."""
+
+_WAIT_MAX_S = 30.0
+_POLL_S = 0.005
+
+_held: Names = set()
+_released = threading.Condition()
+
+
+def find_workflow_id() -> str:
+    """Return the id of the workflow that the caller is in, or "" if there is none."""
+    owner = find_owner()
+    return owner.scope.terms.workflow_id if isinstance(owner, ScopeRunner) else ""
+
+
+@contextmanager
+def locking_items(tool_name: str, parameters: Mapping[str, Any]) -> Iterator[None]:
+    """Hold the locks of the items that a call updates. Blocks while the workflow's other calls hold one."""
+    names = _name_items(tool_name, parameters)
+    is_held = bool(names) and _acquire(names, _WAIT_MAX_S)
+    try:
+        yield
+    finally:
+        if is_held:
+            _release(names)
+
+
+@asynccontextmanager
+async def locking_items_async(tool_name: str, parameters: Mapping[str, Any]) -> AsyncIterator[None]:
+    """Like `locking_items`, without blocking the event loop."""
+    names, deadline = _name_items(tool_name, parameters), time.monotonic() + _WAIT_MAX_S
+    while not (is_held := _acquire(names, 0)) and time.monotonic() < deadline:  # noqa: ASYNC110 - threads release too
+        await asyncio.sleep(_POLL_S)
+    try:
+        yield
+    finally:
+        if is_held:
+            _release(names)
+
+
+def _name_items(tool_name: str, parameters: Mapping[str, Any]) -> Names:
+    if tool_name == "aws.dynamodb.update_item":
+        updates = [parameters]
+    elif tool_name == "aws.dynamodb.transact_write_items":
+        updates = [each["Update"] for each in parameters.get("TransactItems", ()) if "Update" in each]
+    else:
+        return set()
+    if not (workflow := find_workflow_id()):
+        return set()
+    return {(workflow, each.get("TableName", ""), repr(sorted(each.get("Key", {}).items()))) for each in updates}
+
+
+def _acquire(names: Names, within_s: float) -> bool:
+    with _released:
+        is_free = _released.wait_for(lambda: _held.isdisjoint(names), within_s)
+        if is_free:
+            _held.update(names)
+        return is_free
+
+
+def _release(names: Names) -> None:
+    with _released:
+        _held.difference_update(names)
+        _released.notify_all()
