@@ -1,6 +1,8 @@
 """The DynamoDB contracts against moto: each call is made, rolled back, and the table compared."""
 
+import contextvars
 import json
+from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 
 import pytest
@@ -340,6 +342,84 @@ def test_a_credit_that_others_have_spent_is_taken_back_only_by_force(sandbox, ta
     assert (items(table)[0]["credit"], sandbox.incidents()) == (-70, [])
 
 
+COUNTING = ["ADD stock :x", "SET stock = stock + :x", "SET stock = if_not_exists(stock, :x) + :x"]
+
+
+def recreate(table, **attributes):
+    table.delete_item(Key=KEY)
+    table.put_item(Item={**KEY, **attributes})
+
+
+RESETS = {
+    "to its earlier value": (3, lambda table: run(table, "SET stock = :x", x=10)),
+    "to a lower value": (3, lambda table: run(table, "SET stock = :x", x=5)),
+    "by recreating the item": (3, lambda table: recreate(table, stock=7)),
+    "by removing it": (3, lambda table: run(table, "REMOVE stock")),
+    "by removing it after a decrement": (-3, recreate),
+    "to text after a decrement": (-3, lambda table: run(table, "SET stock = :x", x="sold out")),
+}
+
+
+@pytest.mark.parametrize("expression", COUNTING)
+@pytest.mark.parametrize("how", RESETS)
+def test_a_counter_that_another_writer_has_reset_is_kept(sandbox, table, expression, how):
+    delta, reset = RESETS[how]
+    run_elsewhere(table, "SET stock = :x", x=10)
+    with sandbox.failing_workflow():
+        run(table, expression, x=delta)
+        with elsewhere():
+            reset(table)
+        theirs = items(table)
+    assert (items(table), incident_kinds(sandbox)) == (theirs, ["changed_since"])
+    assert "the counter 'stock'" in sandbox.incidents()[0].detail
+    force(sandbox)
+    is_number = isinstance(theirs[0].get("stock"), Decimal)
+    assert items(table) == ([{**theirs[0], "stock": theirs[0]["stock"] - delta}] if is_number else theirs)
+
+
+@pytest.mark.parametrize(("delta", "theirs"), [(3, 10), (-3, "sold out")])
+def test_a_reset_between_the_read_and_the_subtraction_is_kept(sandbox, moto, table, delta, theirs):
+    run_elsewhere(table, "SET stock = :x", x=10)
+    with sandbox.failing_workflow():
+        run(table, "ADD stock :x", x=delta)
+        moto.faults.append((".UpdateItem", lambda: run_elsewhere(table, "SET stock = :x", x=theirs)))
+    assert (items(table)[0]["stock"], incident_kinds(sandbox)) == (theirs, ["changed_since"])
+
+
+@pytest.mark.parametrize(
+    ("theirs", "left", "kinds"), [("SET stock = stock + :x", 150, []), ("SET stock = :x", 50, ["changed_since"])]
+)
+def test_a_new_counter_that_another_writer_has_changed_stays(sandbox, table, theirs, left, kinds):
+    with sandbox.failing_workflow():
+        run(table, "SET stock = if_not_exists(stock, :y) + :x", OTHER, x=1, y=100)
+        run_elsewhere(table, theirs, OTHER, x=50)
+    assert (items(table)[1]["stock"], incident_kinds(sandbox)) == (left, kinds)
+
+
+@pytest.mark.parametrize("expression", COUNTING)
+def test_increments_between_and_after_the_workflows_own_open_no_incident(sandbox, table, expression):
+    run_elsewhere(table, "SET stock = :x", x=10)
+    with sandbox.failing_workflow():
+        for delta in (3, -7, 0, 2):
+            run(table, expression, x=delta)
+            run_elsewhere(table, expression, x=7)
+    assert (items(table)[0]["stock"], sandbox.phase()) == (38, "COMPENSATED")
+
+
+@pytest.mark.parametrize(("deltas", "returned"), [([1, 1, 1, 1], "UPDATED_NEW"), ([-5, 1, -5, 1], "NONE")])
+def test_the_threads_of_a_workflow_do_not_take_each_other_for_other_writers(sandbox, table, deltas, returned):
+    def count(delta):
+        change = {"UpdateExpression": "ADD visits :x", "ExpressionAttributeValues": {":x": delta}}
+        table.update_item(Key=OTHER, ReturnValues=returned, **change)
+
+    before = items(table)
+    with sandbox.failing_workflow(), ThreadPoolExecutor(len(deltas)) as pool:
+        for each in [pool.submit(contextvars.copy_context().run, count, delta) for delta in deltas]:
+            each.result()
+        assert items(table)[1]["visits"] == sum(deltas)
+    assert (items(table), sandbox.phase()) == (before, "COMPENSATED")
+
+
 @pytest.mark.parametrize("returned", ["UPDATED_NEW", "ALL_OLD"])
 @pytest.mark.parametrize(("theirs", "left", "kinds"), [(0, 10, []), (1, 12, ["changed_since"])])
 def test_a_sequence_is_not_set_back_after_another_has_drawn_a_number(sandbox, table, returned, theirs, left, kinds):
@@ -401,6 +481,40 @@ def test_a_value_that_someone_put_back_is_not_taken_for_an_earlier_calls(sandbox
     if incidents:
         force(sandbox)
     assert (items(table)[0]["name"], sandbox.phase()) == ("original", "COMPENSATED")
+
+
+def put_in_batch(table, item):
+    table.meta.client.batch_write_item(RequestItems={table.name: [{"PutRequest": {"Item": item}}]})
+
+
+def put_in_transaction(table, item):
+    table.meta.client.transact_write_items(TransactItems=[{"Put": {"TableName": table.name, "Item": item}}])
+
+
+WRITERS = {
+    "put": lambda table, value: table.put_item(Item={**OTHER, "x": value}),
+    "batch": lambda table, value: put_in_batch(table, {**OTHER, "x": value}),
+    "transaction": lambda table, value: put_in_transaction(table, {**OTHER, "x": value}),
+    "update": lambda table, value: run(table, "SET x = :x", OTHER, x=value),
+    "counter": lambda table, value: run(table, "ADD x :x", OTHER, x=1),
+}
+
+
+@pytest.mark.parametrize("how", WRITERS)
+def test_a_new_item_is_kept_if_someone_has_reverted_the_second_write(sandbox, table, how):
+    with sandbox.failing_workflow():
+        WRITERS[how](table, 1)
+        WRITERS[how](table, 2)
+        run_elsewhere(table, "SET x = :x", OTHER, x=1)
+    assert (items(table)[1:], incident_kinds(sandbox)) == ([{**OTHER, "x": 1}], ["changed_since"])
+
+
+@pytest.mark.parametrize("how", WRITERS)
+def test_writing_the_same_value_twice_opens_no_incident(sandbox, table, how):
+    with sandbox.failing_workflow():
+        WRITERS[how](table, 1)
+        WRITERS[how](table, 1)
+    assert (items(table)[1:], sandbox.phase()) == ([], "COMPENSATED")
 
 
 def test_an_item_that_someone_put_back_after_its_deletion_is_kept(sandbox, table):

@@ -4,8 +4,9 @@ An image has one entry for each item that a call writes, in the call's order. It
 and only the `Attributes` that an update touches. Both are null if the item does not exist. The compensator compares the
 current image with the recorded ones, and the restore is conditional as well.
 
-Counters are not compared, because subtracting is right whatever others have added since. Only the before-image has
-`Counters`, so a counter that others have moved back to its earlier value does not pass for one that is restored.
+Counters are not compared, because subtracting is right whatever others have added since, unless they have reset it
+(see `may_be_reset`). Only the before-image has `Counters`, so a counter that others have moved back to its earlier
+value does not pass for one that is restored.
 Subtracting twice would be wrong, so `are_items_restored` never lets the undo of a counter run again.
 """
 
@@ -18,7 +19,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations.catalog.aws.api import Api, RefusedError
-from amends.integrations.catalog.aws.dynamodb_restores import Request, build_restore, build_reversal, read_number
+from amends.integrations.catalog.aws.dynamodb_restores import (
+    Request,
+    build_restore,
+    build_reversal,
+    compute_left,
+    may_be_reset,
+    read_number,
+)
 from amends.integrations.catalog.aws.dynamodb_updates import EXACT, Item, Update, find_value, label, parse_update
 from amends.integrations.catalog.aws.ownership import count_lost_tries, is_forced, review_response
 from amends.integrations.outgoing.boto.locations import Finding, current_sender
@@ -31,10 +39,7 @@ Entry = dict[str, Any]
 Image = list[Entry]
 
 _NO_ITEM = ("ResourceNotFoundException", "ValidationException")  # the call then fails with DynamoDB's own error
-_CHANGED = InUse(
-    "an item has changed since the call, or others have spent what it added to a counter. Nothing was restored, so "
-    "that the newer value is kept"
-)
+_CHANGED = InUse("an item has changed since the call. Nothing was restored, so that the newer value is kept")
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,12 +198,25 @@ def _find_doubt(
     may_be_repeated = count_lost_tries(step) and "TransactItems" not in step.input  # a transaction has a token
     if may_be_repeated and _count_applications(writes, before, items) - {1}:
         return InUse("botocore repeated the update, so it may have changed a counter more than once")
+    if reset := [name for each in zip(writes, before, items, strict=True) for name in _list_reset_counters(*each)]:
+        return InUse(
+            f"another writer has lowered, reset or removed the counter {', '.join(reset)} since the call, so it may no "
+            "longer contain what the call added. Nothing was restored. Mark this call as undone if it was reset"
+        )
     if any(_may_number_others(step, *each) for each in zip(writes, before, items, strict=True)):
         return InUse(
             "the call raised a counter that may be a serial or version number, and others have raised it since. "
             "Subtracting could give out one of their numbers again"
         )
     return None
+
+
+def _list_reset_counters(write: _Write, before: Entry, item: Item | None) -> list[str]:
+    return [
+        repr(label(path))
+        for path, counter in (write.update.counters.items() if write.update else ())
+        if may_be_reset(counter, before["Counters"].get(label(path)), find_value(item, path))
+    ]
 
 
 def _may_number_others(step: Step, write: _Write, before: Entry, item: Item | None) -> bool:
@@ -208,7 +226,7 @@ def _may_number_others(step: Step, write: _Write, before: Entry, item: Item | No
     is_read_back = step.input.get("ReturnValues", "NONE") != "NONE"
     for path, counter in write.update.counters.items():
         if counter.delta > 0 and (is_read_back or path in write.update.required):
-            left = EXACT.add(read_number(before["Counters"].get(label(path)), counter.initial), counter.delta)
+            left = compute_left(counter, before["Counters"].get(label(path)))
             if read_number(find_value(item, path), counter.initial) > left:
                 return True
     return False

@@ -11,6 +11,7 @@ from typing import Any
 
 from amends.integrations.catalog.aws.dynamodb_updates import (
     EXACT,
+    Counter,
     Item,
     Path,
     Update,
@@ -24,7 +25,7 @@ Request = tuple[str, dict[str, Any]]
 """The kind of a write ("Put", "Update" or "Delete") and its parameters, without the table."""
 
 _ATTRIBUTES_MAX = 100  # an expression may have 4 KB and 300 operators
-_EXISTS = "attribute_exists({})"
+_IS_TYPE = "attribute_type({}, {})"
 
 
 class _Builder:
@@ -118,17 +119,35 @@ def build_reversal(
             removed.add(path)
     for path, counter in update.counters.items():
         was, now = image["Counters"].get(label(path)), find_value(item, path)
-        if was is None and now == as_number(EXACT.add(counter.initial, counter.delta)):
+        left = as_number(compute_left(counter, was))
+        if was is None and now == left:
             builder.replace(path, now, None)
             removed.add(path)
-        elif now is not None or not forced:
-            is_covered = not forced and counter.delta > 0 and read_number(was, counter.initial) >= 0
-            # Below zero, other writers would have spent what the call added.
-            builder.require(*(("{} >= {}", path, as_number(counter.delta)) if is_covered else (_EXISTS, path)))
+        elif counter.delta and (not forced or "N" in (now or {})):
+            # The condition repeats `may_be_reset`, for a write that comes after the read.
+            is_bounded = counter.delta > 0 and not forced
+            builder.require(*(("{} >= {}", path, left) if is_bounded else (_IS_TYPE, path, {"S": "N"})))
             builder.change("ADD", path, as_number(counter.delta.copy_negate()))
     if before is None and item is not None and all(name in key or (name,) in removed for name in item):
         return build_restore(key, None, item if forced else {**item, **_whole_values(update, written)})
     return builder.build("Update", Key=key)
+
+
+def compute_left(counter: Counter, before: Value | None) -> Decimal:
+    """Return the value at which an update left a counter, if no other write came between the before-image and it."""
+    return EXACT.add(read_number(before, counter.initial), counter.delta)
+
+
+def may_be_reset(counter: Counter, before: Value | None, now: Value | None) -> bool:
+    """Return whether a counter may no longer contain what an update added, so that subtracting could do harm.
+
+    Increments can neither remove a counter nor lower it. A raised counter that is now lower has been reset or spent,
+    and subtracting would take it below its earlier value. Any number can follow a decrement, since others both take
+    from such a counter and refill it. The bound comes from the before-image, because most updates return no values.
+    """
+    if now is None or "N" not in now:
+        return bool(counter.delta)
+    return counter.delta > 0 and Decimal(now["N"]) < compute_left(counter, before)
 
 
 def read_number(value: Value | None, default: Decimal) -> Decimal:
