@@ -396,6 +396,13 @@ def test_a_new_counter_that_another_writer_has_changed_stays(sandbox, table, the
     assert (items(table)[1]["stock"], incident_kinds(sandbox)) == (left, kinds)
 
 
+def test_an_increment_just_before_a_new_counter_is_removed_opens_no_incident(sandbox, moto, table):
+    with sandbox.failing_workflow():
+        run(table, "ADD stock :x", OTHER, x=1)
+        moto.faults.append((".DeleteItem", lambda: run_elsewhere(table, "ADD stock :x", OTHER, x=5)))
+    assert (items(table)[1]["stock"], sandbox.phase()) == (5, "COMPENSATED")
+
+
 @pytest.mark.parametrize("expression", COUNTING)
 def test_increments_between_and_after_the_workflows_own_open_no_incident(sandbox, table, expression):
     run_elsewhere(table, "SET stock = :x", x=10)

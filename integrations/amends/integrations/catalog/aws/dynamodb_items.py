@@ -111,6 +111,13 @@ def find_write(step: Step) -> Present | Unknown:
 
 def restore_items(step: Step) -> Undone | InUse:
     """Undo the call's writes to all items or to none, on condition that they hold what the call wrote."""
+    outcome = _restore_once(step)
+    if outcome is _CHANGED and any("Counters" in each for each in step.captured):
+        return _restore_once(step)  # an increment may have come between reading a new counter and removing it
+    return outcome
+
+
+def _restore_once(step: Step) -> Undone | InUse:
     writes, forced = _list_writes(step.input), is_forced()
     keys, items = _read(step.input, writes)
     before = _read_before_image(step, writes)
