@@ -133,6 +133,29 @@ def test_entities_that_existed_or_that_others_use_are_kept(deployment):
     assert ["theirs" in str(shared), unused["name"] in str(shared)] == [True, False]
 
 
+@pytest.mark.parametrize("part", ["observation", "relation"])
+def test_what_the_workflow_added_and_deleted_is_kept_if_another_client_adds_it_again(deployment, part):
+    meta, name = {WORKFLOW: uuid.uuid4().hex}, uuid.uuid4().hex
+    if part == "observation":
+        add, added = "add_observations", {"observations": [{"entityName": name, "contents": ["kept"]}]}
+        deleted = {"deletions": [{"entityName": name, "observations": ["kept"]}]}
+    else:
+        add, added = "create_relations", {"relations": [{"from": name, "to": name, "relationType": "cites"}]}
+        deleted = added
+    with (
+        stdio_client(deployment.commands["memory"], deployment.environment) as other,
+        stdio_client(deployment.proxy_command("memory"), deployment.environment) as client,
+    ):
+        other.call("create_entities", entities=[{"name": name, "entityType": "note", "observations": []}])
+        client.call(add, meta, **added)
+        client.call(f"delete_{part}s", meta, **deleted)
+        other.call(add, **added)
+        shared = graph(deployment)
+        assert client.request("ping", _meta={**meta, OUTCOME: "failed"}) == {}
+        deployment.until(lambda: meta[WORKFLOW] in deployment.incidents())
+    assert graph(deployment) == shared
+
+
 def test_a_copy_is_kept_while_the_overwritten_original_is_not_restored(deployment, folder):
     meta = {WORKFLOW: folder.name}
     (folder / "notes").write_text("the only notes")

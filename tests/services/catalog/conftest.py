@@ -8,7 +8,8 @@ import pytest
 import stripe
 from tests.services.catalog import github_mock, slack_mock
 from tests.services.catalog.servers import Front, Request, forwarding_to
-from tests.services.catalog.vendors import VENDORS
+from tests.services.catalog.stripe_double.api import StripeDouble
+from tests.services.catalog.vendors import VENDORS, Shop
 
 from amends.integrations import intercept
 from amends.local.servers.readiness import answers
@@ -63,3 +64,27 @@ def protected():
             yield sandbox
 
     return protect
+
+
+@pytest.fixture
+def hub(vendor):
+    service = vendor("github")
+    service.mock.ago = 3600
+    service.issue()
+    service.issue().edit(state="closed", state_reason="completed")
+    service.pull()
+    service.repo.create_git_ref("refs/heads/spare", github_mock.MAIN)
+    service.mock.ago = 0
+    return service
+
+
+@pytest.fixture
+def slack(vendor):
+    return vendor("slack")
+
+
+@pytest.fixture
+def shop(monkeypatch):
+    monkeypatch.setattr(stripe, "enable_telemetry", False)
+    with Front(StripeDouble()) as front:
+        yield Shop(front)

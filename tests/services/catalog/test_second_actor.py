@@ -84,23 +84,6 @@ SLACK_WORK = {
 }
 
 
-@pytest.fixture
-def hub(vendor):
-    service = vendor("github")
-    service.mock.ago = 3600
-    service.issue()
-    service.issue().edit(state="closed", state_reason="completed")
-    service.pull()
-    service.repo.create_git_ref("refs/heads/spare", MAIN)
-    service.mock.ago = 0
-    return service
-
-
-@pytest.fixture
-def slack(vendor):
-    return vendor("slack")
-
-
 @pytest.mark.parametrize("case", GITHUB_WORK)
 def test_what_others_have_built_on_is_kept_until_an_operator_forces_the_undo(case, hub, protected):
     theirs = repository(hub)

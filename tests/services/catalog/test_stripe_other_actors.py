@@ -5,9 +5,7 @@ from contextvars import ContextVar
 
 import pytest
 import stripe
-from tests.services.catalog.servers import Front
-from tests.services.catalog.stripe_double.api import StripeDouble
-from tests.services.catalog.vendors import CASES, Stripe
+from tests.services.catalog.vendors import CASES
 
 from amends.integrations.catalog.stripe import CONTRACTS, accounts
 from amends.producers import workflow
@@ -21,35 +19,6 @@ HOLD = {
     "payment_method_options": {"card": {"request_multicapture": "if_available"}},
 }
 KEY = {"idempotency_key": "cart-1"}
-
-
-class Shop(Stripe):
-    """The SDK on the double. `other` makes a request as another actor."""
-
-    def __init__(self, front):
-        super().__init__(front)
-        self.double = front.answer
-        self.get = self.double.get
-        self.price = self.other("prices", unit_amount=2000, currency="eur")
-
-    def other(self, path, **parameters):
-        return self.double.act("POST", path, **parameters)["id"]
-
-    def subscribing(self, customer=None, **more):
-        customer = customer or self.other("customers", source="tok_visa")
-        return {"customer": customer, "items": [{"price": self.price}], **more}
-
-    def lose(self, what, call, *arguments):
-        self.front.lose = what
-        with pytest.raises(stripe.APIConnectionError):
-            call(*arguments)
-
-
-@pytest.fixture
-def shop(monkeypatch):
-    monkeypatch.setattr(stripe, "enable_telemetry", False)
-    with Front(StripeDouble()) as front:
-        yield Shop(front)
 
 
 def kinds(sandbox):

@@ -6,6 +6,7 @@ A case prepares what its call needs, and returns the call.
 import time
 
 import github
+import pytest
 import slack_sdk
 import stripe
 from tests.services.catalog import github_mock, slack_mock
@@ -70,6 +71,28 @@ class Stripe:
 
     def charge(self, **more):
         return {"amount": 1250, "currency": "eur", "source": self.card(), **more}
+
+
+class Shop(Stripe):
+    """The SDK on the double. `other` makes a request as another actor."""
+
+    def __init__(self, front):
+        super().__init__(front)
+        self.double = front.answer
+        self.get = self.double.get
+        self.price = self.other("prices", unit_amount=2000, currency="eur")
+
+    def other(self, path, **parameters):
+        return self.double.act("POST", path, **parameters)["id"]
+
+    def subscribing(self, customer=None, **more):
+        customer = customer or self.other("customers", source="tok_visa")
+        return {"customer": customer, "items": [{"price": self.price}], **more}
+
+    def lose(self, what, call, *arguments):
+        self.front.lose = what
+        with pytest.raises(stripe.APIConnectionError):
+            call(*arguments)
 
 
 def _filled(metadata):

@@ -65,7 +65,7 @@ def judge_candidates(step: Step, candidates: Iterable[Candidate], content: Any =
     `content` is the part of the request that the candidates were compared with.
     """
     recent = [each for each in candidates if each.created_at is None or each.created_at >= search_from(step)]
-    in_time = [each for each in recent if each.is_equal and _is_in_time(step, each.created_at)]
+    in_time = [each for each in recent if each.is_equal and is_in_time(step, each.created_at)]
     if len(in_time) == 1:
         output = without_secrets(in_time[0].output)
         if _names_workflow(step, content):
@@ -81,7 +81,8 @@ def judge_candidates(step: Step, candidates: Iterable[Candidate], content: Any =
     return Absent("nothing with the call's content was created at that time")
 
 
-def _is_in_time(step: Step, created_at: float | None) -> bool:
+def is_in_time(step: Step, created_at: float | None) -> bool:
+    """Return whether an object was created while the call's request may have been under way."""
     return created_at is None or -_ROUNDING_S <= created_at - _sent_at(step) <= _IN_FLIGHT_S
 
 

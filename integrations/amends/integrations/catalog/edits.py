@@ -3,6 +3,9 @@
 The before-image is the object as the agent read it before the call, and the after-image is the call's response. Only
 the fields in which they differ are restored, and only if no other writer has changed one of them since. An operator
 can force the undo, which then overwrites the newer values of those fields.
+
+A field that is back at its previous value needs no restoring. If an earlier call of the workflow wrote that value,
+though, its undo would take the value for its own. So an operator decides then too.
 """
 
 from __future__ import annotations
@@ -12,7 +15,14 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
-from amends.integrations.catalog.service import ChangedSince, Json, NeedsOperatorError, recorded_output, without_secrets
+from amends.integrations.catalog.service import (
+    REVERTED,
+    ChangedSince,
+    Json,
+    NeedsOperatorError,
+    recorded_output,
+    without_secrets,
+)
 from amends.schemas.payload.codec import contains_not_kept
 from amends.tools.answers import Absent, Present, StillThere, Undone, Unknown
 from amends.tools.contracts.ready_made import HIDDEN_TEXT
@@ -50,6 +60,10 @@ class Edit(ABC):
         """Return whether a field still has a meaning in the object's present state."""
         return True
 
+    def is_own_revert(self, step: Step, field: str, found: Json) -> bool:
+        """Return whether a field is back at its previous value for a reason other than someone's write to it."""
+        return False
+
     def find_use(self, step: Step, previous: Json) -> str | None:
         """Return which work of others would be harmed by writing these previous values, or None."""
         return None
@@ -65,6 +79,10 @@ class Edit(ABC):
     def undo(self, step: Step) -> None:
         """Restore the fields that the call changed."""
         previous, current, changed_since = self._compare(step)
+        if current_step().follows_own_write and (reverted := self._find_reverted(step, current)):
+            if not previous:
+                raise ChangedSince(f"{', '.join(reverted)}: {REVERTED}")
+            changed_since = sorted([*changed_since, *reverted])
         if previous and not current_step().forced:
             if changed_since:
                 raise ChangedSince(
@@ -104,6 +122,17 @@ class Edit(ABC):
         if not isinstance(step.captured, dict):
             raise NeedsOperatorError("the object could not be read before the call, so its previous values are unknown")
         return step.captured
+
+    def _find_reverted(self, step: Step, current: Json) -> list[str]:
+        """Return the fields that the call changed, and to which another writer has given their previous values."""
+        before, after = self.fields(step, self.before_image(step)), self.fields(step, self.after_image(step))
+        names = [
+            name
+            for name in sorted(before.keys() | after.keys())
+            if current.get(name, self.blank) == before.get(name, self.blank) != after.get(name, self.blank)
+        ]
+        found = self.read(step) if names else {}
+        return [name for name in names if self.matters(name, found) and not self.is_own_revert(step, name, found)]
 
     def _compare(self, step: Step) -> tuple[Json, Json, list[str]]:
         """Return the values that are still to be restored, the present values, and the fields changed by others."""

@@ -35,9 +35,9 @@ def projection(fields: Iterable[str]) -> str:
     return "{" + ", ".join(f"{name.partition('.')[0]}: body.{name}" for name in fields) + "}"
 
 
-def creation_probe(probe: str) -> Json:
+def creation_probe(probe: str, capture: str = "creations:note_time") -> Json:
     """Return a probe that searches by the time of the call, and the capture that records that time."""
-    return {"capture": python("creations:note_time", overwrites=False), "probe": python(probe)}
+    return {"capture": python(capture, overwrites=False), "probe": python(probe)}
 
 
 def read_check(connection: str, path: str, **options: Any) -> Json:

@@ -58,6 +58,7 @@ def _before(*fields: str) -> Json:
     return {"capture": {"output": projection(fields), "absent_when": [404, 410]}}
 
 
+_NOTE_CREATION = "github.rewrites:note_creation"
 _PULL_BEFORE = _before("title", "body", "state", "maintainer_can_modify", "base.ref")
 _REFERENCE_BEFORE = _before("object")
 _REFERENCE_PATHS = ["git/refs/{ref...}", "git/ref/{ref...}"]  # PyGithub can use the second for an unread reference
@@ -71,7 +72,7 @@ _ENTRIES = {
         {},
         residue=f"the closed issue, and {_NOTIFICATIONS}",
         **_closing("issue"),
-        **creation_probe("github.handlers:probe_issue"),
+        **creation_probe("github.handlers:probe_issue", _NOTE_CREATION),
     ),
     "issues.update": _call(
         "compensable",
@@ -105,7 +106,7 @@ _ENTRIES = {
         {},
         residue=_NOTIFICATIONS,
         **python_undo("github.handlers:undo_comment", "github.handlers:verify_comment", deletes_data=True),
-        **creation_probe("github.handlers:probe_comment"),
+        **creation_probe("github.handlers:probe_comment", _NOTE_CREATION),
     ),
     "comments.update": _call(
         "compensable",
@@ -133,7 +134,7 @@ _ENTRIES = {
         {},
         residue=f"the closed pull request, any CI runs, and {_NOTIFICATIONS}",
         **_closing("pull"),
-        **creation_probe("github.handlers:probe_pull"),
+        **creation_probe("github.handlers:probe_pull", _NOTE_CREATION),
     ),
     "pulls.update": _call(
         "compensable",

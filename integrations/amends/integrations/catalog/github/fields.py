@@ -14,7 +14,7 @@ from amends.integrations.catalog.github.api import (
     may_be_own,
     read_own_login,
 )
-from amends.integrations.catalog.service import Json, build_path, sent_fields
+from amends.integrations.catalog.service import Json, NoEffectError, UnclearError, build_path, sent_fields
 from amends.tools.answers import Present
 from amends.tools.step import Step
 
@@ -70,6 +70,9 @@ class FieldEdit(Edit):
         if any(found.get(name, 0) > left.get(name, 0) for name in ("comments", "review_comments", "commits")):
             return "it has new comments or commits since the call reopened it"
         return None
+
+    def is_own_revert(self, step: Step, field: str, found: Json) -> bool:
+        return field == "state" and bool(found.get("merged"))
 
     def find_other_author(self, step: Step, names: Collection[str]) -> str | None:
         if not (histories := self._histories(step, names)):
@@ -132,8 +135,13 @@ class LabelAddition(FieldEdit):
         return Present({"_response": {"status": 200, "body": found["labels"]}}, evidence="the issue has the labels")
 
     def write(self, step: Step, previous: Json, current: Json) -> None:
-        for name in previous:
-            GITHUB.send_json("DELETE", self._path(step) + build_path("labels", name))
+        for removed, name in enumerate(previous):
+            try:
+                GITHUB.send_json("DELETE", self._path(step) + build_path("labels", name))
+            except NoEffectError as error:
+                if removed:  # the next attempt must not take this one's work for another writer's
+                    raise UnclearError(f"{removed} label(s) were removed, but then {error}") from None
+                raise
 
     def lasting(self, step: Step) -> list[str]:
         return []

@@ -25,6 +25,7 @@ from amends.integrations.catalog.github.api import (
     read_or_none,
     read_own_login,
 )
+from amends.integrations.catalog.github.rewrites import Rewrites, as_text
 from amends.integrations.catalog.service import Json, NeedsOperatorError, NoEffectError, recorded_output, sent_fields
 from amends.schemas.payload.codec import contains_not_kept
 from amends.tools.answers import Absent, AlreadyUndone, InUse, Present, StillThere, Undone, Unknown
@@ -36,20 +37,16 @@ _EDITABLE = ("title", "body", "labels", "assignees", "milestone", "base", "draft
 _WORK_EVENTS = ("labeled", "assigned", "milestoned", "renamed", "reopened", "ready_for_review", "connected", "pinned")
 
 
-def _as_text(value: Any) -> str:
-    return str(value or "").replace("\r\n", "\n").strip()
-
-
 def _judge(step: Step, listed: Iterable[Json], *names: str, branch: str = "") -> Present | Absent | Unknown:
     """Return a probe's answer, given the recent objects and the fields that hold the call's content."""
     sent, own_login = sent_fields(step), read_own_login()
-    content = [sent.get(name) for name in names]
+    content, rewrites = [sent.get(name) for name in names], Rewrites(step, own_login)
 
     def is_equal(found: Json) -> bool | None:
-        if all(_as_text(found.get(name)) == _as_text(sent.get(name)) for name in names):
+        if all(as_text(found.get(name)) == as_text(sent.get(name)) for name in names):
             return may_be_own(author_of(found), own_login) or None  # the agent may have had another account
         may_be_edited = found.get("updated_at", found["created_at"]) != found["created_at"]
-        return None if may_be_edited or contains_not_kept(content) else False
+        return None if may_be_edited or contains_not_kept(content) or rewrites.may_hide_call(found) else False
 
     candidates = (Candidate(each, is_equal(each), parse_time(each["created_at"])) for each in listed)
     return judge_candidates(step, candidates, [*content, branch])

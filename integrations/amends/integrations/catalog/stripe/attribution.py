@@ -24,6 +24,13 @@ from amends.tools.answers import Absent, Present, Unknown
 from amends.tools.step import Step
 
 _FORM = "application/x-www-form-urlencoded"
+_CREATION_EVENTS = {
+    "charges": ["charge.succeeded", "charge.pending"],
+    "customers": ["customer.created"],
+    "payment_intents": ["payment_intent.created"],
+    "refunds": ["refund.created"],
+    "subscriptions": ["customer.subscription.created"],
+}
 
 
 def find_by_key(step: Step, kind: str, query: Mapping[str, Any], hints: Mapping[str, Any]) -> list[Json]:
@@ -40,7 +47,30 @@ def find_by_key(step: Step, kind: str, query: Mapping[str, Any], hints: Mapping[
     found = [each for each in listed if (each.get("metadata") or {}).get(KEY_FIELD) == step.key]
     if not found:
         require_same_account(step)
+        if id := _find_altered(step, kind, listed, hints):
+            raise UnclearError(f"a request with the call's key created {id}, but its metadata or customer differs now")
     return found
+
+
+def _find_altered(step: Step, kind: str, listed: list[Json], hints: Mapping[str, Any]) -> str | None:
+    """Return the id of an object that the call created, if another writer has hidden it from the search for the key.
+
+    An update can remove the key from the metadata, or give a payment intent to another customer.
+    """
+    stripe = stripe_of(step)
+    times = {each["id"]: each["created"] for each in listed if KEY_FIELD not in (each.get("metadata") or {})}
+    may_have_moved = kind == "payment_intents" and bool(hints.get("customer"))
+    if not times and not may_have_moved:
+        return None
+    created = hints.get("created") or {"gte": min(times.values())}
+    try:
+        for event in list_all(stripe, "events", {"types": _CREATION_EVENTS[kind], "created": created}):
+            if key_of(event) == step.key and (may_have_moved or event["data"]["object"]["id"] in times):
+                return str(event["data"]["object"]["id"])
+    except NoEffectError as error:
+        if error.status != 404 and not is_localstripe(error):
+            raise
+    return None
 
 
 def answer_for(found: list[Json]) -> Present | Absent | Unknown:

@@ -20,6 +20,7 @@ from amends.integrations.catalog.stripe.api import (
 )
 from amends.integrations.catalog.stripe.attribution import Author, find_change
 from amends.integrations.catalog.stripe.balances import adjust_balance, is_marked
+from amends.integrations.catalog.stripe.payment_probes import is_declined
 from amends.integrations.catalog.stripe.refunds import is_paid_or_held
 from amends.integrations.catalog.stripe.usage import ENDED, items_of, price_of
 from amends.tools.answers import Absent, Present, StillThere, Undone, Unknown
@@ -67,6 +68,9 @@ class StripeEdit(Edit):
 
     def write(self, step: Step, previous: Json, current: Json) -> None:
         fields = {name: _replacing(current.get(name), value) for name, value in previous.items()}
+        self._send_restore(step, fields)
+
+    def _send_restore(self, step: Step, fields: Json) -> None:
         key = f"{RESTORE_PREFIX}{uuid.uuid4()}"  # a new one each time, so that no saved error sticks
         stripe_of(step).send_form("POST", build_path("v1", self._kind, step.input["path"]["id"]), fields, key)
 
@@ -89,8 +93,7 @@ class StripeEdit(Edit):
             return Absent(f"{found['id']} is deleted, and nothing is left of any update")
         current = self.fields(step, found)
         is_as_before = current == self.fields(step, self.before_image(step))
-        if is_as_before and "balance" not in current:  # an invoice may have spent exactly what the call credited
-            return answer
+        # Even then the call may have taken effect: another writer or an invoice may have reverted it.
         change = find_change(step, found, [self.event], lambda shown: self.is_result(step, shown, current))
         if change.left is not None and not isinstance(answer, Present):
             return present(change.left)
@@ -149,6 +152,9 @@ class CustomerEdit(StripeEdit):
         if previous:
             super().write(step, previous, current)
 
+    def is_own_revert(self, step: Step, field: str, found: Json) -> bool:
+        return field == "balance" and any(is_marked(each, step.step_id) for each in self._transactions(step))
+
     def verify(self, step: Step) -> Undone | StillThere:
         return StillThere(use) if (use := self.find_lasting_use(step)) else super().verify(step)
 
@@ -188,6 +194,9 @@ class IntentEdit(StripeEdit):
 
     def matters(self, field: str, found: Json) -> bool:
         return found["status"] in _EDITABLE or field.startswith(_DESCRIPTIVE)
+
+    def is_own_revert(self, step: Step, field: str, found: Json) -> bool:
+        return field == "payment_method" and is_declined(found)  # Stripe removes a method that was declined
 
     def find_lasting_use(self, step: Step) -> str | None:
         terms = sorted(name for name in self.changed_by_call(step) if not name.startswith(_DESCRIPTIVE))
@@ -230,7 +239,7 @@ class SubscriptionEdit(StripeEdit):
             fields["items"] = _item_changes(items_of(self.read(step)), items_of(self.before_image(step)))
             if sent_fields(step).get("proration_behavior") == "none":  # otherwise the prorations offset each other
                 fields["proration_behavior"] = "none"
-        stripe_of(step).send_form("POST", build_path("v1", "subscriptions", step.input["path"]["id"]), fields)
+        self._send_restore(step, fields)
 
     def lasting(self, step: Step) -> list[str]:
         lasting = super().lasting(step)

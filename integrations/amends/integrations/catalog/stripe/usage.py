@@ -23,7 +23,7 @@ from amends.integrations.catalog.stripe.api import (
     retrieve,
     stripe_of,
 )
-from amends.integrations.catalog.stripe.attribution import key_of, list_events
+from amends.integrations.catalog.stripe.attribution import key_of, list_events, request_of
 from amends.integrations.catalog.stripe.payment_probes import is_declined
 from amends.integrations.catalog.stripe.payments import UNCONFIRMED
 from amends.integrations.catalog.stripe.refunds import Share, is_paid_or_held
@@ -160,11 +160,26 @@ def uses_of_subscription(step: Step, subscription: Json, invoice: Json | None) -
             changed.append("items")
         if changed:
             yield f"the {', '.join(changed)} of {id} changed since the call"
+        if _is_last_set_by_other(step, subscription):
+            yield f"another request has changed {id} back to the call's terms, and may rely on them"
     for each in _pending_items(stripe, read_customer(stripe, id_of(subscription["customer"]))):
         if _subscription_of(each) == id and (has_ended or not each.get("proration")):
             yield f"{id} has the pending invoice item {each['id']}"
     if invoice is not None and invoice["status"] != "void":
         yield from _uses_of_invoice(step, stripe, invoice)
+
+
+def _is_last_set_by_other(step: Step, subscription: Json) -> bool:
+    """Return whether the latest request that changed a subscription's terms was neither the call nor an undo."""
+    terms = {*_SUBSCRIPTION_AS_SENT, *_SUBSCRIPTION_FILLED, "items"} - {"default_payment_method"}  # a payment sets it
+    try:
+        for event in list_events(step, subscription, ["customer.subscription.updated"]):
+            if request_of(event) and not terms.isdisjoint(event["data"].get("previous_attributes") or ()):
+                return key_of(event) != step.key and not str(key_of(event)).startswith(RESTORE_PREFIX)
+    except NoEffectError as error:
+        if error.status != 404 and not is_localstripe(error):
+            raise
+    return False
 
 
 def _uses_of_invoice(step: Step, stripe: Service, invoice: Json) -> Iterator[str]:

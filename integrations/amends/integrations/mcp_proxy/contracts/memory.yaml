@@ -15,6 +15,7 @@ tools:
       deletes_data: true
   create_relations:
     effect: reversible
+    resources: ["'relations'"]
     destroys_data: false
     existed_when: "length(output.relations) == `0`"
     undo:
@@ -22,6 +23,7 @@ tools:
       deletes_data: true
   add_observations:
     effect: reversible
+    resources: ["input.observations[].entityName"]
     destroys_data: false
     existed_when: "length(output.added[].observations[]) == `0`"
     output: "{added: body.results[].{entityName: entityName, observations: addedObservations}}"
@@ -43,6 +45,7 @@ tools:
       mcp: {tool: create_relations, arguments: {relations: "{captured.relations}"}}
   delete_observations:
     effect: reversible
+    resources: ["input.deletions[].entityName"]
     destroys_data: true
     capture:
       mcp: {tool: open_nodes, arguments: {names: "{input.deletions[].entityName}"}}
@@ -51,6 +54,7 @@ tools:
       mcp: {tool: add_observations, arguments: {observations: "{captured}"}}
   delete_relations:
     effect: reversible
+    resources: ["'relations'"]
     destroys_data: true
     capture:  # open_nodes would miss a relation between entities that do not exist
       mcp: {tool: read_graph}

@@ -20,7 +20,7 @@ from amends.processors.aggregate.safeguards.records import made_record_of, may_b
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import UNDO_DUE, Step
 from amends.processors.model.step_queries import find_open_incident
-from amends.schemas.contract import Effect
+from amends.schemas.contract import Effect, Idempotency
 
 _EARLIER_MAX = 64
 
@@ -63,8 +63,11 @@ def find_waiting(workflow: WorkflowView) -> dict[int, int]:
 
 
 def _removes(workflow: WorkflowView, step: Step) -> bool:
-    """Whether the step's undo removes what the call made, instead of only offsetting it."""
-    return step.effect is Effect.REVERSIBLE or step.number in workflow.safeguards.deleting
+    """Whether the step's undo removes or ends what the call made. An undo that is safe to repeat offsets nothing."""
+    if step.effect is Effect.REVERSIBLE or step.number in workflow.safeguards.deleting:
+        return True
+    contract = workflow.contract_of(step)
+    return contract is not None and contract.undo is not None and contract.undo.idempotency is Idempotency.NATURAL
 
 
 def _find_related(workflow: WorkflowView, step: Step, candidates: int) -> int | None:

@@ -5,13 +5,15 @@ from __future__ import annotations
 from functools import lru_cache
 
 from amends.processors.model.state import Step
-from amends.schemas.contract import COMPARE, NO_BEFORE_IMAGE, Contract
+from amends.schemas.contract import COMPARE, HANDLER, NO_BEFORE_IMAGE, Contract
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, newly_made
 
 
 def is_overwrite(step: Step, contract: Contract) -> bool:
     """Whether a call changed a record that it had read before, and says which record that is."""
+    if contract.restores == HANDLER:  # the previous state may be that the record did not exist, which needs no image
+        return True
     if NO_BEFORE_IMAGE in contract.attributes:
         return False
     if contract.restores == COMPARE or (step.flow is not None and step.flow.touches):
@@ -35,9 +37,15 @@ def may_be_same_record(one: Step, our_contract: Contract | None, other: Step, th
 
 
 def made_record_of(creation: Step, overwrite: Step) -> bool:
-    """Whether `overwrite` names an id that `creation` produced."""
+    """Whether `overwrite` names an id that `creation` produced, or both declare the same resource.
+
+    Some names, such as an issue's number, do not look like ids, so only the declared resource shows the connection.
+    """
     flow = creation.flow
-    return flow is not None and not newly_made(flow.makes or (), flow.uses).isdisjoint(_ids(overwrite))
+    if flow is None or overwrite.flow is None:
+        return False
+    shares_resource = not set(flow.touches).isdisjoint(overwrite.flow.touches)
+    return shares_resource or not newly_made(flow.makes or (), flow.uses).isdisjoint(_ids(overwrite))
 
 
 def _overlap(ours: frozenset[str] | set[str], theirs: frozenset[str] | set[str]) -> bool:
