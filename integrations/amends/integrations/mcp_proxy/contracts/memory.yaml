@@ -1,5 +1,6 @@
 # Contracts for @modelcontextprotocol/server-memory, tested with 2026.8.31.
 # The server appends what is restored, so the captures sort what they read.
+# All relations are one resource, because the capture of delete_relations reads them all.
 tools:
   create_entities:
     effect: reversible
@@ -15,7 +16,7 @@ tools:
       deletes_data: true
   create_relations:
     effect: reversible
-    resources: ["'relations'"]
+    resources: ["input.relations && 'relations'"]
     destroys_data: false
     existed_when: "length(output.relations) == `0`"
     undo:
@@ -54,7 +55,7 @@ tools:
       mcp: {tool: add_observations, arguments: {observations: "{captured}"}}
   delete_relations:
     effect: reversible
-    resources: ["'relations'"]
+    resources: ["input.relations && 'relations'"]
     destroys_data: true
     capture:  # open_nodes would miss a relation between entities that do not exist
       mcp: {tool: read_graph}
