@@ -5,8 +5,9 @@ declared residues.
 
 These are the only differences that it accepts without one of those, because no service shows them to amends:
 
-- Equal write: the second actor's last write stored a value that one of the workflow's calls had stored too, or
-  overwrote a field with the value that a call whose request was lost would have stored.
+- Equal write: the second actor's last write stored the value that the workflow's last write to that field had stored,
+  or overwrote a field with the value that a call whose request was lost would have stored. The value of an earlier
+  write counts only if an undo had put it back, or if a fault hides whether a later write or its undo took effect.
 - Traceless use: the second actor's call changed nothing, as when it receives a replay of the workflow's idempotency key
   or writes the value that is already there. Such a call protects no object.
 
@@ -189,9 +190,19 @@ def _is_residue(run, fact):
     return bool(fields) and any(each.phrase in declared and each.applies(label.kind, name, fields) for each in RESIDUES)
 
 
+def _find_indistinguishable(run, at, fact):
+    """Return the values of a field that amends must take for its own if the call with an index writes one of them."""
+    own = [each for each in run.calls if each.actor == AGENT and fact in each.changes]
+    is_hidden = run.program.undo_fault or any(each.fault for each in own[1:])
+    restores = [each for each in run.calls[:at] if each.actor == UNDO and fact in each.changes]
+    values = [each.changes[fact][1] for each in own]
+    restored = [each.changes[fact][1] for each in restores[-1:]]
+    return values if is_hidden else values[-1:] + [each for each in restored if each in values]
+
+
 def _is_equal_write(run, fact, writes):
     (last, value), label = writes[-1], fact[0]
-    if any(call.actor == AGENT and value == written for call, written in writes):
+    if value in _find_indistinguishable(run, run.calls.index(last), fact):
         return True
     unanswered = (each for each in run.calls if each.fault and label in each.named)
     is_overwrite = label in last.before and label in last.after

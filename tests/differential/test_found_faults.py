@@ -2,10 +2,13 @@
 
 import pytest
 from tests.differential.check import check
+from tests.differential.oracle import WORK_HARMED
 from tests.differential.programs import PROGRAM, SDK, Action, Program, parse_lines
 from tests.differential.runs import describe
 from tests.differential.vendors.base import LOSE_REQUEST, LOSE_RESPONSE
 from tests.differential.vendors.catalog import FAMILIES
+
+from amends.integrations.catalog.edits import Edit
 
 
 def act(family, start, seed=1, **options):
@@ -54,3 +57,19 @@ def test_a_success_with_a_duplicate_from_the_sdk_is_kept_and_reported(world):
     action = act("issues", "issues.create", fault=LOSE_RESPONSE, retried_by=SDK)
     run = run_cleanly(world, Program((action,), fails=False))
     assert [each.tool_name for each in run.incidents] == ["github.issues.create"]
+
+
+def test_a_comment_that_is_rewritten_after_a_lost_response_is_reported(world):
+    comment = act("issues", "comments.create", 6658, fault=LOSE_RESPONSE, is_caught=True)
+    run = run_cleanly(
+        world, Program((comment, act("issues", "comments.update", 207, is_agent=False, is_colleague=True)))
+    )
+    assert [each.kind for each in run.incidents] == ["unknown"]
+
+
+def test_the_oracle_requires_that_a_value_which_the_second_actor_put_back_is_kept(world, monkeypatch):
+    first, second = (act("issues", "edit(body=", seed) for seed in (1, 2))
+    program = Program((first, second, act("issues", "edit(body=", 1, is_agent=False)))
+    assert [each.kind for each in run_cleanly(world, program).incidents] == ["changed_since"]
+    monkeypatch.setattr(Edit, "_find_reverted", lambda *_: [])
+    assert [each.rule for each in check(world, program)[1]] == [WORK_HARMED]
