@@ -3,7 +3,7 @@
 import pytest
 from tests.differential.check import check
 from tests.differential.oracle import WORK_HARMED
-from tests.differential.programs import PROGRAM, SDK, Action, Program, parse_lines
+from tests.differential.programs import PROGRAM, SDK, Action, Program, generate, parse_lines
 from tests.differential.runs import describe
 from tests.differential.vendors.base import LOSE_REQUEST, LOSE_RESPONSE
 from tests.differential.vendors.catalog import FAMILIES
@@ -73,3 +73,8 @@ def test_the_oracle_requires_that_a_value_which_the_second_actor_put_back_is_kep
     assert [each.kind for each in run_cleanly(world, program).incidents] == ["changed_since"]
     monkeypatch.setattr(Edit, "_find_reverted", lambda *_: [])
     assert [each.rule for each in check(world, program)[1]] == [WORK_HARMED]
+
+
+def test_a_label_that_a_later_call_removed_before_the_probe_is_not_left_behind(world):
+    run = run_cleanly(world, generate(40265))
+    assert not any("label.b" in fields for fields in run.state.values())

@@ -15,7 +15,7 @@ from amends.integrations.catalog.github.api import (
     read_own_login,
 )
 from amends.integrations.catalog.service import Json, NoEffectError, UnclearError, build_path, sent_fields
-from amends.tools.answers import Present
+from amends.tools.answers import Absent, Present, Unknown
 from amends.tools.step import Step
 
 _EVENTS = {
@@ -130,6 +130,19 @@ class LabelAddition(FieldEdit):
 
     def _concerns(self, event: Json, name: str) -> bool:
         return event["event"] in _EVENTS["labels"] and event["label"]["name"].casefold() == name
+
+    def probe(self, step: Step) -> Present | Absent | Unknown:
+        """Check the labels. A later write may have removed them again, and its undo would then bring them back."""
+        answer = super().probe(step)
+        if not isinstance(answer, Absent):
+            return answer
+        missing = [name for name, is_held in self.fields(step, self.before_image(step)).items() if not is_held]
+        events = list_history(step, "issues", step.input["path"]["number"], "events")
+        added = [e for e in events if e["event"] == "labeled" and any(self._concerns(e, name) for name in missing)]
+        own_login = read_own_login() if added else None
+        if any(may_be_own(author_of(each), own_login) for each in added):
+            return Unknown("the call's account has added one of the labels, which has been removed since")
+        return answer
 
     def present(self, step: Step, found: Json) -> Present:
         return Present({"_response": {"status": 200, "body": found["labels"]}}, evidence="the issue has the labels")
