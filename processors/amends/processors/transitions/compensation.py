@@ -10,6 +10,7 @@ from __future__ import annotations
 from amends.processors.aggregate import abandoned_steps, agent_undo, covered_order, covered_steps, repeated_calls
 from amends.processors.aggregate.safeguards.last_copies import find_outdated
 from amends.processors.aggregate.safeguards.manual_reverts import guard_reverted
+from amends.processors.aggregate.safeguards.overwrites import find_masking_write
 from amends.processors.aggregate.safeguards.withholding import guard_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
@@ -169,6 +170,9 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         if step.may_repeat:
             step = _report_client_retry(step, offset, at_ms)
             workflow.put(step)
+        if step.image_digest:
+            step = _report_masked_write(workflow, step, offset, at_ms)
+            workflow.put(step)
         if step.incidents or (undo is not None and undo.state in (UNDO_DUE, UNDO_DEAD)):
             workflow.put(_without_warning(_cancel_abandoned_undo(_cancel_due_undo(step), at_ms), at_ms))
         return
@@ -208,6 +212,19 @@ def _report_client_retry(step: Step, offset: int, at_ms: int) -> Step:
         "but an earlier try may have left another one"
     )
     return call_attempts.with_incident(replace(step, may_repeat=False), "duplicate_effect", reason, offset, at_ms)
+
+
+def _report_masked_write(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
+    """Report once that the undo of a later call may bring back a write that this step's probe did not find."""
+    if any(incident.kind == "contradiction" for incident in step.incidents):
+        return step
+    if (later := find_masking_write(workflow, step)) is None:
+        return step
+    reason = (
+        f"the probe of {step.tool_name} found no effect, but {later.tool_name} (step {later.step_id}) may have "
+        f"overwritten it first. If so, the undo of that step brings back what {step.tool_name} wrote"
+    )
+    return call_attempts.with_incident(step, "contradiction", reason, offset, at_ms)
 
 
 def _without_warning(step: Step, at_ms: int) -> Step:

@@ -238,7 +238,8 @@ _KINDS = {
     ),
     "contradiction": IncidentKind(
         title="Two reports contradict each other",
-        happened="A call or an undo was reported both as done and as not done. amends counts it as done.",
+        happened="A call or an undo was reported both as done and as not done. amends counts it as done. Or a probe "
+        "found no effect of a write that a later call may have overwritten, and that call's undo may bring it back.",
         at_stake="If that is wrong, an effect remains. A refund that bounced is an example.",
         check="Look at the service to see what really happened.",
         press=_NOTED,

@@ -9,6 +9,9 @@ writer's change. An undo that only offsets its call, such as a refund, does not.
 
 A writer who reverts the later call leaves the very value that the earlier call wrote. Only the later undo can notice
 that, so it is told whether an earlier undo concerns its record.
+
+The workflow can itself revert a write whose response was lost. The probe then finds the previous value and reports no
+effect, but the undo of the later write brings the lost write back.
 """
 
 from __future__ import annotations
@@ -16,11 +19,11 @@ from __future__ import annotations
 from bisect import bisect_left
 
 from amends.processors.aggregate.safeguards.index import record_of
-from amends.processors.aggregate.safeguards.records import made_record_of, may_be_same_record
+from amends.processors.aggregate.safeguards.records import is_overwrite, made_record_of, may_be_same_record
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import UNDO_DUE, Step
-from amends.processors.model.step_queries import find_open_incident
-from amends.schemas.contract import Effect, Idempotency
+from amends.processors.model.state import ABSENT, UNDO_DUE, Step
+from amends.processors.model.step_queries import call_status, find_open_incident
+from amends.schemas.contract import Effect, Idempotency, is_restorable
 
 _EARLIER_MAX = 64
 
@@ -41,6 +44,24 @@ def follows_own_write(workflow: WorkflowView, step: Step) -> bool:
     return end > _EARLIER_MAX
 
 
+def find_masking_write(workflow: WorkflowView, step: Step) -> Step | None:
+    """Return a later write that is rolled back and may have hidden this step's write from its probe, or None."""
+    contract = workflow.contract_of(step)
+    if contract is None or not step.image_digest or not is_overwrite(step, contract):
+        return None
+    if not step.probes or not any(attempt.absent for attempt in step.attempts):
+        return None
+    for _, number in workflow.order[bisect_left(workflow.order, (step.first_offset, step.number)) + 1 :]:
+        later = workflow.steps[number]
+        if later.first_at_ms > step.probed_at_ms or later.image_digest == step.image_digest:
+            break  # the probe or this call has read the record as the step left it
+        theirs = workflow.contract_of(later)
+        is_undone = number in workflow.marked and call_status(later) is not ABSENT and is_restorable(theirs)
+        if is_undone and may_be_same_record(step, contract, later, theirs):
+            return later
+    return None
+
+
 def find_waiting(workflow: WorkflowView) -> dict[int, int]:
     """Map each step whose due undo waits to the abandoned step that it waits for."""
     overwrites, steps = workflow.safeguards.overwrites, workflow.steps
@@ -49,16 +70,16 @@ def find_waiting(workflow: WorkflowView) -> dict[int, int]:
     waiting: dict[int, int] = {}
     blocking = changed = 0  # bit masks of the later overwrites that block, and of those that another writer has changed
     for _, number in reversed(workflow.order):
-        step, is_overwrite = steps[number], number in overwrites
+        step, overwrote = steps[number], number in overwrites
         if number in workflow.abandoned:
-            blocking |= is_overwrite << number
-            changed |= (is_overwrite and find_open_incident(step.incidents, "changed_since") is not None) << number
+            blocking |= overwrote << number
+            changed |= (overwrote and find_open_incident(step.incidents, "changed_since") is not None) << number
         elif blocking and number in workflow.outstanding and step.undo is not None and step.undo.state is UNDO_DUE:
             removes = _removes(workflow, step)
-            later = _find_related(workflow, step, blocking if is_overwrite else changed if removes else 0)
+            later = _find_related(workflow, step, blocking if overwrote else changed if removes else 0)
             if later is not None:
                 waiting[number] = waiting.get(later, later)
-                blocking |= is_overwrite << number
+                blocking |= overwrote << number
     return waiting
 
 
