@@ -8,6 +8,7 @@ and a call that has waited too long goes ahead, which risks only that incident.
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping
@@ -23,8 +24,17 @@ Names = set[tuple[str, str, str]]
 _WAIT_MAX_S = 30.0
 _POLL_S = 0.005
 
-_held: Names = set()
+_held: dict[tuple[str, str, str], int] = {}  # the thread that holds each item
 _released = threading.Condition()
+
+
+def _after_fork_in_child() -> None:
+    global _released  # the threads that hold the locks do not exist in the child
+    _released = threading.Condition()
+    _held.clear()
+
+
+os.register_at_fork(after_in_child=_after_fork_in_child)
 
 
 def find_workflow_id() -> str:
@@ -71,14 +81,18 @@ def _name_items(tool_name: str, parameters: Mapping[str, Any]) -> Names:
 
 
 def _acquire(names: Names, within_s: float) -> bool:
+    """Take all locks or none. A holder in this thread, such as another task, cannot release one during a wait."""
+    thread = threading.get_ident()
     with _released:
-        is_free = _released.wait_for(lambda: _held.isdisjoint(names), within_s)
+        _released.wait_for(lambda: all(_held.get(name, thread) == thread for name in names), within_s)
+        is_free = not any(name in _held for name in names)
         if is_free:
-            _held.update(names)
+            _held.update(dict.fromkeys(names, thread))
         return is_free
 
 
 def _release(names: Names) -> None:
     with _released:
-        _held.difference_update(names)
+        for name in names:
+            _held.pop(name, None)
         _released.notify_all()
