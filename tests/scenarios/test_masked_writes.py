@@ -64,3 +64,15 @@ def test_a_lost_request_before_other_writes_opens_no_incident(sandbox, user):
         set_plan(user, "D")
         wf.resolve_calls()
     assert (PLANS, sandbox.incidents()) == ({"user-ada": "A", "user-bea": "X"}, [])
+
+
+def test_an_equal_value_in_another_record_does_not_show_that_the_lost_write_had_no_effect(sandbox):
+    PLANS["user-bea"] = "A"
+    sandbox.lose_answer(set_plan)
+    with sandbox.failing_workflow(undo_abandoned=True) as wf:
+        with suppress(TimeoutError):
+            set_plan("user-ada", "B")
+        set_plan("user-bea", "C")
+        set_plan("user-ada", "A")
+        wf.resolve_calls()
+    assert (PLANS["user-ada"], [each.kind for each in sandbox.incidents()]) == ("B", ["contradiction"])

@@ -53,11 +53,14 @@ def find_masking_write(workflow: WorkflowView, step: Step) -> Step | None:
         return None
     for _, number in workflow.order[bisect_left(workflow.order, (step.first_offset, step.number)) + 1 :]:
         later = workflow.steps[number]
-        if later.first_at_ms > step.probed_at_ms or later.image_digest == step.image_digest:
-            break  # the probe or this call has read the record as the step left it
+        if later.first_at_ms > step.probed_at_ms:
+            break  # the probe has read the record as the step left it
         theirs = workflow.contract_of(later)
-        is_undone = number in workflow.marked and call_status(later) is not ABSENT and is_restorable(theirs)
-        if is_undone and may_be_same_record(step, contract, later, theirs):
+        if not may_be_same_record(step, contract, later, theirs):
+            continue
+        if later.image_digest == step.image_digest:
+            break  # this call has found the record unchanged
+        if number in workflow.marked and call_status(later) is not ABSENT and is_restorable(theirs):
             return later
     return None
 
