@@ -1,9 +1,12 @@
 """A user's undo handler learns from `follows_own_write` that a reverted call may have been another writer's work."""
 
+from contextlib import nullcontext, suppress
+
 import pytest
 
+from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import InUse, Step, compensable, current_step
+from amends.tools import AmendsError, InUse, Step, compensable, current_step
 
 PLANS = {}
 
@@ -70,3 +73,29 @@ def test_an_earlier_write_to_another_record_does_not_count(set_plan):
         set_plan("user-ada", "B")
         PLANS["user-ada"] = "A"
     assert (sandbox.incidents(), PLANS) == ([], {"user-ada": "A", "user-bea": "A"})
+
+
+def test_a_value_that_was_put_back_after_a_savepoint_is_kept(set_plan):
+    with Sandbox() as sandbox:
+        with suppress(AmendsError), sandbox.failing_workflow() as wf:
+            set_plan("user-ada", "B")
+            wf.savepoint("first")
+            set_plan("user-ada", "C")
+            PLANS["user-ada"] = "B"
+            wf.undo_to("first")
+        assert (PLANS["user-ada"], [each.kind for each in sandbox.incidents()]) == ("B", ["changed_since"])
+
+
+@pytest.mark.parametrize("is_put_back", [False, True])
+@pytest.mark.parametrize(("first", "second"), [("child", None), (None, "child"), ("one", "other")])
+def test_a_value_that_was_put_back_between_relatives_is_reported(set_plan, first, second, is_put_back):
+    with Sandbox() as sandbox:
+        with sandbox.failing_workflow():
+            for name, plan in ((first, "B"), (second, "C")):
+                with workflow(name) if name else nullcontext():
+                    set_plan("user-ada", plan)
+            if is_put_back:
+                PLANS["user-ada"] = "B"
+        kinds = [each.kind for each in sandbox.incidents(second or "test")]
+        assert kinds == (["changed_since"] if is_put_back else [])
+        assert is_put_back or PLANS["user-ada"] == "A"

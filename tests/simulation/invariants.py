@@ -275,10 +275,20 @@ def _waits_with_another(case: Case, workflow: Workflow, step: Step) -> bool:
 
 
 def _waits_behind_later_write(case: Case, world: World, workflow: Workflow, deed: AppliedEffect) -> bool:
-    """Whether an operator must decide about a later call of the workflow that wrote to the same register."""
-    later = (each for each in world.deeds[deed.number + 1 :] if deed.register and each.register == deed.register)
-    steps = (workflow.find(case.steps.get(each.reference, "")) for each in later)
-    return any(step and step.undo and step.undo.state is UndoState.DEAD and _is_incident(step) for step in steps)
+    """Whether an operator must decide about a later call of the workflow that wrote to the same register.
+
+    If another writer has changed that register, a call that declares the same account waits too.
+    """
+    own = workflow.find(case.steps[deed.reference])
+    account = set(own.flow.touches) if own and own.flow else set()
+    for each in world.deeds[deed.number + 1 :]:
+        step = workflow.find(case.steps.get(each.reference, ""))
+        if not (each.register and step and step.undo and step.undo.state is UndoState.DEAD and _is_incident(step)):
+            continue
+        is_changed = any(t.kind == "changed_since" and t.closed_at_ms is None for t in step.incidents)
+        if each.register == deed.register or (is_changed and step.flow and account.intersection(step.flow.touches)):
+            return True
+    return False
 
 
 def gone_at_ms(case: Case, world: World, workflow: Workflow, deed: AppliedEffect) -> int | None:

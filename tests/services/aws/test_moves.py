@@ -131,3 +131,14 @@ def test_the_delete_of_a_missing_key_holds_nothing_back(sandbox, s3, bucket):
         s3.put_object(Bucket=bucket, Key="b", Body=CONTENT)
         s3.delete_object(Bucket=bucket, Key="missing")
     assert (read_object(s3, bucket, "b"), sandbox.phase()) == (None, "COMPENSATED")
+
+
+def test_an_object_that_was_put_back_after_a_delete_without_a_response_is_kept(sandbox, s3, bucket):
+    prepare(s3, bucket)
+    sandbox.lose_answer("aws.s3.delete_object")
+    with sandbox.failing_workflow():
+        with pytest.raises(TimeoutError):
+            s3.delete_object(Bucket=bucket, Key="a")
+        s3.put_object(Bucket=bucket, Key="a", Body=CONTENT)  # within one second, the two look the same
+    assert read_object(s3, bucket, "a") == CONTENT
+    assert "undo_withheld" in incident_kinds(sandbox)

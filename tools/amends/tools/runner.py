@@ -81,7 +81,7 @@ class RunningStep:
     """In an undo: an operator wants it to run although others have changed the effect or built on it."""
     follows_own_write: bool = field(default=False, kw_only=True)
     """In an undo: the call certainly took effect, no attempt has undone it, and the undo of an earlier call may change
-    the same record next. If the call's write is already reverted, another writer did that and may rely on the value.
+    the same record later. If the call's write is already reverted, another writer did that and may rely on the value.
     Return `InUse` then, because the earlier undo would take the value for its own and overwrite it."""
     reported_done: bool = field(default=False, kw_only=True)
     """In a verify handler: the undo has just reported success. Otherwise an earlier attempt's outcome is unknown."""

@@ -49,7 +49,7 @@ class SafeguardIndex(Struct):
     def _note_destruction(self, step: Step, contract: Contract | None, marked: bool, outstanding: bool) -> None:
         state = None if step.undo is None else step.undo.state
         remains = outstanding or state is UndoState.LOSS if marked else call_status(step) is not ABSENT
-        remains = remains and destroys_data(step, contract)
+        remains = (remains or _may_be_masked(step)) and destroys_data(step, contract)
         is_being_undone = outstanding and state is not UNDO_DEAD
         _set(self.recovering, step, remains and is_being_undone)
         _set(self.lost, step, remains and not is_being_undone)
@@ -71,6 +71,11 @@ def destroys_data(step: Step, contract: Contract | None) -> bool:
         or step.child is not None
         or (contract is not None and contract.restores == COMPARE)
     )
+
+
+def _may_be_masked(step: Step) -> bool:
+    """Whether the probe that found no effect has been doubted (see `overwrites.find_masking_write`)."""
+    return any(incident.kind == "contradiction" for incident in step.incidents) and call_status(step) is ABSENT
 
 
 def record_of(step: Step) -> tuple[object, ...]:

@@ -23,7 +23,7 @@ from amends.processors.aggregate.safeguards.records import is_overwrite, made_re
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import ABSENT, UNDO_DUE, Step
 from amends.processors.model.step_queries import call_status, find_open_incident
-from amends.schemas.contract import Effect, Idempotency, is_restorable
+from amends.schemas.contract import Effect, Idempotency
 
 _EARLIER_MAX = 64
 
@@ -31,14 +31,20 @@ _EARLIER_MAX = 64
 def follows_own_write(workflow: WorkflowView, step: Step) -> bool:
     """Whether the undo of an earlier step may change or remove the record that `step` overwrote.
 
-    To keep planning linear, only the nearest steps are compared, and any before those are assumed to.
+    A step that is kept counts too, because a later rollback may undo it. The calls of a parent or a child are unknown,
+    so they are assumed to. To keep planning linear, so are all but the nearest steps.
     """
+    if workflow.header.family is not None:
+        return True
     end = bisect_left(workflow.order, (step.first_offset, step.number))
     for _, number in reversed(workflow.order[max(0, end - _EARLIER_MAX) : end]):
-        if number not in workflow.outstanding:
-            continue
         earlier = workflow.steps[number]
-        can_change = number in workflow.safeguards.overwrites or _removes(workflow, earlier)
+        is_kept = number not in workflow.marked and call_status(earlier) is not ABSENT
+        if number not in workflow.outstanding and not is_kept:
+            continue
+        if earlier.child is not None:
+            return True
+        can_change = _overwrites(workflow, earlier) or _removes(workflow, earlier)
         if can_change and _find_related(workflow, earlier, 1 << step.number) is not None:
             return True
     return end > _EARLIER_MAX
@@ -47,9 +53,8 @@ def follows_own_write(workflow: WorkflowView, step: Step) -> bool:
 def find_masking_write(workflow: WorkflowView, step: Step) -> Step | None:
     """Return a later write that is rolled back and may have hidden this step's write from its probe, or None."""
     contract = workflow.contract_of(step)
-    if contract is None or not step.image_digest or not is_overwrite(step, contract):
-        return None
-    if not step.probes or not any(attempt.absent for attempt in step.attempts):
+    is_probed_absent = step.probes and any(attempt.absent for attempt in step.attempts)
+    if not is_probed_absent or not step.image_digest or not _overwrites(workflow, step):
         return None
     for _, number in workflow.order[bisect_left(workflow.order, (step.first_offset, step.number)) + 1 :]:
         later = workflow.steps[number]
@@ -60,7 +65,7 @@ def find_masking_write(workflow: WorkflowView, step: Step) -> Step | None:
             continue
         if later.image_digest == step.image_digest:
             break  # this call has found the record unchanged
-        if number in workflow.marked and call_status(later) is not ABSENT and is_restorable(theirs):
+        if number in workflow.marked and call_status(later) is not ABSENT and _overwrites(workflow, later):
             return later
     return None
 
@@ -86,12 +91,18 @@ def find_waiting(workflow: WorkflowView) -> dict[int, int]:
     return waiting
 
 
+def _overwrites(workflow: WorkflowView, step: Step) -> bool:
+    contract = workflow.contract_of(step)
+    return contract is not None and contract.captures and contract.undo is not None and is_overwrite(step, contract)
+
+
 def _removes(workflow: WorkflowView, step: Step) -> bool:
     """Whether the step's undo removes or ends what the call made. An undo that is safe to repeat offsets nothing."""
     if step.effect is Effect.REVERSIBLE or step.number in workflow.safeguards.deleting:
         return True
     contract = workflow.contract_of(step)
-    return contract is not None and contract.undo is not None and contract.undo.idempotency is Idempotency.NATURAL
+    undo = None if contract is None else contract.undo
+    return undo is not None and (undo.deletes_data or undo.idempotency is Idempotency.NATURAL)
 
 
 def _find_related(workflow: WorkflowView, step: Step, candidates: int) -> int | None:
@@ -103,7 +114,7 @@ def _find_related(workflow: WorkflowView, step: Step, candidates: int) -> int | 
     while left := candidates & ~index.unrelated.get(step.number, 0):
         bit = left & -left
         later = workflow.steps[bit.bit_length() - 1]
-        if step.number not in index.overwrites:
+        if not _overwrites(workflow, step):
             is_related = made_record_of(step, later)
         else:
             is_related = may_be_same_record(step, contract, later, workflow.contract_of(later))
