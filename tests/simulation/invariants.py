@@ -277,16 +277,15 @@ def _waits_with_another(case: Case, workflow: Workflow, step: Step) -> bool:
 def _waits_behind_later_write(case: Case, world: World, workflow: Workflow, deed: AppliedEffect) -> bool:
     """Whether an operator must decide about a later call of the workflow that wrote to the same register.
 
-    If another writer has changed that register, a call that declares the same account waits too.
+    If another writer has changed that register, the calls that it was built on or shares an account with wait too.
     """
-    own = workflow.find(case.steps[deed.reference])
-    account = set(own.flow.touches) if own and own.flow else set()
     for each in world.deeds[deed.number + 1 :]:
         step = workflow.find(case.steps.get(each.reference, ""))
         if not (each.register and step and step.undo and step.undo.state is UndoState.DEAD and _is_incident(step)):
             continue
         is_changed = any(t.kind == "changed_since" and t.closed_at_ms is None for t in step.incidents)
-        if each.register == deed.register or (is_changed and step.flow and account.intersection(step.flow.touches)):
+        is_related = deed.id in each.names or (deed.account and each.account == deed.account)
+        if each.register == deed.register or (is_changed and is_related):
             return True
     return False
 
