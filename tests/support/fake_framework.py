@@ -4,7 +4,7 @@ import inspect
 import itertools
 from dataclasses import dataclass, field
 
-from amends.integrations.core import Adapter, Answer, Protection, ToolCall, Verdict
+from amends.integrations.agents import Adapter, Answer, Protection, ToolCall, Verdict
 
 _ids = itertools.count()
 

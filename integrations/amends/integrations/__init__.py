@@ -10,7 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from amends.integrations.core import CallRecord, Ending, NotProtected, Options, RolledBack
+    from amends.integrations.agents import CallRecord, Ending, NotProtected, Options, RolledBack
     from amends.integrations.outgoing import Interception, intercept
 
 __all__ = ["CallRecord", "Ending", "Interception", "NotProtected", "Options", "RolledBack", "intercept"]
@@ -21,5 +21,5 @@ if not TYPE_CHECKING:
         if name in ("Interception", "intercept"):
             return getattr(import_module("amends.integrations.outgoing"), name)
         if name in __all__:
-            return getattr(import_module("amends.integrations.core"), name)
+            return getattr(import_module("amends.integrations.agents"), name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

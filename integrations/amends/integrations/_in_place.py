@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from typing import Any, cast
 
-from amends.integrations.core import NotProtected, Options
+from amends.integrations.agents import NotProtected, Options
 
 # The options that apply to any tool. The others describe one agent's task, or name its tools.
 _INHERITED = ("contracts", "unclassified", "pause", "resolve_within", "report_within", "runtime")

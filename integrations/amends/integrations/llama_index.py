@@ -14,7 +14,7 @@ from typing import Any, ClassVar, TypeVar, Unpack
 
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra
-from amends.integrations.core import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
 from amends.tools.errors import NotApproved
 
 with needs_extra("llama-index"):

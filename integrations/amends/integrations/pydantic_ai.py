@@ -13,7 +13,7 @@ from pydantic_core import to_jsonable_python
 
 from amends.integrations._extras import needs_extra
 from amends.integrations._tasks import swap_last_task
-from amends.integrations.core import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
 
 with needs_extra("pydantic-ai"):
     from pydantic_ai import ApprovalRequired, CallDeferred, DeferredToolRequests, RunContext

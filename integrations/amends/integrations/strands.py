@@ -11,7 +11,7 @@ from typing import Any, TypeVar, Unpack
 
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra
-from amends.integrations.core import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
 
 with needs_extra("strands"):
     from strands import Agent

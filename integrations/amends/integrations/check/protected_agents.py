@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from amends.integrations.agents import Protection
+from amends.integrations.agents.delegation import find_delegates
 from amends.integrations.check.framework_tools import FrameworkTool, find_tools
-from amends.integrations.core import Protection
-from amends.integrations.core.delegation import find_delegates
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.definition.tool import Tool
 

@@ -6,7 +6,7 @@ import functools
 from typing import Any, NoReturn, TypeVar, Unpack, cast
 
 from amends.integrations._extras import needs_extra
-from amends.integrations.core import NotProtected, Options, Protection, Run
+from amends.integrations.agents import NotProtected, Options, Protection, Run
 
 with needs_extra("crewai"):
     from crewai import Agent, Crew

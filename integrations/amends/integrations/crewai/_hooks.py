@@ -25,7 +25,7 @@ from crewai.tools.base_tool import Tool
 from crewai.tools.tool_failure import ToolFailure
 from crewai.utilities.agent_utils import extract_tool_call_info
 
-from amends.integrations.core import Adapter, Answer, NotProtected, Run, ToolCall, Verdict
+from amends.integrations.agents import Adapter, Answer, NotProtected, Run, ToolCall, Verdict
 
 # When a provider gives no id, CrewAI uses a memory address, which a later call can have too.
 _INVENTED_ID = re.compile(r"call_\d{9,}")

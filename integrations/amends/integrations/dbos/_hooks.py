@@ -16,7 +16,7 @@ from dbos import _core
 from dbos._context import get_local_dbos_context
 from dbos._sys_db import SystemDatabase
 
-from amends.integrations.core import NotProtected
+from amends.integrations.agents import NotProtected
 from amends.integrations.dbos._status import Workflows, is_shared
 from amends.integrations.durable import Activities, Activity, is_retryable
 from amends.integrations.durable.named_call import NamedCall

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from amends.integrations._unclassified import Unclassified
-from amends.integrations.core.delegation import find_delegates
-from amends.integrations.core.protection import Protection
+from amends.integrations.agents.delegation import find_delegates
+from amends.integrations.agents.protection import Protection
 from amends.integrations.durable.attempt import Attempt
 from amends.integrations.durable.model import Activity, unrecorded_key
 from amends.integrations.durable.options import Options, read_options

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Literal, TypedDict, cast
 
 from amends.integrations._unclassified import Unclassified
-from amends.integrations.core import options as core
+from amends.integrations.agents import options as core
 from amends.producers import Runtime
 from amends.producers.flows.preflight import Preflight
 from amends.producers.gating import Gate

@@ -13,7 +13,7 @@ from langgraph._internal._config import merge_configs
 from langgraph.errors import ParentCommand
 from langgraph.pregel import Pregel
 
-from amends.integrations.core import NotProtected, Options, Protection, Run
+from amends.integrations.agents import NotProtected, Options, Protection, Run
 from amends.integrations.langchain.final_answer import Lookahead
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
 from amends.integrations.langchain.results import LangChainAdapter

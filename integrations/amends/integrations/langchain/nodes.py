@@ -13,7 +13,7 @@ from langchain_core.tools import BaseTool
 from langgraph.prebuilt import ToolNode
 from langgraph.pregel import Pregel
 
-from amends.integrations.core import NotProtected, Protection, Run
+from amends.integrations.agents import NotProtected, Protection, Run
 from amends.integrations.langchain.tool_hook import hooked_node
 
 Graph = TypeVar("Graph", bound=Pregel[Any, Any, Any, Any])

@@ -10,7 +10,7 @@ from langchain_core.messages import ToolMessage
 from langgraph import errors
 from langgraph.types import Command
 
-from amends.integrations.core import Adapter, Verdict
+from amends.integrations.agents import Adapter, Verdict
 from amends.tools.arguments.error_results import reported_error
 
 

@@ -16,7 +16,7 @@ from langgraph.checkpoint.base import CheckpointTuple
 from langgraph.pregel import Pregel
 from langgraph.types import Command
 
-from amends.integrations.core import Protection, Run
+from amends.integrations.agents import Protection, Run
 from amends.producers import Runtime, WorkflowReport, look_up, look_up_async, workflow
 from amends.schemas.commands import Phase
 from amends.tools.errors import LedgerUnavailable, WorkflowTurned

@@ -19,7 +19,7 @@ from langchain_core.messages import ToolMessage
 from langchain_core.tools import BaseTool
 from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
 
-from amends.integrations.core import Answer, NotProtected, Run, ToolCall
+from amends.integrations.agents import Answer, NotProtected, Run, ToolCall
 from amends.integrations.langchain.results import WithArtifact
 
 

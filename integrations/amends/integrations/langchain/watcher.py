@@ -8,7 +8,7 @@ from uuid import UUID
 
 from langgraph.callbacks import GraphCallbackHandler, GraphInterruptEvent
 
-from amends.integrations.core import NotProtected, Run
+from amends.integrations.agents import NotProtected, Run
 from amends.integrations.langchain.tool_hook import HOOKED_CALL
 
 logger = logging.getLogger(__name__)

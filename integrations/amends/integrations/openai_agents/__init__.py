@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypeVar, Unpack, cast
 
 from amends.integrations._extras import needs_extra
-from amends.integrations.core import NotProtected, Options
+from amends.integrations.agents import NotProtected, Options
 
 with needs_extra("openai-agents"):
     from agents import Agent

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 from agents import Agent, ComputerTool, FunctionTool, Handoff, RunContextWrapper, Tool
 
-from amends.integrations.core import NotProtected, Options, Protection
+from amends.integrations.agents import NotProtected, Options, Protection
 from amends.integrations.openai_agents._built_in import guard_built_in, is_local
 from amends.integrations.openai_agents._tools import OpenAIAgentsAdapter, current_scope, function_of, guard_tool
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from agents import ApplyPatchOperation, ApplyPatchResult, ApplyPatchTool, CustomTool, LocalShellTool, ShellTool, Tool
 
-from amends.integrations.core import Answer, ToolCall
+from amends.integrations.agents import Answer, ToolCall
 from amends.integrations.openai_agents._tools import GUARDED, Invocation, current_scope
 
 

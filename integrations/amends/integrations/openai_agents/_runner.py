@@ -13,7 +13,7 @@ from agents import run as sdk
 from agents.run import AgentRunner
 
 from amends.integrations._tasks import swap_last_task
-from amends.integrations.core import NotProtected
+from amends.integrations.agents import NotProtected
 from amends.integrations.openai_agents._agents import guard_of
 from amends.integrations.openai_agents._tools import INVOCATION, SCOPE, Invocation, Scope
 

@@ -16,7 +16,7 @@ from typing import Any
 from agents import ApplyPatchResult, FunctionTool, ModelBehaviorError
 from agents.tool_context import ToolContext
 
-from amends.integrations.core import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
 
 _Invoke = Callable[[ToolContext[Any], str], Awaitable[Any]]
 GUARDED = "_amends_guarded"

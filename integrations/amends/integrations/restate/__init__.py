@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Unpack
 
 from amends.integrations._extras import needs_extra
-from amends.integrations.core import NotProtected
+from amends.integrations.agents import NotProtected
 from amends.integrations.durable import Activities, Options, Watcher
 from amends.integrations.durable.naming import build_prefix
 from amends.tools.definition.durations import Duration

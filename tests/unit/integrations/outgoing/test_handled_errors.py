@@ -10,7 +10,7 @@ from tests.support.payment_rig import payment_rig
 from tests.support.payment_service import HOST, KEYED, LOSE_REQUEST, LOSE_RESPONSE, PATH, payment_service, probe
 
 from amends.integrations import intercept
-from amends.integrations.core import RolledBack
+from amends.integrations.agents import RolledBack
 from amends.integrations.durable import Activities, Activity, Execution, State, Watcher
 from amends.producers import Succeeded, workflow
 from amends.schemas.commands import Phase

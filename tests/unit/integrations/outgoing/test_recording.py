@@ -13,7 +13,7 @@ import requests
 from tests.support.order_service import HOST, Fault, order_contracts, order_service
 
 from amends.integrations import intercept
-from amends.integrations.core import Adapter, Protection, RolledBack, ToolCall
+from amends.integrations.agents import Adapter, Protection, RolledBack, ToolCall
 from amends.producers import recorder, workflow
 from amends.schemas.payload.codec import Cut
 from amends.tools import compensable, contract

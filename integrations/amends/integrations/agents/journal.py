@@ -5,8 +5,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterable, Mapping
 
-from amends.integrations.core.ending import CallRecord
-from amends.integrations.core.errors import NotRun
+from amends.integrations.agents.ending import CallRecord
+from amends.integrations.agents.errors import NotRun
 from amends.producers.model.outcome import qualified_name
 from amends.schemas.contract import DECLARED, Contract, Effect
 from amends.schemas.facts import ACCEPTED, LATE, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus

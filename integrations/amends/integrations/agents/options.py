@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
 
 from amends.integrations._unclassified import Unclassified
-from amends.integrations.core.ending import Ending
+from amends.integrations.agents.ending import Ending
 from amends.producers import Runtime, gating, workflow
 from amends.producers.flows.preflight import Preflight
 from amends.schemas.policy import Policy

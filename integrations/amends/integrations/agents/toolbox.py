@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
 from amends.integrations._unclassified import Unclassified
-from amends.integrations.core.adapter import ToolCall
-from amends.integrations.core.delegation import find_delegates
-from amends.integrations.core.ending import INSTEAD
-from amends.integrations.core.options import Convert, Settings
+from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.delegation import find_delegates
+from amends.integrations.agents.ending import INSTEAD
+from amends.integrations.agents.options import Convert, Settings
 from amends.schemas.contract import ALLOW, Effect
 from amends.tools.contracts.catalog import Catalog, ToolEntry
 from amends.tools.definition.tool import Tool

@@ -49,11 +49,13 @@ class Ending:
         result: The framework's final result.
         calls: The workflow's recorded attempts, oldest first, including those before a pause.
         unrecovered: The failures that the default rule objects to.
+        gave_up: Why the framework ended the run unfinished, such as at a step limit, or "". The default rule objects.
     """
 
     result: Any
     calls: tuple[CallRecord, ...]
     unrecovered: tuple[CallRecord, ...]
+    gave_up: str = ""
 
 
 def find_unrecovered(
@@ -108,6 +110,7 @@ def why_failed(ending: Ending, missing: Sequence[str], own_verdict: bool | None)
     """Return why the run has failed, or "" if it has succeeded. `own_verdict` replaces the default rule unless None."""
     reasons = [f"the required tool {name} never succeeded" for name in missing]
     if own_verdict is None:
+        reasons += [ending.gave_up] if ending.gave_up else []
         reasons += [f"{call.tool} failed{in_brackets(call.error)} and was not recovered" for call in ending.unrecovered]
     elif not own_verdict:
         reasons.append("its `succeeded` rule rejected the result")

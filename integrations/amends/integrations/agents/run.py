@@ -11,14 +11,14 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 from uuid import uuid4
 
-from amends.integrations.core import streams
-from amends.integrations.core.adapter import Adapter, ToolCall, Verdict
-from amends.integrations.core.calls import Calls, position
-from amends.integrations.core.ending import Ending, find_missing, find_unrecovered, why_failed
-from amends.integrations.core.errors import NotProtected, RolledBack
-from amends.integrations.core.identity import join_id, task_workflow_id
-from amends.integrations.core.options import Settings
-from amends.integrations.core.toolbox import Toolbox
+from amends.integrations.agents import streams
+from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
+from amends.integrations.agents.calls import Calls, position
+from amends.integrations.agents.ending import Ending, find_missing, find_unrecovered, why_failed
+from amends.integrations.agents.errors import NotProtected, RolledBack
+from amends.integrations.agents.identity import join_id, task_workflow_id
+from amends.integrations.agents.options import Settings
+from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Outcome, Story, look_up, workflow
 from amends.producers.model.call_results import Tracking
 from amends.producers.model.ledger import filter_by_run
@@ -59,6 +59,7 @@ class Run:
         self._calls: Calls | None = None
         self._result: Any = None
         self._pause_reason: str | None = None
+        self._gave_up = ""
         self._has_ended = False
         self._seen: dict[str, str] = {}  # tool-call id -> tool name
         self._passed: set[str] = set()
@@ -238,6 +239,10 @@ class Run:
         """Report that the run ends in an interrupt or waits for an approval."""
         self._pause_reason = reason or "interrupt"
 
+    def give_up(self, reason: str) -> None:
+        """Report that the framework ends the run unfinished without raising, as at a step limit. The run then fails."""
+        self._gave_up = self._gave_up or reason
+
     def finish(self, result: T) -> T:
         """Report the framework's final result, and return it."""
         self._result = result
@@ -368,7 +373,7 @@ class Run:
         calls = journal.calls()
         is_clean = all(call.succeeded for call in calls)
         unrecovered = () if is_clean else find_unrecovered(calls, toolbox.optional(), toolbox.alternatives())
-        ending = Ending(self._result, calls, unrecovered)
+        ending = Ending(self._result, calls, unrecovered, self._gave_up)
         missing = find_missing(calls, toolbox.required()) if self._settings.requires else []
         verdict = None if rule is None else rule(ending)
         if rule is not None and not isinstance(verdict, bool):

@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from amends.integrations.core.adapter import Adapter, ToolCall, Verdict
-from amends.integrations.core.ending import CallRecord
-from amends.integrations.core.errors import NotRun, ToolError
-from amends.integrations.core.journal import Journal, declared_effect
+from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
+from amends.integrations.agents.ending import CallRecord
+from amends.integrations.agents.errors import NotRun, ToolError
+from amends.integrations.agents.journal import Journal, declared_effect
 from amends.producers.execution.drivers import drive, unwrap_result
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner, build_call

@@ -11,12 +11,12 @@ from dataclasses import replace
 from typing import Any
 
 from amends.integrations._unclassified import Unclassified
-from amends.integrations.core.adapter import Adapter, Answer, ToolCall, Verdict
-from amends.integrations.core.ending import CallRecord
-from amends.integrations.core.invocation import NO_RESULT, Invocation
-from amends.integrations.core.journal import Journal
-from amends.integrations.core.options import Settings
-from amends.integrations.core.recovery import (
+from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
+from amends.integrations.agents.ending import CallRecord
+from amends.integrations.agents.invocation import NO_RESULT, Invocation
+from amends.integrations.agents.journal import Journal
+from amends.integrations.agents.options import Settings
+from amends.integrations.agents.recovery import (
     RecoveryFlow,
     Resolve,
     Retry,
@@ -25,7 +25,7 @@ from amends.integrations.core.recovery import (
     find_failures,
     recovery_flow,
 )
-from amends.integrations.core.toolbox import UNCLASSIFIED_ROUTES, KnownTool, Route, Toolbox
+from amends.integrations.agents.toolbox import UNCLASSIFIED_ROUTES, KnownTool, Route, Toolbox
 from amends.producers import RecordedStep, recorder, workflow
 from amends.producers.execution.drivers import drive, drive_async
 from amends.producers.execution.tool_runner import ScopeRunner

@@ -1,6 +1,6 @@
 import pytest
 
-from amends.integrations.core.ending import CallRecord, find_unrecovered
+from amends.integrations.agents.ending import CallRecord, find_unrecovered
 from amends.schemas.contract import Effect
 
 

@@ -4,12 +4,12 @@ An adapter creates one `Protection` per `protect(...)` call and one `Run` per in
 through `Run.call`, and reports how the invocation ended.
 """
 
-from amends.integrations.core.adapter import Adapter, Answer, ToolCall, Verdict
-from amends.integrations.core.ending import CallRecord, Ending
-from amends.integrations.core.errors import NotProtected, RolledBack
-from amends.integrations.core.options import Options
-from amends.integrations.core.protection import Protection
-from amends.integrations.core.run import Run
+from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
+from amends.integrations.agents.ending import CallRecord, Ending
+from amends.integrations.agents.errors import NotProtected, RolledBack
+from amends.integrations.agents.options import Options
+from amends.integrations.agents.protection import Protection
+from amends.integrations.agents.run import Run
 
 __all__ = [
     "Adapter",

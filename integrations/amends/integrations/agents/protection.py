@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
-from amends.integrations.core.adapter import Adapter
-from amends.integrations.core.errors import NotProtected
-from amends.integrations.core.options import Options, read_options
-from amends.integrations.core.run import Run, find_run
-from amends.integrations.core.toolbox import Toolbox
+from amends.integrations.agents.adapter import Adapter
+from amends.integrations.agents.errors import NotProtected
+from amends.integrations.agents.options import Options, read_options
+from amends.integrations.agents.run import Run, find_run
+from amends.integrations.agents.toolbox import Toolbox
 from amends.tools.contracts.catalog import Catalog
 
 

@@ -10,9 +10,9 @@ from collections.abc import Generator, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from amends.integrations.core.adapter import Answer, ToolCall, Verdict
-from amends.integrations.core.ending import CallRecord, in_brackets
-from amends.integrations.core.invocation import NO_RESULT, Invocation, is_already_done
+from amends.integrations.agents.adapter import Answer, ToolCall, Verdict
+from amends.integrations.agents.ending import CallRecord, in_brackets
+from amends.integrations.agents.invocation import NO_RESULT, Invocation, is_already_done
 from amends.schemas.contract import Effect
 from amends.schemas.rules.retries import doubled_ms
 from amends.tools.errors import AlreadyDone, AlreadyRunning, AmendsError, NotApproved, OutcomeUnknown

@@ -18,6 +18,7 @@ class RolledBack(WorkflowTurned):
         result: The framework's result, if the run got that far. It may claim effects that have been undone.
     """
 
+    __module__ = "amends.integrations.core.errors"  # the ledger records exception types by this path
     what_to_do = ""
 
     def __init__(
@@ -31,6 +32,7 @@ class RolledBack(WorkflowTurned):
 class NotProtected(AmendsError):
     """A tool call did not, or would not, pass through amends."""
 
+    __module__ = "amends.integrations.core.errors"
     whose_fault = Fault.DEVELOPER
 
 
