@@ -77,6 +77,23 @@ class Blueprint:
 
 
 @dataclass(frozen=True)
+class EarlyEnding:
+    """A way in which a framework ends a run unfinished without raising.
+
+    Attributes:
+        run: Takes a `Blueprint` and a function that protects an agent. It builds, protects and runs an agent that ends
+            this way after the first tool call, and may be `async`. The script is a flight, a hotel and "Booked.", and
+            `run` may change its `turns`.
+        reason: A part of the reason that the rollback must give.
+        is_limit: `run` also takes `enough=True`, and then sets the lowest limit at which the whole script finishes.
+    """
+
+    run: Callable[..., Any]
+    reason: str
+    is_limit: bool = False
+
+
+@dataclass(frozen=True)
 class Reply:
     """How a run returned: with the model's final text, or paused, with whatever `Driver.resume` needs."""
 
@@ -105,6 +122,10 @@ class Driver(abc.ABC):
     @abc.abstractmethod
     def bypass_hook(self, agent: Any, monkeypatch: pytest.MonkeyPatch) -> None:
         """Make the framework run this protected agent's tools without the adapter's hook, as a new release might."""
+
+    def early_endings(self) -> dict[str, EarlyEnding]:
+        """Return, by name, each way in which the framework ends a run unfinished without raising."""
+        return {}
 
     def run_sync(self, agent: Any, prompt: str, thread: str) -> Reply:
         """Like `run`, through the framework's blocking entry point."""
