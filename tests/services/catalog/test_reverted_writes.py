@@ -1,10 +1,9 @@
 """A workflow writes a record twice, and another writer puts back the first value. The services' state decides."""
 
 import pytest
+from tests.services.catalog.actors import CARD, kinds, repository
 from tests.services.catalog.github_mock import MAIN, NEXT, THIRD
 from tests.services.catalog.slack_mock import CHANNEL
-from tests.services.catalog.test_second_actor import kinds, repository
-from tests.services.catalog.test_stripe_other_actors import CARD
 
 from amends.tools.calling.exemption import exempt
 

@@ -2,9 +2,8 @@
 
 import pytest
 from tests.services.catalog import github_mock
+from tests.services.catalog.actors import CARD, GITHUB_CALLS, PAID, kinds, lose, repository
 from tests.services.catalog.slack_mock import CHANNEL
-from tests.services.catalog.test_second_actor import GITHUB_CALLS, kinds, lose, repository
-from tests.services.catalog.test_stripe_other_actors import CARD, PAID
 
 from amends.tools.calling.exemption import exempt
 

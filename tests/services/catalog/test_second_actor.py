@@ -6,6 +6,7 @@ import github
 import pytest
 import slack_sdk
 from tests.services.catalog import github_mock, slack_mock
+from tests.services.catalog.actors import GITHUB_CALLS, kinds, lose, repository
 from tests.services.catalog.github_mock import MAIN, NEXT, THIRD
 from tests.services.catalog.slack_mock import CHANNEL
 
@@ -15,23 +16,8 @@ from amends.tools.calling.exemption import exempt
 ORDER = "order-1042"
 
 
-def kinds(sandbox):
-    return sorted(each.kind for each in sandbox.incidents())
-
-
-def repository(hub, token=github_mock.OTHER_TOKEN):
-    quick = {"retry": None, "seconds_between_requests": None, "seconds_between_writes": None}
-    return github.Github(base_url=hub.front.url, auth=github.Auth.Token(token), **quick).get_repo("acme/shop")
-
-
 def chat(slack, token=slack_mock.OTHER_TOKEN):
     return slack_sdk.WebClient(token, base_url=f"{slack.front.url}/api/", retry_handlers=[])
-
-
-def lose(service, what, call):
-    service.front.lose = what
-    with pytest.raises(OSError, match=r"(?i)connection|closed"):
-        call()
 
 
 def force(sandbox):
@@ -39,20 +25,6 @@ def force(sandbox):
     sandbox.decide(incident, "undo-anyway")
 
 
-# Before each call there are issue 1, the closed issue 2, and pull request 3 from the branch "old".
-GITHUB_CALLS = {
-    "issue": lambda repo: repo.create_issue("Crash", "It crashes").number,
-    "comment": lambda repo: repo.get_issue(1).create_comment("Looking").id,
-    "pull": lambda repo: repo.create_pull("old", "main", title="Sync").number,
-    "branch": lambda repo: repo.create_git_ref("refs/heads/fix", MAIN),
-    "tag": lambda repo: repo.create_git_ref("refs/tags/v1", MAIN),
-    "push": lambda repo: repo.get_git_ref("heads/old").edit(NEXT),
-    "delete branch": lambda repo: repo.get_git_ref("heads/spare").delete(),
-    "label": lambda repo: repo.get_issue(1).add_to_labels("urgent"),
-    "rename": lambda repo: repo.get_issue(1).edit(title="Big leak"),
-    "close": lambda repo: repo.get_issue(1).edit(state="closed"),
-    "reopen": lambda repo: repo.get_issue(2).edit(state="open"),
-}
 GITHUB_WORK = {
     "issue: comment": lambda repo, made: repo.get_issue(made).create_comment("Me too"),
     "issue: edit": lambda repo, made: repo.get_issue(made).edit(body="Steps to reproduce"),

@@ -5,14 +5,13 @@ from contextvars import ContextVar
 
 import pytest
 import stripe
+from tests.services.catalog.actors import CARD, PAID
 from tests.services.catalog.vendors import CASES
 
 from amends.integrations.catalog.stripe import CONTRACTS, accounts
 from amends.producers import workflow
 from amends.tools.errors import AmendsError
 
-CARD = {"amount": 10_000, "currency": "eur", "payment_method": "pm_card_visa"}
-PAID = {**CARD, "confirm": True}
 HOLD = {
     **PAID,
     "capture_method": "manual",
