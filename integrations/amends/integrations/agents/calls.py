@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import time
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import replace
 from typing import Any
 
 from amends.integrations._unclassified import Unclassified
@@ -27,9 +26,7 @@ from amends.integrations.agents.recovery import (
 )
 from amends.integrations.agents.toolbox import UNCLASSIFIED_ROUTES, KnownTool, Route, Toolbox
 from amends.producers import RecordedStep, recorder, workflow
-from amends.producers.execution.drivers import drive, drive_async
-from amends.producers.execution.tool_runner import ScopeRunner
-from amends.producers.model.effects import Effect as ProducerEffect
+from amends.producers.extension import handle_of, mark_as_run
 from amends.schemas.contract import ALLOW, Contract, Effect
 from amends.tools.errors import AmendsError, OutsideWorkflow
 from amends.tools.runner import NO_OPTIONS, CallOptions, Runner, active_runner
@@ -53,20 +50,22 @@ class _Direct(Adapter):
 class Calls:
     """The tool calls of an open workflow. `stopped` is the error after which no call is made."""
 
-    def __init__(self, run: object, opened: workflow, adapter: Adapter, settings: Settings, toolbox: Toolbox) -> None:
+    def __init__(
+        self, run: object, opened: workflow, runner: Runner, adapter: Adapter, settings: Settings, toolbox: Toolbox
+    ) -> None:
         self.journal = Journal()
         self._stopped: AmendsError | None = None
-        self._gate = opened._gate
-        self.runner: Runner = opened._session.runner()
-        self.is_enforced = isinstance(self.runner, ScopeRunner)
+        self.runner = runner
+        self.handle = handle_of(opened)  # None in off mode
+        self.is_enforced = self.handle is not None and self.handle.is_enforced
         self._run, self._workflow = run, opened
         self._replaced: list[tuple[ToolCall, ToolCall]] = []  # failed calls, each with an alternative that was tried
         self._adapter, self._settings, self._toolbox = adapter, settings, toolbox
 
     @property
     def stopped(self) -> AmendsError | None:
-        if self._stopped is None and self._gate is not None:
-            self._stopped = self._gate.rejection()  # the call that it rejected may not have passed the hook
+        if self._stopped is None and self.handle is not None:
+            self._stopped = self.handle.gate_rejection()  # the call that it rejected may not have passed the hook
         return self._stopped
 
     def stop(self, error: AmendsError) -> None:
@@ -164,14 +163,14 @@ class Calls:
                 passing.returned(result)
             return passing.output() if route is Route.BY_NAME else None
 
-        runner = passing.runner(self.runner)
+        runner = self._runner_for(passing)
         tokens = active_runner.set(runner), position.set((self._run, passing))
         try:
             if route is Route.BY_NAME:
                 passing.value = runner.call(tool.entry.bind(call.arguments, framework, _options(call)))
             elif route is not Route.BLOCKED:
-                if (waiting := self._gate_before(tool)) is not None:
-                    drive(waiting, self._workflow._session.scope.perform)
+                if self.handle is not None and _needs_gate(tool) and (waiting := self.handle.gate_flow()) is not None:
+                    self.handle.run(waiting)
                 framework(dict(call.arguments))
                 if (step := self._step_afterwards(tool, passing)) is not None:
                     with step:
@@ -198,16 +197,15 @@ class Calls:
                 passing.returned(result)
             return passing.output() if route is Route.BY_NAME else None
 
-        runner = passing.runner(self.runner)
+        runner = self._runner_for(passing)
         tokens = active_runner.set(runner), position.set((self._run, passing))
         try:
             if route is Route.BY_NAME:
                 bound = tool.entry.bind(call.arguments, framework, _options(call), asynchronous=True)
                 passing.value = await runner.call_async(bound)
             elif route is not Route.BLOCKED:
-                if (waiting := self._gate_before(tool)) is not None:
-                    scope = self._workflow._session.scope
-                    await drive_async(waiting, scope.perform_async, scope.at_once_or_later)
+                if self.handle is not None and _needs_gate(tool) and (waiting := self.handle.gate_flow()) is not None:
+                    await self.handle.run_async(waiting)
                 await framework(dict(call.arguments))
                 if (step := self._step_afterwards(tool, passing)) is not None:
                     async with step:
@@ -233,16 +231,11 @@ class Calls:
         route = tool.route
         if route is Route.BLOCKED:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
-        return tool, route, Invocation(call, adapter, self.journal, self.stop)
+        return tool, route, Invocation(call, adapter, self.journal, self.stop, self.handle)
 
-    def _gate_before(self, tool: KnownTool) -> Generator[ProducerEffect, Any, None] | None:
-        """Return the flow that waits for the gate before a tool that may have effects but is not recorded."""
-        if self._gate is None or tool.route is not Route.UNRECORDED or tool.entry.effect is Effect.NONE:
-            return None
-        if self.is_enforced:
-            return self._gate.await_pass(None)
-        self._gate.start(None)
-        return None
+    def _runner_for(self, passing: Invocation) -> Runner:
+        """Return the runner for the steps of one pass."""
+        return self.runner if self.handle is None else self.handle.runner(passing)
 
     def _step_afterwards(self, tool: KnownTool, passing: Invocation) -> RecordedStep | None:
         """Return the step for a successful call that recorded nothing, if the workflow must know about it.
@@ -263,8 +256,7 @@ class Calls:
         self.journal.add(CallRecord(name, True, effect is not Effect.NONE, _effect=effect))
         contract = Contract(name, effect, duplicates=ALLOW)
         step = recorder.step(name, arguments, contract=contract, tool_call_id=call.id or None, reuse=True)
-        step._call = replace(step._call, has_run=True)
-        return step
+        return mark_as_run(step)
 
     def _escaped(self, passing: Invocation, error: Exception) -> None:
         """Handle an exception from recording. If it only stands for the framework's own outcome, drop it."""
@@ -282,9 +274,14 @@ class Calls:
         if route is Route.BLOCKED:
             passing.is_blocked = True
         passing.finish()
-        if handled := passing.handle_errors():
-            self._workflow._session.scope.handle_errors(handled)
+        if (handled := passing.handle_errors()) and self.handle is not None:
+            self.handle.handle_errors(handled)
         return passing
+
+
+def _needs_gate(tool: KnownTool) -> bool:
+    """Return whether a tool may have effects but is not recorded, so that no step of its own waits for the gate."""
+    return tool.route is Route.UNRECORDED and tool.entry.effect is not Effect.NONE
 
 
 def _options(call: ToolCall) -> CallOptions:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from amends.producers import Story
-from amends.producers.model.outcome import NotDone
+from amends.producers.extension.model import NotDone
 from amends.tools.errors import AmendsError, Fault, WorkflowTurned
 
 

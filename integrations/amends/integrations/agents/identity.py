@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 
-from amends.producers.execution.session import WORKFLOW_ID_BYTES_MAX
+from amends.producers.extension import WORKFLOW_ID_BYTES_MAX
 
 Chosen = str | Callable[[str | None, str | None], str] | None
 

@@ -1,7 +1,8 @@
 """One pass of a model's tool call through the framework, and the steps that it records.
 
-While the framework runs the tool, the active runner is one that gives each step the model's tool-call id and reports it
-to the run's journal. A declared tool therefore records itself exactly once, however deep it lies.
+While the framework runs the tool, the invocation intercepts the active runner's calls. It gives each step the model's
+tool-call id and reports it to the run's journal. A declared tool therefore records itself exactly once, however deep it
+lies.
 """
 
 from __future__ import annotations
@@ -14,15 +15,10 @@ from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, ToolError
 from amends.integrations.agents.journal import Journal, declared_effect
-from amends.producers.execution.drivers import drive, unwrap_result
-from amends.producers.execution.scope import Scope
-from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner, build_call
-from amends.producers.flows.call_identity import identify_call
-from amends.producers.model.effects import Effect, QueueEvent, WriteEvent
-from amends.producers.model.outcome import Call
+from amends.producers.extension import WorkflowHandle, unwrap_result
+from amends.producers.extension.model import Call, CallInterceptor, Result
 from amends.schemas.contract import RESULT, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
-from amends.schemas.rules.data_flow import call_digest
 from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.errors import (
     AlreadyDone,
@@ -33,14 +29,13 @@ from amends.tools.errors import (
     OutcomeUnknown,
     Rejected,
 )
-from amends.tools.runner import NO_OPTIONS, BoundCall, CallOptions, Runner
+from amends.tools.runner import NO_OPTIONS, BoundCall, CallOptions
 
-_WRITES = (WriteEvent, QueueEvent)
 _NOT_RUN_IN_BODY = (Verdict.CONTROL, Verdict.REJECTED)
 NO_RESULT: Any = object()
 
 
-class Invocation:
+class Invocation(CallInterceptor):
     """What happened during one pass of a tool call.
 
     Attributes:
@@ -55,8 +50,15 @@ class Invocation:
         running: The attempts that have started and not ended.
     """
 
-    def __init__(self, call: ToolCall, adapter: Adapter, journal: Journal, stop: Callable[[AmendsError], None]) -> None:
-        self.call, self.adapter, self.journal = call, adapter, journal
+    def __init__(
+        self,
+        call: ToolCall,
+        adapter: Adapter,
+        journal: Journal,
+        stop: Callable[[AmendsError], None],
+        handle: WorkflowHandle | None,
+    ) -> None:
+        self.call, self.adapter, self.journal, self._handle = call, adapter, journal, handle
         self.result: Any = NO_RESULT
         self.error: Exception | None = None
         self.value: Any = None
@@ -70,12 +72,6 @@ class Invocation:
         self.children = 0
         self.stop = stop
         self._steps: list[_Step] = []
-
-    def runner(self, plain: Runner) -> Runner:
-        """Return the runner for the steps of this call, given the workflow's own."""
-        if isinstance(plain, ScopeRunner):
-            return _Recording(plain.scope, self)
-        return _Observing(plain.scope, self) if isinstance(plain, ObservingRunner) else plain
 
     # --- the framework's side ---------------------------------------------------------------------------------------
 
@@ -130,7 +126,7 @@ class Invocation:
 
     # --- the ledger's side ------------------------------------------------------------------------------------------
 
-    def identify(self, bound: BoundCall) -> tuple[BoundCall, _Step]:
+    def observe(self, bound: BoundCall) -> _Observer:
         """Give a step its id. A tool's body may make several calls, and may retry one that failed."""
         self.has_delegated = True
         step, options = _Step(bound), bound.options
@@ -146,9 +142,10 @@ class Invocation:
                 own = f"{self.call.id}#{number}" if number else self.call.id
                 options = CallOptions(tool_call_id=own) if options is NO_OPTIONS else replace(options, tool_call_id=own)
             step.options, bound = options, replace(bound, options=options)
-        return bound, step
+        assert self._handle is not None  # in off mode, nothing is intercepted
+        return _Observer(bound, step, self, self._handle)
 
-    def not_made(self, call: Call, scope: Scope, error: AmendsError | None) -> None:
+    def not_made(self, call: Call, handle: WorkflowHandle, error: AmendsError | None) -> None:
         """Note a call that amends rejected with `error`, or answered from the record."""
         if isinstance(error, AlreadyRunning) and error.step in self.journal.inherited:
             error = OutcomeUnknown(error.message, step=error.step)  # its process has probably died
@@ -164,7 +161,7 @@ class Invocation:
             return
         if isinstance(error, AlreadyRunning | NotApproved):
             return
-        digest = _digest_of(call, scope)
+        digest = handle.digest(call)
         is_done = error is None or is_already_done(error)
         took_effect = None if isinstance(error, OutcomeUnknown) else is_done
         step_id = "" if took_effect is False else getattr(error, "step", "") or self.journal.find_step(digest)
@@ -172,12 +169,8 @@ class Invocation:
         effect = declared_effect(call.contract)
         record = CallRecord(call.contract.tool_name, is_done, took_effect, why, effect, digest, step_id)
         record._turn, record._call_id = self.call.turn, self.call.id or ""
-        record._is_request = call.own_key is not None and not scope.terms.is_upgrading
+        record._is_request = call.own_key is not None and not handle.config.is_upgrading
         self.records.append(self.journal.add(record))
-
-
-def _digest_of(call: Call, scope: Scope) -> str:
-    return call_digest(drive(identify_call(call, scope.terms), scope.at_once))
 
 
 def is_already_done(error: AmendsError) -> bool:
@@ -198,50 +191,50 @@ class _Step:
         return self.tool is bound.tool and self.arguments == bound.arguments
 
 
-class _Execution(CallExecution):
-    """Reports the events of a call to the journal, and records a framework's control flow as "not run"."""
+class _Observer:
+    """The `CallObserver` of a step. It reports to the journal, and records a framework's control flow as "not run"."""
 
-    def __init__(self, scope: Scope, bound: BoundCall, invocation: Invocation) -> None:
-        bound, self._step = invocation.identify(bound)
-        try:
-            super().__init__(scope, build_call(bound, scope), bound.options.timeout_ms)
-        except AmendsError as error:
-            invocation.stop(error)
-            raise
-        call = self.call
-        if call.tool_call_id and call.contract.captures and call.contract.duplicates == RESULT:
-            own = invocation.journal.id_of_rewrite(call.tool_call_id, _digest_of(call, scope))
-            self.call = call if own is None else replace(call, call_id=own, tool_call_id=None)
-        self._body, self._invocation = bound.invoke, invocation
+    __slots__ = ("_call", "_control", "_handle", "_invocation", "_reported", "_step", "bound")
+
+    def __init__(self, bound: BoundCall, step: _Step, invocation: Invocation, handle: WorkflowHandle) -> None:
+        self.bound, self._step, self._invocation, self._handle = bound, step, invocation, handle
         self._control: BaseException | None = None
         self._reported: Any = None
 
-    def mark(self, effect: Effect) -> None:
-        if isinstance(effect, _WRITES) and isinstance(event := effect.fact, StepEvent):
-            invocation, contract = self._invocation, self.call.contract
-            if event.status is StepStatus.STARTED:
-                self.started = event
-                invocation.running.add(event.attempt)
-                invocation.journal.begin(event, declared_effect(contract), invocation.call.turn)
-                return
-            invocation.running.discard(event.attempt)
-            if (record := invocation.journal.end(event)) is not None:
-                invocation.records.append(record)
-                self._step.has_failed = not record.succeeded
-                if record.took_effect is None and contract.call.idempotency is Idempotency.NEITHER:
-                    invocation.is_repeatable = False
+    def invalid(self, error: AmendsError) -> None:
+        self._invocation.stop(error)
 
-    def body(self, key: str) -> Any:
+    def prepare(self, call: Call) -> Call:
+        if call.tool_call_id and call.contract.captures and call.contract.duplicates == RESULT:
+            own = self._invocation.journal.id_of_rewrite(call.tool_call_id, self._handle.digest(call))
+            call = call if own is None else replace(call, call_id=own, tool_call_id=None)
+        self._call = call
+        return call
+
+    def on_event(self, event: StepEvent) -> None:
+        invocation, contract = self._invocation, self._call.contract
+        if event.status is StepStatus.STARTED:
+            invocation.running.add(event.attempt)
+            invocation.journal.begin(event, declared_effect(contract), invocation.call.turn)
+            return
+        invocation.running.discard(event.attempt)
+        if (record := invocation.journal.end(event)) is not None:
+            invocation.records.append(record)
+            self._step.has_failed = not record.succeeded
+            if record.took_effect is None and contract.call.idempotency is Idempotency.NEITHER:
+                invocation.is_repeatable = False
+
+    def invoke(self, key: str) -> Any:
         try:
-            value = self._body(key)
+            value = self.bound.invoke(key)
         except Exception as error:
             self._check_control(error)
             raise
         return self._check_value(value)
 
-    async def body_async(self, key: str) -> Any:
+    async def invoke_async(self, key: str) -> Any:
         try:
-            value = await self._body(key)
+            value = await self.bound.invoke(key)
         except Exception as error:
             self._check_control(error)
             raise
@@ -264,50 +257,13 @@ class _Execution(CallExecution):
 
     def rejected(self, error: AmendsError) -> None:
         self._step.has_failed = True
-        self._invocation.not_made(self.call, self._scope, error)
+        self._invocation.not_made(self._call, self._handle, error)
 
-    def unwrap(self, result: Any) -> Any:
+    def finish(self, result: Result, *, has_run: bool) -> Any:
         if self._control is not None:
             raise self._control
         if self._reported is not None:
             return self._reported
-        if self.result is None:
-            self._invocation.not_made(self.call, self._scope, None)
+        if not has_run:
+            self._invocation.not_made(self._call, self._handle, None)
         return unwrap_result(result)
-
-
-class _Recording(ScopeRunner):
-    def __init__(self, scope: Scope, invocation: Invocation) -> None:
-        super().__init__(scope)
-        self._invocation = invocation
-
-    def call(self, bound: BoundCall) -> Any:
-        send = _Execution(self.scope, bound, self._invocation)
-        run = send.run_or_defer if bound.tool.shape.calling.may_defer else send.run
-        try:
-            result = run(self.flow(send.call), send.body)
-        except AmendsError as error:  # the tool's own exceptions are in `result`
-            send.rejected(error)
-            raise
-        return send.unwrap(result)
-
-    async def call_async(self, bound: BoundCall) -> Any:
-        send = _Execution(self.scope, bound, self._invocation)
-        try:
-            result = await send.run_async(self.flow(send.call), send.body_async)
-        except AmendsError as error:
-            send.rejected(error)
-            raise
-        return send.unwrap(result)
-
-
-class _Observing(ObservingRunner):
-    def __init__(self, scope: Scope, invocation: Invocation) -> None:
-        super().__init__(scope)
-        self._invocation = invocation
-
-    def call(self, bound: BoundCall) -> Any:
-        return super().call(self._invocation.identify(bound)[0])
-
-    async def call_async(self, bound: BoundCall) -> Any:
-        return await super().call_async(self._invocation.identify(bound)[0])

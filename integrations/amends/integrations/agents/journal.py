@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun
-from amends.producers.model.outcome import qualified_name
+from amends.producers.extension.model import qualified_name
 from amends.schemas.contract import DECLARED, Contract, Effect
 from amends.schemas.facts import ACCEPTED, LATE, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT, steps_in

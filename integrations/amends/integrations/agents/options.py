@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
 
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.ending import Ending
-from amends.producers import Runtime, gating, workflow
-from amends.producers.flows.preflight import Preflight
+from amends.producers import Runtime, extension, workflow
+from amends.producers.extension.model import Preflight
 from amends.schemas.policy import Policy
 from amends.tools.definition.durations import Duration, duration_ms
 
@@ -76,7 +76,7 @@ class Options(TypedDict, total=False):
     detached: bool
     preflight: Preflight
     tenant: str
-    gate: bool | gating.Gate
+    gate: bool | extension.Gate
 
 
 _OF_WORKFLOW = (

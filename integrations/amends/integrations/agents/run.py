@@ -20,8 +20,8 @@ from amends.integrations.agents.identity import join_id, task_workflow_id
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Outcome, Story, look_up, workflow
-from amends.producers.model.call_results import Tracking
-from amends.producers.model.ledger import filter_by_run
+from amends.producers.extension import configure, unbind
+from amends.producers.extension.model import Tracking
 from amends.schemas.commands import Phase
 from amends.tools.calling.blocks import Binding
 from amends.tools.errors import AmendsError, Fault, LedgerUnavailable, NotApproved, WorkflowTurned
@@ -85,7 +85,7 @@ class Run:
         self.workflow_id = workflow_id or own_id
         self._previous_id = None if previous is None else task_workflow_id(chosen, thread, previous, "")
         self._workflow = workflow(self.workflow_id, undo_abandoned=True, gate=toolbox.build_gate(), **options)
-        self._workflow._session.tracking = Tracking.UNLESS_ABANDONED
+        configure(self._workflow, tracking=Tracking.UNLESS_ABANDONED)
 
     def __repr__(self) -> str:
         return f"<Run {self.workflow_id!r}: {self.outcome or 'not ended'}>"
@@ -144,20 +144,18 @@ class Run:
             raise
 
     def _opened(self) -> None:
-        self._workflow._deactivate()  # `active` decides which code is in the workflow
-        self._calls = Calls(self, self._workflow, self._adapter, self._settings, self._toolbox)
+        runner = unbind(self._workflow)  # `active` decides which code is in the workflow
+        self._calls = Calls(self, self._workflow, runner, self._adapter, self._settings, self._toolbox)
 
     def _is_resumed(self) -> bool:
-        return self._open().is_enforced and self._workflow._session.scope.resumed()
+        handle = self._open().handle
+        return handle is not None and handle.is_enforced and handle.is_resumed
 
     def _read_history(self) -> None:
         """Learn the calls of earlier processes, because their failures and successes count too."""
-        if self._is_resumed():
-            live = self._workflow._session.live
-            assert live is not None and live.scope.standing is not None and live.scope.started_offset is not None  # noqa: PT018
-            first = live.scope.standing.workflow_offset
-            history = live.runtime.ledger.history(self.workflow_id, first, live.scope.started_offset)
-            self._open().journal.load(event for _, event in filter_by_run(history, first))
+        calls = self._open()
+        if calls.handle is not None and self._is_resumed():
+            calls.journal.load(event for _, event in calls.handle.read_earlier_events())
 
     def _read_note(self) -> None:
         if self._previous_id is None or self._previous_id == self.workflow_id:

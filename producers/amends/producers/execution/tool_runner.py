@@ -31,6 +31,7 @@ from amends.producers.model.effects import (
     StatusView,
     WriteEvent,
 )
+from amends.producers.model.interceptor import CallInterceptor, CallObserver
 from amends.producers.model.outcome import Call, build_outcome
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
@@ -40,6 +41,7 @@ from amends.schemas.rules.data_flow import call_digest, canonical_call
 from amends.tools.arguments.expressions import read_ahead
 from amends.tools.calling.call import RequestOptions
 from amends.tools.definition.recording import possible_credentials, prevents_resend, without_resend
+from amends.tools.errors import AmendsError
 from amends.tools.runner import BoundCall, KeepsSecrets, KnowsSources, RunningStep, fresh_key, running
 
 logger = logging.getLogger(__name__)
@@ -63,13 +65,16 @@ class BareRunner:
 class ScopeRunner(KeepsSecrets, KnowsSources):
     """Runs each call as a step of the scope's workflow."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: Scope, interceptor: CallInterceptor | None = None) -> None:
         self.scope = scope
+        self.interceptor = interceptor
         self.secrets = scope.secrets
         self.sources = scope.terms.sources
 
     def call(self, bound: BoundCall) -> Any:
         """Make a call in this thread. Raises an `AmendsError` if the tool was not called."""
+        if self.interceptor is not None and (observer := self.interceptor.observe(bound)) is not None:
+            return self._call_with(observer)
         send = CallExecution(self.scope, build_call(bound, self.scope), bound.options.timeout_ms)
         run = send.run_or_defer if bound.tool.shape.calling.may_defer else send.run
         try:
@@ -79,14 +84,47 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
 
     async def call_async(self, bound: BoundCall) -> Any:
         """Async version of `call`."""
+        if self.interceptor is not None and (observer := self.interceptor.observe(bound)) is not None:
+            return await self._call_with_async(observer)
         send = CallExecution(self.scope, build_call(bound, self.scope), bound.options.timeout_ms)
         try:
             return unwrap_result(await send.run_async(self.flow(send.call), bound.invoke))
         finally:
             send.result = None
 
+    def _call_with(self, observer: CallObserver) -> Any:
+        send = self._prepare(observer)
+        run = send.run_or_defer if observer.bound.tool.shape.calling.may_defer else send.run
+        try:
+            result = run(self.flow(send.call), observer.invoke)
+        except AmendsError as error:  # the tool's own exceptions are in `result`
+            observer.rejected(error)
+            raise
+        return observer.finish(result, has_run=send.result is not None)
+
+    async def _call_with_async(self, observer: CallObserver) -> Any:
+        send = self._prepare(observer)
+        try:
+            result = await send.run_async(self.flow(send.call), observer.invoke_async)
+        except AmendsError as error:
+            observer.rejected(error)
+            raise
+        return observer.finish(result, has_run=send.result is not None)
+
+    def _prepare(self, observer: CallObserver) -> CallExecution:
+        bound = observer.bound
+        try:
+            call = build_call(bound, self.scope)
+        except AmendsError as error:
+            observer.invalid(error)
+            raise
+        return CallExecution(self.scope, observer.prepare(call), bound.options.timeout_ms, observer)
+
     def flow(self, call: Call) -> CallFlow:
         """Return the flow of `call` in this scope."""
+        return self._own_flow(call) if self.interceptor is None else self.interceptor.flow(call, self._own_flow)
+
+    def _own_flow(self, call: Call) -> CallFlow:
         scope = self.scope
         if scope.inherited():
             raise error_messages.another_process(scope.terms.workflow_id)
@@ -99,13 +137,15 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
 class ObservingRunner(KeepsSecrets, KnowsSources):
     """Runs every tool, whether or not the call can be recorded (`AMENDS_MODE=observe`)."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: Scope, interceptor: CallInterceptor | None = None) -> None:
         self.scope = scope
+        self.interceptor = interceptor
         self.secrets = scope.secrets
         self.sources = scope.terms.sources
 
     def call(self, bound: BoundCall) -> Any:
         """Make a call in this thread. Raises only what the tool raises."""
+        bound = self._intercepted(bound)
         send = self._send(bound)
         if send is None:
             return bound.invoke(fresh_key())
@@ -118,6 +158,7 @@ class ObservingRunner(KeepsSecrets, KnowsSources):
 
     async def call_async(self, bound: BoundCall) -> Any:
         """Async version of `call`."""
+        bound = self._intercepted(bound)
         send = self._send(bound)
         if send is None:
             return await bound.invoke(fresh_key())
@@ -126,6 +167,10 @@ class ObservingRunner(KeepsSecrets, KnowsSources):
         except Exception:
             logger.exception("%s could not be recorded", send.call.contract.tool_name)
         return await bound.invoke(fresh_key()) if send.result is None else unwrap_result(send.result)
+
+    def _intercepted(self, bound: BoundCall) -> BoundCall:
+        observer = None if self.interceptor is None else self.interceptor.observe(bound)
+        return bound if observer is None else observer.bound
 
     def _send(self, bound: BoundCall) -> CallExecution | None:
         if self.scope.inherited() or self.scope.started_offset is None:
@@ -138,6 +183,9 @@ class ObservingRunner(KeepsSecrets, KnowsSources):
 
     def flow(self, call: Call) -> CallFlow:
         """Return the flow of `call` in this scope."""
+        return self._own_flow(call) if self.interceptor is None else self.interceptor.flow(call, self._own_flow)
+
+    def _own_flow(self, call: Call) -> CallFlow:
         scope = self.scope
         assert scope.started_offset is not None
         if scope.terms.gate is not None:
@@ -175,11 +223,12 @@ class _PausingFlow:
 class CallExecution:
     """The execution of one call's flow. `result` holds the tool's result once the tool has finished."""
 
-    def __init__(self, scope: Scope, call: Call, timeout_ms: int | None) -> None:
+    def __init__(self, scope: Scope, call: Call, timeout_ms: int | None, observer: CallObserver | None = None) -> None:
         self.call = call
         self.result: Result | None = None
         self._scope = scope
         self._timeout_ms = timeout_ms
+        self._observer = observer
         self.started: StepEvent | None = None
         self.span: Span | None = None
         if scope.span is not None:
@@ -256,9 +305,12 @@ class CallExecution:
             self.left()
 
     def mark(self, effect: Effect) -> None:
-        """Remember the STARTED event if `effect` writes one."""
-        if isinstance(effect, _FACTS) and isinstance(event := effect.fact, StepEvent) and event.status is STARTED:
-            self.started = event
+        """Remember the STARTED event if `effect` writes one, and show any event of the step to the observer."""
+        if isinstance(effect, _FACTS) and isinstance(event := effect.fact, StepEvent):
+            if event.status is STARTED:
+                self.started = event
+            if self._observer is not None:
+                self._observer.on_event(event)
 
     def left(self) -> None:
         """Clean up after the flow has ended. An attempt that still has no outcome is recorded as UNKNOWN."""

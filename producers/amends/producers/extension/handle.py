@@ -1,0 +1,104 @@
+"""What an integration can read from an open workflow, and do in it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Generator, Iterable
+from typing import Any, TypeVar
+
+from amends.producers.execution.drivers import drive, drive_async
+from amends.producers.execution.scope import Scope
+from amends.producers.execution.tool_runner import ObservingRunner, ScopeRunner
+from amends.producers.flows.call_identity import identify_call
+from amends.producers.flows.intent import ScopeConfig
+from amends.producers.gating import find_gate
+from amends.producers.model.effects import Effect, ReadHistory, StatusView
+from amends.producers.model.interceptor import CallInterceptor
+from amends.producers.model.ledger import History, filter_by_run
+from amends.producers.model.outcome import Call
+from amends.schemas.rules.data_flow import call_digest
+from amends.tools.errors import GateRejected
+from amends.tools.runner import Runner
+
+T = TypeVar("T")
+Flow = Generator[Effect, Any, T]
+
+
+class WorkflowHandle:
+    """One `with workflow(...)` block that is being recorded. Any number of threads and tasks may use it.
+
+    Attributes:
+        is_enforced: Whether the mode is enforce. Otherwise it is observe.
+    """
+
+    __slots__ = ("_scope", "is_enforced")
+
+    def __init__(self, scope: Scope) -> None:
+        self._scope = scope
+        self.is_enforced = not scope.opening.observe
+
+    # --- state ------------------------------------------------------------------------------------------------------
+
+    @property
+    def config(self) -> ScopeConfig:
+        """The workflow's id and its effective options."""
+        return self._scope.terms
+
+    @property
+    def status(self) -> StatusView | None:
+        """The latest status from the processor, or None before the first one."""
+        return self._scope.standing
+
+    @property
+    def is_resumed(self) -> bool:
+        """Whether the workflow existed before this block was entered."""
+        return self._scope.resumed()
+
+    def read_earlier_events(self) -> History:
+        """Read the events that this run of a resumed workflow had before this block was entered. Blocks."""
+        status, started_offset = self._scope.standing, self._scope.started_offset
+        assert status is not None
+        assert started_offset is not None
+        first = status.workflow_offset
+        return filter_by_run(self._scope.perform(ReadHistory(first, started_offset)), first)
+
+    # --- flows ------------------------------------------------------------------------------------------------------
+
+    def run(self, flow: Flow[T]) -> T:
+        """Perform the effects that `flow` yields in this thread, and return its result."""
+        return drive(flow, self._scope.perform)
+
+    def run_async(self, flow: Flow[T]) -> Awaitable[T]:
+        """Async version of `run`."""
+        return drive_async(flow, self._scope.perform_async, self._scope.at_once_or_later)
+
+    def gate_flow(self) -> Flow[None] | None:
+        """Return the flow that waits for the gate before an effect that is not recorded, or None if nothing waits.
+
+        The flow raises `GateRejected`. In observe mode, this only starts the checks.
+        """
+        gate = find_gate(self._scope)
+        if gate is None:
+            return None
+        if self.is_enforced:
+            return gate.await_pass(None)
+        gate.start(None)
+        return None
+
+    def gate_rejection(self) -> GateRejected | None:
+        """Return a new error if the gate of this workflow, or of one around it, has rejected it."""
+        gate = find_gate(self._scope)
+        return None if gate is None else gate.rejection()
+
+    # --- calls ------------------------------------------------------------------------------------------------------
+
+    def runner(self, interceptor: CallInterceptor) -> Runner:
+        """Return a runner that records calls in this workflow and lets `interceptor` take part in them."""
+        return (ScopeRunner if self.is_enforced else ObservingRunner)(self._scope, interceptor)
+
+    def digest(self, call: Call) -> str:
+        """Return the digest by which this workflow recognises a repeat of `call`."""
+        return call_digest(drive(identify_call(call, self._scope.terms), self._scope.at_once))
+
+    def handle_errors(self, step_ids: Iterable[str] | None = None) -> None:
+        """Note that the program has handled the errors of these requests, or else of all in this block."""
+        self._scope.handle_errors(step_ids)

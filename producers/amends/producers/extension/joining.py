@@ -1,0 +1,52 @@
+"""How an integration gets from a `workflow` or a runner to its `WorkflowHandle`."""
+
+from __future__ import annotations
+
+from amends.producers.execution.session import Joining
+from amends.producers.execution.tool_runner import ObservingRunner, ScopeRunner
+from amends.producers.extension.handle import WorkflowHandle
+from amends.producers.model.call_results import Tracking
+from amends.producers.recorder import RecordedStep
+from amends.producers.workflow import workflow
+from amends.schemas._record import replace
+from amends.tools.runner import Runner
+
+
+def configure(new: workflow, *, tracking: Tracking | None = None, joining: Joining | None = None) -> None:
+    """Set the options of a workflow that only integrations have. Call this before the workflow is entered.
+
+    Args:
+        new: The workflow.
+        tracking: Which calls a success depends on, if the integration sets `undo_abandoned` for its user.
+        joining: Makes the block one of several that share the workflow. Leaving it then reports no outcome.
+    """
+    if tracking is not None:
+        new._session.tracking = tracking
+    if joining is not None:
+        new._session.joining = joining
+
+
+def handle_of(entered: workflow) -> WorkflowHandle | None:
+    """Return the handle of a workflow, even if entering it has failed. Return None if nothing is recorded."""
+    live = entered._session.live
+    return None if live is None else WorkflowHandle(live.scope)
+
+
+def find_handle(runner: object) -> WorkflowHandle | None:
+    """Return the handle of the workflow in which `runner` records its calls, or None if it records none."""
+    return WorkflowHandle(runner.scope) if isinstance(runner, ScopeRunner | ObservingRunner) else None
+
+
+def unbind(entered: workflow) -> Runner:
+    """Take the code that has entered a workflow out of it again, and return the workflow's runner.
+
+    The workflow stays open, and can be ended from any thread or task. Code joins it with a `Binding` of the runner.
+    """
+    entered._deactivate()
+    return entered._session.runner()
+
+
+def mark_as_run(step: RecordedStep) -> RecordedStep:
+    """Mark a step that is not entered yet as the record of a call that has already run, so that no gate holds it."""
+    step._call = replace(step._call, has_run=True)
+    return step

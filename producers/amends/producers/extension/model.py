@@ -1,0 +1,70 @@
+"""The producer's data types, effects and pure rules that integrations use. No I/O, so pure modules can import this."""
+
+from amends.producers.flows.child_workflows import KnownChildren, ParentReference
+from amends.producers.flows.gate import UNDECLARED_ACTIVITY
+from amends.producers.flows.intent import ScopeConfig, workflow_event
+from amends.producers.flows.preflight import Preflight
+from amends.producers.model.call_results import CallResult, CallResults, Tracking
+from amends.producers.model.effects import (
+    Acknowledged,
+    AwaitPendingWrites,
+    AwaitProcessed,
+    CallFlow,
+    Effect,
+    LoadHistory,
+    QueueEvent,
+    ReadHistory,
+    Result,
+    StatusView,
+    Unwritten,
+    Write,
+)
+from amends.producers.model.error_messages import TURNED_PHASES, workflow_rolled_back
+from amends.producers.model.interceptor import CallInterceptor, CallObserver
+from amends.producers.model.ledger import OLDEST, History, HistoryGone, Listener, OnWritten, filter_by_run
+from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure, qualified_name
+from amends.producers.model.rollback_report import is_rollback_over
+from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
+
+__all__ = [
+    "OLDEST",
+    "TURNED_PHASES",
+    "UNDECLARED_ACTIVITY",
+    "Acknowledged",
+    "AwaitPendingWrites",
+    "AwaitProcessed",
+    "Call",
+    "CallFlow",
+    "CallInterceptor",
+    "CallObserver",
+    "CallResult",
+    "CallResults",
+    "Effect",
+    "History",
+    "HistoryGone",
+    "Inconclusive",
+    "KnownChildren",
+    "LedgerPosition",
+    "Listener",
+    "LoadHistory",
+    "NotDone",
+    "OnWritten",
+    "ParentReference",
+    "Preflight",
+    "QueueEvent",
+    "ReadHistory",
+    "Reported",
+    "Result",
+    "ScopeConfig",
+    "StatusView",
+    "Tracking",
+    "Unwritten",
+    "Write",
+    "failure",
+    "filter_by_run",
+    "is_rollback_over",
+    "is_rolled_back",
+    "qualified_name",
+    "workflow_event",
+    "workflow_rolled_back",
+]
