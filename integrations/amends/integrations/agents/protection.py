@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
-from amends.integrations.agents.adapter import Adapter
+from amends.integrations.agents.adapter import Adapter, ToolCall
 from amends.integrations.agents.errors import NotProtected
 from amends.integrations.agents.options import Options, read_options
 from amends.integrations.agents.run import Run, find_run
 from amends.integrations.agents.toolbox import Toolbox
+from amends.schemas.contract import Effect
 from amends.tools.contracts.catalog import Catalog
 
 
@@ -71,6 +72,10 @@ class Protection:
             self._adapter, self._settings, self._toolbox, thread, task, previous, resuming, workflow_id
         )
         return run
+
+    def may_have_effects(self, call: ToolCall) -> bool:
+        """Return whether a call may change something, which it may unless its tool is declared to have no effect."""
+        return self._toolbox.find(call).entry.effect is not Effect.NONE
 
     def current(self) -> Run:
         """Return this agent's run that the caller is in.
