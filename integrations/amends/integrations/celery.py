@@ -26,8 +26,8 @@ from amends.integrations.propagation.sending import Caller, Issued
 from amends.integrations.propagation.task_ids import build_successor_ticket, find_chord
 from amends.integrations.propagation.tickets import HEADER, InvalidTicketError, Ticket, write_ticket
 from amends.integrations.propagation.trace_context import TraceContext, trace_headers
-from amends.producers.execution import clock
-from amends.producers.flows.child_workflows import ParentReference
+from amends.producers.extension import clock
+from amends.producers.extension.model import ParentReference
 from amends.tools.errors import AmendsError, NotConfirmed, Rejected, WorkflowTurned
 
 with needs_extra("celery"):
@@ -117,7 +117,7 @@ def _send(
     issued: Issued | None
     if received is not None and _is_retry(received, name, options):
         issued = None if received.ticket is None else (received.ticket, None)
-    elif received is not None and not received.is_running and caller.scope is None:
+    elif received is not None and not received.is_running and not caller.is_in_workflow:
         if (ticket := received.for_successors) is not None:
             ticket = build_successor_ticket(ticket, vars(received.request), name, options, received.successors)
         issued = None if ticket is None else (ticket, None)

@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import inspect
 import threading
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn, TypeVar
-from unittest.mock import patch
 
-from amends.producers.execution.condition import SharedCondition
-from amends.producers.execution.runtime import Runtime
-from amends.producers.execution.scope import Scope
-from amends.producers.execution.tool_runner import CallExecution
-from amends.producers.model.effects import Acknowledged, Invoke, Result, Unwritten, Write
-from amends.producers.model.ledger import History, Listener, OnWritten
+from amends.producers.extension import HostedRuntime, HostedWorkflow, SharedCondition, ToolBody, WorkflowHandle
+from amends.producers.extension.model import Acknowledged, History, Listener, OnWritten, Unwritten, Write
 from amends.producers.settings import ProducerSettings
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import StepEvent, WorkflowEvent
@@ -28,7 +23,6 @@ from amends.tools.definition.tool import Tool
 from amends.tools.errors import LedgerUnavailable
 
 T = TypeVar("T")
-ToolBody = Callable[[str], Any]
 
 LEAVING_WAITS_S = 1.0
 """How long the end of a workflow's block waits for the undos that can run at once, so that tests do not race them."""
@@ -116,7 +110,7 @@ class _TimedCondition(SharedCondition):
             self.waits.discard(wait)
 
 
-class SandboxRuntime(Runtime):
+class SandboxRuntime(HostedRuntime):
     """A runtime that knows its open workflows and the tools that they call, and that can be killed.
 
     Attributes:
@@ -131,14 +125,16 @@ class SandboxRuntime(Runtime):
         compensator: Compensator,
         clock: SkippingClock,
         tools: SeenTools,
+        faults: FaultPlan,
+        connections: Mapping[str, object],
     ) -> None:
         self.down = threading.Event()
         self.leases_ms: dict[str, int] = {}
-        super().__init__(settings, lambda: _Connection(processor, self.down))
+        super().__init__(settings, lambda: _Connection(processor, self.down), connections)
         self.encrypter = encode_secret
-        self._compensator, self._clock = compensator, clock
-        self._scopes: dict[Scope, _TimedCondition] = {}
-        self._calls: dict[object, Scope] = {}
+        self._compensator, self._clock, self._faults = compensator, clock, faults
+        self._open: dict[HostedWorkflow, _TimedCondition] = {}
+        self._calls: dict[object, object] = {}  # each running call, and the identity of its workflow
         of_tool = self.sources.of_tool
 
         def noting(tool: Tool) -> Any:
@@ -147,28 +143,24 @@ class SandboxRuntime(Runtime):
 
         self.sources.of_tool = noting  # type: ignore[method-assign]
 
-    def entered(self, scope: Scope) -> None:
-        self.leases_ms[scope.terms.workflow_id] = scope.terms.lease_ms
-        scope.board = self._scopes[scope] = _TimedCondition(scope.board, self._clock)
-        super().entered(scope)
+    def on_entered(self, workflow: HostedWorkflow) -> None:
+        self.leases_ms[workflow.config.workflow_id] = workflow.config.lease_ms
+        self._open[workflow] = workflow.wrap_waits(lambda inner: _TimedCondition(inner, self._clock))
 
-    def left(self, scope: Scope) -> None:
-        super().left(scope)
+    def on_left(self) -> None:
         self._compensator.wait_until_idle(LEAVING_WAITS_S)
 
     def running_ids(self) -> set[str]:
         """Return the ids of the workflows whose agent is alive."""
-        return {scope.terms.workflow_id for scope in self._scopes.copy() if scope.alive}
+        return {workflow.config.workflow_id for workflow in self._open.copy() if workflow.is_alive}
 
     def tick(self) -> None:
         """Do at once what the heartbeat thread would do soon, and let waits time out."""
-        for scope in self._scopes.copy():
-            for beat in scope.beats(self._clock.elapsed_ms(), self._clock.wall_ms()):
-                self.ledger.send(beat, scope.beaten)
-            scope.retry_pending_writes()
-            scope.board.announce()
-            if scope.idle():
-                self._scopes.pop(scope, None)
+        for workflow, condition in self._open.copy().items():
+            workflow.serve(self.ledger)
+            condition.announce()
+            if workflow.is_idle:
+                self._open.pop(workflow, None)
 
     def waits_until_ms(self) -> int | None:
         """Return when the first wait for amends times out, or None if there is no reason to skip time.
@@ -178,33 +170,19 @@ class SandboxRuntime(Runtime):
         calling = set(self._calls.copy().values())
         waits = [
             wait
-            for scope, condition in self._scopes.copy().items()
-            if scope not in calling and not _awaits_approval(scope)
+            for workflow, condition in self._open.copy().items()
+            if workflow.identity not in calling and not _awaits_approval(workflow)
             for wait in condition.waits.copy()
         ]
         if any(wait.look() is not None for wait in waits):  # its agent is about to continue
             return None
         return min((wait.until_ms for wait in waits), default=None)
 
-    def injecting(self, faults: FaultPlan) -> AbstractContextManager[object]:
-        """Return a context in which the tool calls of this runtime suffer the planned faults."""
-        invoke, invoke_async = CallExecution._invoke, CallExecution._invoke_async
-
-        def with_fault(call: CallExecution, effect: Invoke, body: ToolBody) -> Result:
-            with self._calling(call, body, faults) as faulty:
-                return invoke(call, effect, faulty)
-
-        async def with_fault_async(call: CallExecution, effect: Invoke, body: ToolBody) -> Result:
-            with self._calling(call, body, faults) as faulty:
-                return await invoke_async(call, effect, faulty)
-
-        return patch.multiple(CallExecution, _invoke=with_fault, _invoke_async=with_fault_async)
-
     @contextmanager
-    def _calling(self, call: CallExecution, body: ToolBody, faults: FaultPlan) -> Iterator[ToolBody]:
-        scope, name = call._scope, call.call.contract.tool_name
-        fault = faults.take(name, OF_CALLS) if scope.is_of(self) else None
-        self._calls[call] = scope
+    def around_tool(self, workflow: WorkflowHandle, name: str, body: ToolBody) -> Iterator[ToolBody]:
+        """Note that a tool is running, and let it suffer the next fault that is planned for it."""
+        fault, call = self._faults.take(name, OF_CALLS), object()
+        self._calls[call] = workflow.identity
         try:
             yield body if fault is None else lambda key: self._call_with(fault, name, body, key)
         finally:
@@ -232,11 +210,11 @@ class SandboxRuntime(Runtime):
     def _strike(self, fault: Fault, name: str) -> NoReturn:
         if fault in (Fault.LOST_REQUEST, Fault.LOST_ANSWER):
             raise TimeoutError(f"{name} did not answer")
-        self._scopes.clear()
+        self._open.clear()
         self.close()  # a workflow that is opened later gets a new connection and a new heartbeat thread
         raise AgentKilled(f"the agent was killed inside {name}")
 
 
-def _awaits_approval(scope: Scope) -> bool:
-    status = scope.standing
+def _awaits_approval(workflow: WorkflowHandle) -> bool:
+    status = workflow.status
     return status is not None and any(each.state == ApprovalState.REQUESTED for each in status.approvals)

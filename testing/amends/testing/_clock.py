@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from unittest.mock import patch
 
-from amends.producers.execution import clock
+from amends.producers.extension import clock
 
 
 class SkippingClock:

@@ -11,8 +11,7 @@ from typing import cast
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import Headers
 from amends.processors.state_machine.partition import Partition
-from amends.producers.model.effects import Acknowledged
-from amends.producers.model.ledger import History, Listener
+from amends.producers.extension.model import Acknowledged, History, Listener
 from amends.schemas.commands import Command, Incident, WorkflowEcho
 from amends.schemas.facts import Fact
 from amends.schemas.serialization.codec import decode, encode

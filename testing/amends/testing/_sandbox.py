@@ -15,8 +15,7 @@ from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Action, ActionRequest, Target
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.dispatch import plan_request
-from amends.producers import ProducerSettings, Runtime, workflow
-from amends.producers.standalone import use
+from amends.producers import ProducerSettings, Runtime, use, workflow
 from amends.schemas.commands import Incident, Phase, WorkflowEcho
 from amends.schemas.facts import Fact, UndoEvent, UndoStatus
 from amends.schemas.payload.codec import encode_payload
@@ -87,10 +86,10 @@ class Sandbox:
             compensator = Compensator(processor, clock, self._faults, self._tools, self._connections)
             cleanup.callback(compensator.stop)
             processor.on_command = compensator.submit
-            runtime = SandboxRuntime(self._settings, processor, compensator, clock, self._tools)
-            runtime._undo_connections = self._connections
+            runtime = SandboxRuntime(
+                self._settings, processor, compensator, clock, self._tools, self._faults, self._connections
+            )
             cleanup.callback(runtime.close)
-            cleanup.enter_context(runtime.injecting(self._faults))
             scheduler = Scheduler(clock, processor, compensator, runtime)
             cleanup.callback(scheduler.stop)
             cleanup.callback(use, use(runtime))

@@ -17,7 +17,7 @@ from amends.kafka.errors import AccessRefused
 from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.producers import ProducerSettings, Runtime, workflow
-from amends.producers.execution.kafka_ledger import kafka_runtime
+from amends.producers.extension.kafka import kafka_runtime
 from amends.schemas.facts import UndoEvent, UndoStatus
 from amends.schemas.keys import partition_for, record_key
 from amends.tools.errors import AmendsError

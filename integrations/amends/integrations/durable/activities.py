@@ -16,9 +16,7 @@ from amends.integrations.durable.model import Activity, unrecorded_key
 from amends.integrations.durable.options import Options, read_options
 from amends.integrations.durable.runner import OutcomeProbed
 from amends.producers import Runtime
-from amends.producers.execution.drivers import drive, drive_async
-from amends.producers.execution.session import recording_runtime
-from amends.producers.execution.tool_runner import BareRunner
+from amends.producers.extension import BareRunner, recording_runtime
 from amends.schemas.contract import Effect
 from amends.tools import KEY
 from amends.tools.calling.blocks import Binding
@@ -88,7 +86,7 @@ class Activities:
         if attempt.must_look_back():
             attempt.look_back()
         with attempt.open():
-            drive(attempt.join_flow(), attempt.scope.perform)
+            attempt.handle.run(attempt.join_flow())
 
     def declare(self, functions: Mapping[str, Function]) -> None:
         """Check the contracts of the activities that are known at the start, and warn of those that have none.
@@ -142,10 +140,10 @@ class Activities:
         if attempt.must_look_back():
             attempt.look_back()
         with attempt.open():
-            drive(attempt.join_flow(), attempt.scope.perform)
+            attempt.handle.run(attempt.join_flow())
             with self._running(entry, attempt):
                 result = call(attempt.runner)
-            drive(attempt.leave_flow(), attempt.scope.perform)
+            attempt.handle.run(attempt.leave_flow())
         return result
 
     async def run_async(self, activity: Activity, invoke: Callable[[dict[str, Any]], Awaitable[Any]]) -> Any:
@@ -162,11 +160,10 @@ class Activities:
         if attempt.must_look_back():
             await asyncio.to_thread(attempt.look_back)
         async with attempt.open():
-            scope = attempt.scope
-            await drive_async(attempt.join_flow(), scope.perform_async, scope.at_once_or_later)
+            await attempt.handle.run_async(attempt.join_flow())
             with self._running(entry, attempt):
                 result = await call(attempt.runner)
-            await drive_async(attempt.leave_flow(), scope.perform_async, scope.at_once_or_later)
+            await attempt.handle.run_async(attempt.leave_flow())
         return result
 
     def _bind(

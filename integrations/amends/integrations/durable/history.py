@@ -14,8 +14,7 @@ from weakref import WeakKeyDictionary
 
 from amends.integrations.durable.model import call_group
 from amends.producers import Runtime
-from amends.producers.model.effects import Effect, ReadHistory
-from amends.producers.model.ledger import OLDEST, History, HistoryGone, filter_by_run
+from amends.producers.extension.model import OLDEST, Effect, History, HistoryGone, ReadHistory, filter_by_run
 from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
 from amends.tools.step import OWN_KEY
 

@@ -10,8 +10,8 @@ from typing import Any, Literal, TypedDict, cast
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents import options as core
 from amends.producers import Runtime
-from amends.producers.flows.preflight import Preflight
-from amends.producers.gating import Gate
+from amends.producers.extension import Gate
+from amends.producers.extension.model import Preflight
 from amends.schemas.policy import FailedBy, Policy
 from amends.tools.definition.durations import Duration
 

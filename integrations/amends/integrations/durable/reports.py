@@ -12,14 +12,20 @@ from dataclasses import replace
 from amends.integrations.durable.history import joined_runs, read_flow
 from amends.integrations.durable.model import Execution, State, call_group, is_own_call
 from amends.producers import Runtime
-from amends.producers.execution import clock
-from amends.producers.execution.drivers import drive
-from amends.producers.execution.session import recording_runtime
-from amends.producers.flows.intent import ScopeConfig, workflow_event
-from amends.producers.model import error_messages
-from amends.producers.model.call_results import CallResults, Tracking
-from amends.producers.model.effects import Acknowledged, Effect, ReadHistory, StatusView
-from amends.producers.model.ledger import History, filter_by_run
+from amends.producers.extension import clock, drive, recording_runtime
+from amends.producers.extension.model import (
+    Acknowledged,
+    CallResults,
+    Effect,
+    History,
+    ReadHistory,
+    ScopeConfig,
+    StatusView,
+    Tracking,
+    filter_by_run,
+    not_written,
+    workflow_event,
+)
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import ABANDONED
@@ -95,7 +101,7 @@ class Reporter:
         write = self._runtime.ledger.write(event)
         if not isinstance(write, Acknowledged):
             subject = f"report on workflow {event.workflow_id!r}"
-            raise error_messages.not_written(subject, write, event.status.name, "The workflow stays open.")
+            raise not_written(subject, write, event.status.name, "The workflow stays open.")
         return write.offset
 
 

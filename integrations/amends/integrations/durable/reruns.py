@@ -7,8 +7,7 @@ import time
 from amends.integrations.durable.model import Execution, State
 from amends.integrations.durable.reports import end_workflow
 from amends.producers import Runtime
-from amends.producers.model.error_messages import TURNED_PHASES
-from amends.producers.model.rollback_report import is_rollback_over
+from amends.producers.extension.model import TURNED_PHASES, is_rollback_over
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.tools.errors import LedgerUnavailable
 

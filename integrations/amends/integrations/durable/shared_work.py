@@ -13,8 +13,8 @@ from amends.integrations.durable.model import Callers, Execution, State
 from amends.integrations.propagation.admission import AskStatus
 from amends.integrations.propagation.status_query import StatusQuery
 from amends.producers import Runtime
-from amends.producers.execution import clock
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.extension import clock
+from amends.producers.extension.model import TURNED_PHASES
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.shared_work import (

@@ -11,7 +11,7 @@ from amends.kafka.consume.group_consumer import HEAD, PartitionReader
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.producers import Runtime
-from amends.producers.execution.kafka_ledger import HISTORY_FETCH_WAIT_MS, KafkaLedger
+from amends.producers.extension.kafka import HISTORY_FETCH_WAIT_MS, find_kafka_settings
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.keys import record_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
@@ -41,12 +41,12 @@ class Statuses:
         self._thread.shutdown(wait=False)
 
     def _read(self) -> list[WorkflowEcho]:
-        ledger = self._runtime.ledger
-        if not isinstance(ledger, KafkaLedger):  # a ledger in memory has only the workflows of this process
+        ledger, kafka = self._runtime.ledger, find_kafka_settings(self._runtime)
+        if kafka is None:  # a ledger in memory has only the workflows of this process
             ids = (id for id in joined_runs(self._runtime).ids() if id.startswith(self._prefix))
             return [status for id in ids if (status := ledger.last_status(id)) is not None]
         try:
-            self._catch_up(ledger._settings)
+            self._catch_up(kafka)
         except BaseException:
             self._reset()
             raise

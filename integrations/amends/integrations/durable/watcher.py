@@ -18,9 +18,8 @@ from amends.integrations.durable.reports import Reporter
 from amends.integrations.durable.shared_work import Judge, awaits_verdict, build_verdict
 from amends.integrations.durable.statuses import Statuses
 from amends.producers import Runtime
-from amends.producers.execution import clock
-from amends.producers.execution.session import recording_runtime
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.extension import clock, recording_runtime
+from amends.producers.extension.model import TURNED_PHASES
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.rules.shared_work import SHARED, Verdict
 from amends.tools.definition.durations import Duration, duration_ms

@@ -22,8 +22,8 @@ from amends.integrations.gate.services import (
     parse_connections,
 )
 from amends.kafka.errors import SettingsWrong
-from amends.producers.execution.kafka_ledger import KafkaLedger
-from amends.producers.gating import GateRequest
+from amends.producers.extension import GateRequest, HostedRuntime
+from amends.producers.extension.kafka import find_kafka_settings
 from amends.schemas.contract import lane_of
 from amends.schemas.rules.amounts import AMOUNT, money_of
 from amends.tools.calling.caller import current_caller
@@ -162,7 +162,9 @@ class Gate:
                 else:
                     function = self._load(tool.name, name, spec)
                     functions.setdefault((name, id(function)), (tool.name, function))
-        connections = Connections(request.runtime.settings, self._connections, request.runtime._undo_connections)
+        runtime = request.runtime
+        of_compensator = runtime.undo_connections if isinstance(runtime, HostedRuntime) else None
+        connections = Connections(runtime.settings, self._connections, of_compensator)
         if request.call is not None and (caller := current_caller.get()) is not None:
             for tool, spec in built_in.get(CREDENTIALS, ()):
                 if tool.name == request.call.contract.tool_name:
@@ -190,10 +192,8 @@ class Gate:
                 yield Check(RESOURCES, subject, functools.partial(why_held, keys, recent_ms, *ids, self._within_ms))
 
     def _lane_checks(self, tools: Sequence[GatedTool], request: GateRequest) -> Iterator[Check]:
-        ledger = request.runtime.ledger
-        if not isinstance(ledger, KafkaLedger):  # a sandbox serves every lane
+        if (kafka := find_kafka_settings(request.runtime)) is None:  # a sandbox serves every lane
             return
-        kafka = ledger.settings
         for lane in dict.fromkeys(lane_of(tool.contract) for tool in tools):
             names = frozenset(tool.name for tool in tools if lane_of(tool.contract) == lane)
             key = LANE, kafka.bootstrap_servers, kafka.topics.lane_group(lane), names

@@ -86,7 +86,7 @@ def mcp_proxy(
     from amends.integrations.mcp_proxy.gateway import Gateway
     from amends.integrations.mcp_proxy.tool_contracts import ToolContracts
     from amends.kafka.settings import KafkaSettings, load_settings
-    from amends.producers.execution.kafka_ledger import runtime_from_environment
+    from amends.producers.extension.kafka import runtime_from_environment
 
     try:
         lane = name if name in load_settings(KafkaSettings, "kafka").lanes else "default"

@@ -17,8 +17,7 @@ from amends.integrations.mcp_proxy import messages
 from amends.integrations.mcp_proxy.messages import Message, as_object, meta_of, params_of
 from amends.integrations.mcp_proxy.tool_contracts import Listing, ToolContracts
 from amends.integrations.mcp_proxy.workflows import Client, Workflows
-from amends.producers import Runtime, recorder
-from amends.producers.recorder import RecordedStep
+from amends.producers import RecordedStep, Runtime, recorder
 from amends.schemas.contract import Contract, Effect
 from amends.tools.answers import NotUndone, Unknown
 from amends.tools.arguments.expressions import MISSING

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 
 from amends.producers import Runtime, workflow
-from amends.producers.execution.session import check_id
+from amends.producers.extension import check_id
 from amends.schemas.commands import Phase
 from amends.schemas.policy import Policy
 from amends.tools.errors import AmendsError, Rejected, WorkflowTurned

@@ -23,7 +23,7 @@ from amends.integrations.outgoing.registry import active, find_propagator
 from amends.integrations.outgoing.routing import Target, build_input, parse_target, select_route
 from amends.integrations.outgoing.steps import OutgoingCall, is_exempt, unclassified_tool
 from amends.integrations.outgoing.transfer import Transfer
-from amends.producers.execution.tool_runner import ScopeRunner
+from amends.producers.extension import find_handle
 from amends.schemas.contract import Effect
 from amends.tools.calling.blocks import find_owner
 from amends.tools.definition.tool import Tool
@@ -100,10 +100,10 @@ def plan_call_in_workflow(transfer: Transfer, *, asynchronous: bool = False) -> 
 
 def _name_workflow_in_key(key_header: str, headers: Mapping[str, str]) -> str:
     """Return the idempotency key to send with an unrecorded write, or "" to leave the request as it is."""
-    owner, given = find_owner(), headers.get(key_header.lower(), "")
-    if not key_header or not isinstance(owner, ScopeRunner) or is_chosen_by_caller(given):
+    handle, given = find_handle(find_owner()), headers.get(key_header.lower(), "")
+    if not key_header or handle is None or not handle.is_enforced or is_chosen_by_caller(given):
         return ""
-    return f"{build_key_prefix(owner.scope.terms.workflow_id)}{given or uuid.uuid4()}"
+    return f"{build_key_prefix(handle.config.workflow_id)}{given or uuid.uuid4()}"
 
 
 def _is_aws_write(transfer: Transfer, method: str, target: Target) -> bool:

@@ -14,10 +14,7 @@ from functools import lru_cache
 from typing import Any
 
 from amends.integrations.outgoing.responses import Response
-from amends.producers.execution.drivers import drive, drive_async
-from amends.producers.execution.scope import Scope
-from amends.producers.flows.verdict import resolve_flow
-from amends.producers.model.effects import Effect, ListResults, ListUnknown
+from amends.producers.extension.model import Effect, ScopeConfig, probe_flow
 from amends.schemas.rules.retries import doubled_ms
 from amends.tools.definition.handlers import Handler, Role
 from amends.tools.definition.retry_after import header_delay_ms
@@ -100,26 +97,10 @@ async def read_patiently_async(get: Callable[[], Awaitable[Response]]) -> Respon
     return response
 
 
-def await_probe(scope: Scope, step_id: str, settle_ms: int | None) -> None:
-    """Have a step with an unknown outcome probed, and wait a limited time beyond its visibility delay.
+def await_probe_flow(config: ScopeConfig, step_id: str, settle_ms: int | None) -> Generator[Effect, Any, None]:
+    """Return the flow that has an unknown outcome probed, and waits a limited time beyond its visibility delay.
 
     Without `settle_ms`, the probe runs at once, and can only show that the step took effect.
     """
-    drive(_probe_flow(scope, step_id, settle_ms), scope.perform)
-
-
-async def await_probe_async(scope: Scope, step_id: str, settle_ms: int | None) -> None:
-    """Async version of `await_probe`."""
-    await drive_async(_probe_flow(scope, step_id, settle_ms), scope.perform_async, scope.at_once_or_later)
-
-
-def _probe_flow(scope: Scope, step_id: str, settle_ms: int | None) -> Generator[Effect, Any, None]:
-    """Run `resolve_flow` for one step, whether or not the scope keeps a list of its calls."""
     within_ms = EARLY_PROBE_WAIT_MS if settle_ms is None else settle_ms + PROBE_WAIT_MS
-    flow, answer = resolve_flow(scope.terms, within_ms, at_once=settle_ms is None), None
-    while not isinstance(effect := flow.send(answer), ListResults):
-        if isinstance(effect, ListUnknown):
-            assert scope.standing is not None
-            answer = {step_id: scope.standing.workflow_offset}
-        else:
-            answer = yield effect
+    return probe_flow(config, step_id, within_ms, at_once=settle_ms is None)

@@ -19,15 +19,9 @@ from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.origins import KeyedResponses
 from amends.integrations.outgoing.responses import RESPONSE
 from amends.integrations.outgoing.responses import Verdict as Verdict
-from amends.integrations.outgoing.step_support import (
-    await_probe,
-    await_probe_async,
-    reading_with,
-    with_callers_capture,
-)
-from amends.producers.execution.scope import Scope
-from amends.producers.execution.tool_runner import BareRunner, ObservingRunner, ScopeRunner
-from amends.producers.model.outcome import Inconclusive, NotDone, Reported, failure
+from amends.integrations.outgoing.step_support import await_probe_flow, reading_with, with_callers_capture
+from amends.producers.extension import BareRunner, WorkflowHandle, find_handle
+from amends.producers.extension.model import Inconclusive, NotDone, Reported, failure
 from amends.schemas.contract import Effect, Idempotency
 from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import canonical
@@ -52,11 +46,12 @@ _GENERATED_KEY = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-|(?=[a-z]*[0-9])[a-z0-9]{1
 _DELETION = re.compile(r"http\.delete\.|aws\.[^.]+\.(?:batch_)?delete_")
 _UNDONE = "has since been undone"
 
-_turned_away: weakref.WeakKeyDictionary[ScopeRunner, dict[str, str]] = weakref.WeakKeyDictionary()
+_turned_away: weakref.WeakKeyDictionary[object, dict[str, str]] = weakref.WeakKeyDictionary()
 """For each runner, the keys of the calls that were refused for the moment, by their digest."""
-_unanswered: weakref.WeakKeyDictionary[ScopeRunner, set[str]] = weakref.WeakKeyDictionary()
+_unanswered: weakref.WeakKeyDictionary[object, set[str]] = weakref.WeakKeyDictionary()
 """For each runner, the digests of the calls that it sent with an unknown outcome."""
-_responses: weakref.WeakKeyDictionary[Scope, KeyedResponses] = weakref.WeakKeyDictionary()
+_responses: weakref.WeakKeyDictionary[object, KeyedResponses] = weakref.WeakKeyDictionary()
+"""For each workflow block, the responses to the requests that had a key of the caller's."""
 
 
 class RequestRefused(NotDone):
@@ -138,8 +133,8 @@ def is_exempt() -> bool:
     if in_exempt_code():
         return True
     owner, step = find_owner(), find_step()
-    if isinstance(owner, ScopeRunner | ObservingRunner):  # a tool may have started a workflow of its own
-        return step is not None and step.workflow_id == owner.scope.terms.workflow_id
+    if (handle := find_handle(owner)) is not None:  # a tool may have started a workflow of its own
+        return step is not None and step.workflow_id == handle.config.workflow_id
     return step is not None or isinstance(owner, BareRunner) or (owner is None and mode() == "off")
 
 
@@ -160,7 +155,8 @@ def unclassified_tool(name: str, policy: Unclassified, *, has_key: bool = False)
     """
     tool = _build_unclassified(name, has_key)
     runner = runner_for(tool, warns=False) if policy is Unclassified.BLOCK else None  # the write may yet pass
-    is_enforced = runner is not None and not isinstance(runner, ObservingRunner)
+    handle = find_handle(runner)
+    is_enforced = runner is not None and (handle is None or handle.is_enforced)
     return tool if policy.admit(name, is_enforced=is_enforced) else None
 
 
@@ -190,7 +186,7 @@ def make_call(call: OutgoingCall) -> Any:
             except OutcomeUnknown as unknown:
                 if not attempt.can_ask_probe():
                     raise
-                await_probe(attempt.scope, unknown.step, attempt.settle_ms)
+                attempt.handle.run(await_probe_flow(attempt.handle.config, unknown.step, attempt.settle_ms))
                 recorded = runner.call(attempt.bind_retry(bound))
             attempt.check_probed(recorded)
     except (RequestRefused, RequestInconclusive):
@@ -213,7 +209,7 @@ async def make_call_async(call: OutgoingCall) -> Any:
             except OutcomeUnknown as unknown:
                 if not attempt.can_ask_probe():
                     raise
-                await await_probe_async(attempt.scope, unknown.step, attempt.settle_ms)
+                await attempt.handle.run_async(await_probe_flow(attempt.handle.config, unknown.step, attempt.settle_ms))
                 recorded = await runner.call_async(attempt.bind_retry(bound))
             await attempt.check_probed_async(recorded)
     except (RequestRefused, RequestInconclusive):
@@ -240,16 +236,17 @@ class _Attempt:
 
     def __init__(self, call: OutgoingCall, runner: object) -> None:
         self._call = call
-        self._runner = runner if isinstance(runner, ScopeRunner) else None
+        self._handle = find_handle(runner)
+        self._runner = runner if self._handle is not None and self._handle.is_enforced else None
         self._digest = hashlib.sha256(canonical([call.tool.name, dict(call.arguments), call.own_key])).hexdigest()[:32]
         self._is_sent = False
         self._result: Any = None
         self._error: Exception | None = None
 
     @property
-    def scope(self) -> Scope:
-        assert self._runner is not None
-        return self._runner.scope
+    def handle(self) -> WorkflowHandle:
+        assert self._handle is not None
+        return self._handle
 
     def bind(self, *, asynchronous: bool) -> BoundCall:
         call = self._call
@@ -398,7 +395,7 @@ class _Attempt:
                 'if this workflow succeeds. Retry a job under the same workflow id with on_existing="resume", or give '
                 "each attempt its own key.",
                 self._call.tool.name,
-                self.scope.terms.workflow_id,
+                self.handle.config.workflow_id,
             )
 
     def _warn_of_repeat(self) -> bool:
@@ -423,7 +420,7 @@ class _Attempt:
         if self._runner is None or not call.own_key or call.is_key_shared or call.tool.contract.undo is None:
             return Origin.OWN
         step = find_step()
-        responses = _responses.setdefault(self.scope, KeyedResponses())
+        responses = _responses.setdefault(self.handle.identity, KeyedResponses())
         return responses.note(call.own_key, "" if step is None else step.step_id, call.arguments, output)
 
     def finish(self, recorded: Any) -> Any:

@@ -19,12 +19,18 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from amends.integrations.propagation.tickets import Ticket
-from amends.producers.flows.child_workflows import KnownChildren, ParentReference
-from amends.producers.model.effects import ReadHistory, StatusView
-from amends.producers.model.error_messages import TURNED_PHASES
-from amends.producers.model.ledger import History, filter_by_run
-from amends.producers.model.rollback_report import is_rollback_over
-from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
+from amends.producers.extension.model import (
+    TURNED_PHASES,
+    History,
+    KnownChildren,
+    LedgerPosition,
+    ParentReference,
+    ReadHistory,
+    StatusView,
+    filter_by_run,
+    is_rollback_over,
+    is_rolled_back,
+)
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent
 from amends.schemas.rules.shared_work import SHARED

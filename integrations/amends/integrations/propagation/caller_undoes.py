@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from amends.producers.model.call_results import CallResult
+from amends.producers.extension.model import CallResult
 from amends.schemas.policy import Policy
 from amends.tools.errors import NotConfirmed
 

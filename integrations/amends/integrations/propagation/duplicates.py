@@ -5,7 +5,7 @@ Each delivery resumes the workflow and becomes its owner, so a duplicate could f
 
 from __future__ import annotations
 
-from amends.producers.model.ledger import History
+from amends.producers.extension.model import History
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
 
 

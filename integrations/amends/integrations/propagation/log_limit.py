@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from amends.producers.execution import clock
+from amends.producers.extension import clock
 
 logger = logging.getLogger("amends.integrations.propagation")
 

@@ -28,12 +28,23 @@ from amends.integrations.propagation.tickets import (
 )
 from amends.integrations.propagation.trace_context import TraceContext
 from amends.producers import Runtime, workflow
-from amends.producers.execution import clock
-from amends.producers.execution.session import recording_runtime
-from amends.producers.flows.intent import workflow_event
-from amends.producers.model.call_results import CallResult, Tracking
-from amends.producers.model.effects import Acknowledged, StatusView
-from amends.producers.model.ledger import filter_by_run
+from amends.producers.extension import (
+    WorkflowHandle,
+    clock,
+    configure,
+    handle_of,
+    recording_runtime,
+    unbind,
+    will_stay_open,
+)
+from amends.producers.extension.model import (
+    Acknowledged,
+    CallResult,
+    StatusView,
+    Tracking,
+    filter_by_run,
+    workflow_event,
+)
 from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowStatus
 from amends.tools.calling.blocks import Binding
@@ -192,21 +203,25 @@ class Delivery:
             traceparent=self._trace.parent,
             **options,
         )
-        session = self.workflow._session
         if self._checks_calls and not self._service.options.get("undo_abandoned"):
-            session.tracking = Tracking.UNLESS_ABANDONED
+            configure(self.workflow, tracking=Tracking.UNLESS_ABANDONED)
         rolled_back: list[StatusView] = []
         try:
             yield rolled_back
         except WorkflowTurned:
-            if session.scope.standing is None:
+            if (status := self._handle.status) is None:
                 raise
-            rolled_back.append(session.scope.standing)
+            rolled_back.append(status)
             return
-        self.workflow._deactivate()  # the handler may end in another task or context, so `active` binds it instead
-        self._binding = Binding(session.runner())
+        self._binding = Binding(unbind(self.workflow))  # the handler may end in another task or context
         secrets = [secret.get_secret_value() for secret in self._service.settings.secrets]
-        session.scope.secrets.update(filter(None, [*secrets, self._header]))
+        self._handle.add_secrets(filter(None, [*secrets, self._header]))
+
+    @property
+    def _handle(self) -> WorkflowHandle:
+        handle = handle_of(self.workflow)
+        assert handle is not None  # in off mode, there is no delivery
+        return handle
 
     @contextlib.contextmanager
     def active(self) -> Iterator[None]:
@@ -251,17 +266,17 @@ class Delivery:
 
     def _may_overlap(self) -> bool:
         """Return whether another delivery has entered the workflow, which has not ended."""
-        if self.is_closed or not self.is_enforced or self.workflow._session.leave_lease_ms is not None:
+        if self.is_closed or not self.is_enforced or will_stay_open(self.workflow):
             return False
-        scope = self.workflow._session.scope
-        status = scope.standing
+        handle = self._handle
+        status = handle.status
         if status is None or status.phase not in (Phase.RUNNING, Phase.FINISHING):
             return False
-        return status.superseded or scope.resumed()
+        return status.superseded or handle.is_resumed
 
     def _settle_overlap(self, error: BaseException | None) -> None:
         """Let the delivery that finishes report success, and keep one that fails from ending the other's work."""
-        status = self.workflow._session.scope.standing
+        status = self._handle.status
         assert status is not None
         is_decisive = error is None or (isinstance(error, Exception) and not self.yield_to_other(DUPLICATE_MARGIN_MS))
         if is_decisive and status.superseded:
@@ -275,25 +290,25 @@ class Delivery:
         """
         if self._may_overlap() and self._has_live_delivery():
             self._has_yielded = True
-            self.workflow.leave_open(f"{self.workflow._session.scope.terms.lease_ms + margin_ms}ms")
+            self.workflow.leave_open(f"{self._handle.config.lease_ms + margin_ms}ms")
         return self._has_yielded
 
     def _has_live_delivery(self) -> bool:
-        scope = self.workflow._session.scope
-        assert scope.standing is not None
-        first = scope.standing.workflow_offset
-        beat = workflow_event(scope.terms, scope.standing, WorkflowStatus.HEARTBEAT, clock.wall_ms())
+        handle = self._handle
+        assert handle.status is not None
+        first = handle.status.workflow_offset
+        beat = workflow_event(handle.config, handle.status, WorkflowStatus.HEARTBEAT, clock.wall_ms())
         if not isinstance(write := self._runtime.ledger.write(beat), Acknowledged):
             return True
         try:
             history = filter_by_run(self._runtime.ledger.history(self.workflow.id, first, write.offset), first)
         except LedgerUnavailable:
             return True
-        return has_live_delivery(history, scope.terms.instance, clock.wall_ms())
+        return has_live_delivery(history, handle.config.instance, clock.wall_ms())
 
     def _take_back(self, status: StatusView) -> None:
         """Become the owner again. If that is not written, a success is not confirmed and a failure expires."""
-        terms = self.workflow._session.scope.terms
+        terms = self._handle.config
         event = workflow_event(terms, status, WorkflowStatus.STARTED, clock.wall_ms(), instance=terms.instance)
         # With an empty parent id, the event names its run and so cannot begin another one.
         resume = replace(event, parent_workflow_id="", detached=True, lease_ms=terms.lease_ms)
@@ -303,17 +318,18 @@ class Delivery:
         """Return how long to wait for unknown outcomes before reporting success, or None if that is not needed."""
         if not self._checks_calls or self.is_closed or self.workflow.status() is not Phase.RUNNING:
             return None
-        scope = self.workflow._session.scope
-        scope.handle_errors(scope.handled())  # the handler has returned, so it needs no outcome of these requests
-        return f"{scope.terms.confirm_within_ms}ms"
+        handle = self._handle
+        # The handler has returned, so it needs no outcome of these requests.
+        handle.handle_errors(handle.handled_requests())
+        return f"{handle.config.confirm_within_ms}ms"
 
     def _keep(self, calls: Sequence[CallResult]) -> None:
-        handled = self.workflow._session.scope.handled()
+        handled = self._handle.handled_requests()
         for step_id in find_steps_to_keep(self.workflow.id, (each for each in calls if each.step_id not in handled)):
             self.workflow.keep(step_id)
 
     def _leave_open(self, error: AmendsError) -> AmendsError:
-        self.workflow.leave_open(f"{self.workflow._session.scope.terms.lease_ms}ms")
+        self.workflow.leave_open(f"{self._handle.config.lease_ms}ms")
         return error
 
     def _prepare_end(self, error: BaseException | None) -> bool:
@@ -323,12 +339,14 @@ class Delivery:
         self.is_closed = True
         if error is None or not self.is_enforced:
             return True
-        scope = self.workflow._session.scope
-        has_worked = scope._calls_until_ms or scope.has_earlier_call() or has_sent(scope)
+        handle = self._handle
+        has_worked = handle.has_started_call() or handle.has_earlier_call() or has_sent(handle)
         if isinstance(error, ErrorResponse) and self.workflow.status() is Phase.SUCCEEDED:
             self.workflow.leave_open("1s")  # a redelivery that answers "already exists" does not contradict the success
         elif self._caller_undoes and not has_worked and not self._has_yielded:
-            assert scope.standing is not None  # there is nothing to undo, so the rollback only closes the workflow
-            scope.queue(workflow_event(scope.terms, scope.standing, WorkflowStatus.ROLLBACK_REQUESTED, clock.wall_ms()))
-            self.workflow.leave_open(f"{scope.terms.lease_ms}ms")
+            assert handle.status is not None  # there is nothing to undo, so the rollback only closes the workflow
+            handle.queue(
+                workflow_event(handle.config, handle.status, WorkflowStatus.ROLLBACK_REQUESTED, clock.wall_ms())
+            )
+            self.workflow.leave_open(f"{handle.config.lease_ms}ms")
         return True

@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
+from amends.producers.extension.model import LedgerPosition, is_rolled_back
 from amends.schemas.commands import EndedEpoch
 
 _BOUNDARY = re.compile(r'multipart/.*boundary="?([^";\s]+)', re.IGNORECASE)

@@ -21,15 +21,8 @@ from amends.integrations.propagation.responses import READ_METHODS
 from amends.integrations.propagation.settings import load_service_settings
 from amends.integrations.propagation.tickets import CHILD_HEADER, HEADER, HTTP_AUDIENCE, Ticket, write_ticket
 from amends.integrations.propagation.trace_context import trace_headers
-from amends.producers.execution import clock
-from amends.producers.execution.drivers import drive, drive_async
-from amends.producers.execution.scope import Scope
-from amends.producers.execution.tool_runner import ObservingRunner, ScopeRunner
-from amends.producers.flows.child_workflows import ParentReference
-from amends.producers.gating import gated_reference_flow
-from amends.producers.model import error_messages
-from amends.producers.model.effects import Effect
-from amends.producers.model.savepoints import LedgerPosition
+from amends.producers.extension import WorkflowHandle, clock, find_handle, find_interceptor
+from amends.producers.extension.model import CallInterceptor, Effect, LedgerPosition, ParentReference
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent
@@ -41,8 +34,8 @@ from amends.tools.runner import RunningStep, current_step, enclosing_steps
 
 _PORTS = {"http": 80, "https": 443}
 
-# By scope, and then by the attempt of the step that sends the requests, or "".
-_sent: weakref.WeakKeyDictionary[Scope, dict[str, RequestIds]] = weakref.WeakKeyDictionary()
+# By workflow block, and then by the attempt of the step that sends the requests, or "".
+_sent: weakref.WeakKeyDictionary[object, dict[str, RequestIds]] = weakref.WeakKeyDictionary()
 _lock = threading.Lock()
 
 
@@ -56,26 +49,40 @@ os.register_at_fork(after_in_child=_after_fork_in_child)
 Issued = tuple[Ticket, SentRequest | None]
 
 
+class ActivityInterceptor(CallInterceptor):
+    """Intercepts the calls of a durable engine's activity.
+
+    Each activity has its own block of one workflow, and so counts its requests from zero. Its id tells them apart.
+    """
+
+    def __init__(self, activity_id: str) -> None:
+        self.activity_id = activity_id
+
+
 class Caller:
     """The workflow and step in which the running code sends a request."""
 
     def __init__(self) -> None:
         runner = current_runner("a request to another service")
-        self.scope = runner.scope if isinstance(runner, ScopeRunner | ObservingRunner) else None
-        # Each activity of a durable engine has its own scope of one workflow, and so counts its requests from zero.
-        self._activity_id: str = getattr(getattr(runner, "_activity", None), "id", "")
+        self._handle = handle = find_handle(runner)
+        interceptor = find_interceptor(runner)
+        self._activity_id = interceptor.activity_id if isinstance(interceptor, ActivityInterceptor) else ""
         self._enclosing = enclosing_steps()
         self._step: RunningStep | None
         try:
             self._step = current_step()
         except OutsideWorkflow:
             self._step = None
-        if self.scope is not None and self._step is not None and self._step.workflow_id != self.scope.terms.workflow_id:
+        if handle is not None and self._step is not None and self._step.workflow_id != handle.config.workflow_id:
             self._step, self._enclosing = None, ()  # the workflow was started inside a step of another one
 
     @property
+    def is_in_workflow(self) -> bool:
+        return self._handle is not None
+
+    @property
     def traceparent(self) -> str | None:
-        return None if self.scope is None else self.scope.terms.traceparent
+        return None if self._handle is None else self._handle.config.traceparent
 
     def issue(self, content: str, key: str = "") -> Issued | None:
         """Return the ticket for a request, or None outside a workflow.
@@ -83,30 +90,28 @@ class Caller:
         Raises:
             AmendsError: The workflow accepts no new work, so the request must not be sent.
         """
-        if self.scope is None or self.scope.opening.observe:
+        handle = self._handle
+        if handle is None or not handle.is_enforced:
             return self._issue_unlinked()
-        return drive(self._issue_flow(self.scope, content, key), self.scope.perform)
+        return handle.run(self._issue_flow(handle, content, key))
 
     async def issue_async(self, content: str, key: str = "") -> Issued | None:
         """Async version of `issue`."""
-        scope = self.scope
-        if scope is None or scope.opening.observe:
+        handle = self._handle
+        if handle is None or not handle.is_enforced:
             return self._issue_unlinked()
-        return await drive_async(self._issue_flow(scope, content, key), scope.perform_async, scope.at_once_or_later)
+        return await handle.run_async(self._issue_flow(handle, content, key))
 
     def _issue_unlinked(self) -> Issued | None:
         """Return a ticket for an independent workflow, so that the service can still call its tools."""
-        if self.scope is None and self._step is None:
+        if self._handle is None and self._step is None:
             return None
-        return Ticket(uuid.uuid4().hex, caller_undoes=self.scope is None), None
+        return Ticket(uuid.uuid4().hex, caller_undoes=self._handle is None), None
 
-    def _issue_flow(self, scope: Scope, content: str, key: str) -> Generator[Effect, Any, Issued]:
-        if scope.inherited():
-            raise error_messages.another_process(scope.terms.workflow_id)
-        if scope.is_left:
-            raise error_messages.left(scope.terms.workflow_id, scope.standing)
-        reference = yield from _reference_flow(scope)
-        steps, position, status = self._find_steps(scope), scope._acknowledged_to, scope.standing
+    def _issue_flow(self, handle: WorkflowHandle, content: str, key: str) -> Generator[Effect, Any, Issued]:
+        handle.require_open()
+        reference = yield from _reference_flow(handle)
+        steps, position, status = self._find_steps(handle), handle.acknowledged_offset, handle.status
         step = steps[0] if len(steps) == 1 else None
         assert status is not None
         if step is not None:  # every attempt of a step sends the same requests
@@ -114,38 +119,38 @@ class Caller:
         elif self._activity_id:
             content = digest_parts(self._activity_id, content)
         with _lock:
-            ids = _sent.setdefault(scope, {}).setdefault("" if step is None else step.attempt, RequestIds())
+            ids = _sent.setdefault(handle.identity, {}).setdefault("" if step is None else step.attempt, RequestIds())
             request = ids.take(
                 content, LedgerPosition(reference.epoch, position + 1), status.turns, clock.wall_ms(), key
             )
-        first_sent_at_ms = 0 if scope.resumed() else request.first_sent_at_ms  # an earlier scope may have sent it
+        first_sent_at_ms = 0 if handle.is_resumed else request.first_sent_at_ms  # an earlier scope may have sent it
         request_id = digest_parts(reference.workflow_id, str(reference.workflow_offset), request.id)
-        running = scope._open.copy()
-        steps += [running[each.attempt].started for each in self._enclosing if each.attempt in running]
+        running = handle.running_steps()
+        steps += [running[each.attempt] for each in self._enclosing if each.attempt in running]
         caller_undoes = any(each.contract and decode_as(Contract, each.contract).undo for each in steps)
         return Ticket(request_id, str(reference), position, first_sent_at_ms, caller_undoes), request
 
-    def _find_steps(self, scope: Scope) -> list[StepEvent]:
+    def _find_steps(self, handle: WorkflowHandle) -> list[StepEvent]:
         """Return the STARTED events of the steps that the request may be part of."""
-        running = scope._open.copy()
+        running = handle.running_steps()
         if self._step is None:  # the block of a recorder step does not say which step it is
-            return [each.started for each in running.values()] if in_exempt_code() else []
+            return list(running.values()) if in_exempt_code() else []
         if self._step.attempt not in running:
             raise Rejected(f"{self._step.tool_name} has already ended or timed out, so its request was not sent.")
-        return [running[self._step.attempt].started]
+        return [running[self._step.attempt]]
 
 
-def has_sent(scope: Scope) -> bool:
-    """Return whether a scope has sent a request or task to another service."""
+def has_sent(handle: WorkflowHandle) -> bool:
+    """Return whether a workflow block has sent a request or task to another service."""
     with _lock:
-        return scope in _sent
+        return handle.identity in _sent
 
 
-def _reference_flow(scope: Scope) -> Generator[Effect, Any, ParentReference]:
+def _reference_flow(handle: WorkflowHandle) -> Generator[Effect, Any, ParentReference]:
     try:
-        return (yield from gated_reference_flow(scope))
+        return (yield from handle.reference_flow())
     except Rejected:
-        terms, status = scope.terms, scope.standing
+        terms, status = handle.config, handle.status
         if status is None or status.phase not in (Phase.FINISHING, Phase.SUCCEEDED):
             raise
         # The workflow had succeeded when it was resumed. The service accepts only work that has finished before.

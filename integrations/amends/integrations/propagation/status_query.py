@@ -10,12 +10,9 @@ import asyncio
 from collections.abc import Mapping
 
 from amends.integrations.propagation.admission import AskStatus
-from amends.producers.execution import clock
-from amends.producers.execution.condition import SharedCondition
-from amends.producers.execution.runtime import Runtime
-from amends.producers.model import error_messages
-from amends.producers.model.effects import Acknowledged, Write
-from amends.producers.model.rollback_report import is_rollback_over
+from amends.producers import Runtime
+from amends.producers.extension import SharedCondition, clock
+from amends.producers.extension.model import Acknowledged, Write, is_rollback_over, not_written
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import RESOLVE
@@ -76,7 +73,7 @@ class StatusQuery:
     def _written(self, write: Write) -> None:
         if not isinstance(write, Acknowledged):
             subject = f"status query for workflow {self._asked.workflow_id!r}"
-            raise error_messages.not_written(subject, write, "HEARTBEAT", "The work was not started.")
+            raise not_written(subject, write, "HEARTBEAT", "The work was not started.")
         self._offset = write.offset
 
     def _observe(self, status: WorkflowEcho) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 
 from amends.integrations.propagation.request_ids import RequestIds, digest_parts
 from amends.integrations.propagation.tickets import Ticket
-from amends.producers.model.savepoints import LedgerPosition
+from amends.producers.extension.model import LedgerPosition
 
 
 def find_chord(options: Mapping[str, Any]) -> tuple[str, str] | None:

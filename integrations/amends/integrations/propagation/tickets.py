@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, fields
 
 from pydantic import SecretStr
 
-from amends.producers.flows.child_workflows import ParentReference
+from amends.producers.extension.model import ParentReference
 
 HEADER = "amends-workflow"
 CHILD_HEADER = "amends-child"

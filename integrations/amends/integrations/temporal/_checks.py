@@ -14,7 +14,7 @@ from amends.integrations.durable.attempt import RECENT_MS
 from amends.integrations.durable.reruns import await_rollback
 from amends.integrations.durable.shared_work import Judge, build_undone_error, join
 from amends.integrations.temporal._runs import Run, Runs
-from amends.producers.execution import clock
+from amends.producers.extension import clock
 from amends.schemas.rules.shared_work import OUTSIDE, Verdict
 from amends.tools.errors import AmendsError, WorkflowTurned
 

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from temporalio.api.common.v1 import Payload
 
-from amends.producers.execution.session import WORKFLOW_ID_BYTES_MAX
+from amends.producers.extension import WORKFLOW_ID_BYTES_MAX
 
 NUMBER_HEADER = "amends-activity"
 

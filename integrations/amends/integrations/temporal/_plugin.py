@@ -21,7 +21,7 @@ from amends.integrations.temporal._ids import namespace_prefix
 from amends.integrations.temporal._interceptors import Interceptor, ReplayInterceptor
 from amends.integrations.temporal._runs import Runs
 from amends.producers import Runtime
-from amends.producers.execution.session import recording_runtime
+from amends.producers.extension import recording_runtime
 from amends.tools.definition.durations import Duration
 
 _Replay = AbstractAsyncContextManager[AsyncIterator[WorkflowReplayResult]]

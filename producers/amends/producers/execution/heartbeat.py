@@ -107,7 +107,9 @@ class HeartbeatThread:
                 scopes = tuple(self._scopes)
             for scope in scopes:
                 try:
-                    self._serve(scope)
+                    serve(scope, self._ledger)
+                    if scope.idle():
+                        self.remove(scope)
                 except Exception:  # a bug in one scope must not stop the heartbeats of the others
                     logger.exception("could not send the heartbeat of workflow %s", scope.terms.workflow_id)
 
@@ -123,9 +125,9 @@ class HeartbeatThread:
         self._interval_ms = min(INTERVAL_MAX_MS, max(INTERVAL_MIN_MS, shortest_ms))
         return self._interval_ms / 1000
 
-    def _serve(self, scope: Scope) -> None:
-        for event in scope.beats(clock.elapsed_ms(), clock.wall_ms()):
-            self._ledger.send(event, scope.beaten)
-        scope.retry_pending_writes()
-        if scope.idle():
-            self.remove(scope)
+
+def serve(scope: Scope, ledger: Ledger) -> None:
+    """Send a scope's heartbeats that are due, and retry its pending writes."""
+    for event in scope.beats(clock.elapsed_ms(), clock.wall_ms()):
+        ledger.send(event, scope.beaten)
+    scope.retry_pending_writes()

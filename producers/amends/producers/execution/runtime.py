@@ -8,7 +8,7 @@ import os
 import secrets
 import threading
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from amends.producers.encryption import Encrypter
@@ -59,7 +59,6 @@ class Runtime:
         self.beside_older_agents = False
         self.is_upgrading = False
         self.signed_approvals = False
-        self._undo_connections: Mapping[str, object] | None = None  # set if the compensator runs in this process
         self._given = ledger
         self._begin_instance()
         _RUNTIMES.add(self)

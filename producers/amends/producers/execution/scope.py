@@ -8,6 +8,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
 from msgspec import Struct
@@ -100,6 +101,8 @@ logger = logging.getLogger(__name__)
 Look = AwaitStatus | AwaitEnd | AwaitRollback | AwaitPendingWrites | AwaitProcessed | AwaitApproval | AwaitReport
 _LOOKS = (AwaitStatus, AwaitEnd, AwaitRollback, AwaitPendingWrites, AwaitProcessed, AwaitApproval, AwaitReport)
 
+AroundTool = Callable[["Scope", str, Callable[[str], Any]], AbstractContextManager[Callable[[str], Any]]]
+
 EARLY_STATUSES_MAX = 64
 
 _OVER = frozenset({Phase.SUCCEEDED, *error_messages.TURNED_PHASES})
@@ -138,6 +141,7 @@ class Scope:
     """The state of one `with workflow(...)` block. Any number of threads and tasks may use it concurrently."""
 
     span: Span | None = None  # the workflow's span, if the process has a tracer provider
+    around_tool: AroundTool | None = None  # set by a `HostedRuntime`
 
     def __init__(self, opening: Opening, process: Process) -> None:
         self.opening = opening
@@ -160,7 +164,7 @@ class Scope:
         self._open: dict[str, OpenAttempt] = {}
         self._sent_at_ms = 0
         self._folded_to = -1
-        self._acknowledged_to = -1
+        self.acknowledged_to = -1
         self._others = ConcurrentWriters(opening.instance, opening.terms.lease_ms, -1)
         self._announced: LedgerPosition | None = None  # position of CHILD_STARTED on the parent's partition
         self._children: set[Scope] = set()  # children started inside this scope that are not idle yet
@@ -393,7 +397,7 @@ class Scope:
             return (lambda: self._status_if_accepted(wanted)), effect.within_ms
         epoch = effect.epoch
         if isinstance(effect, AwaitRollback):
-            as_of = self._acknowledged_to if effect.offset is None else effect.offset
+            as_of = self.acknowledged_to if effect.offset is None else effect.offset
             closed = self._rollback_finished if effect.whole else self._plan_closed
             return (lambda: closed(epoch, as_of)), effect.within_ms
         return (lambda: self._end(epoch)), self.terms.confirm_within_ms
@@ -464,7 +468,7 @@ class Scope:
             if event.status is WorkflowStatus.STARTED:
                 self._deletion_before = event.destroyed_by
             elif event.status is WorkflowStatus.SAVEPOINT:
-                return replace(event, attributes={**event.attributes, BEHIND: str(self._acknowledged_to)})
+                return replace(event, attributes={**event.attributes, BEHIND: str(self.acknowledged_to)})
             return event
         if event.generated_id:
             attempt = self._open.get(event.attempt)
@@ -498,8 +502,8 @@ class Scope:
             self._sent_at_ms = 0  # the write may not have renewed the lease, so a heartbeat is due
             return write
         if event.workflow_id == self.terms.workflow_id:  # offsets on the parent's partition are not comparable
-            if write.offset > self._acknowledged_to:
-                self._acknowledged_to = write.offset
+            if write.offset > self.acknowledged_to:
+                self.acknowledged_to = write.offset
         elif event.status is WorkflowStatus.CHILD_STARTED:
             self._announced = LedgerPosition(event.epoch, write.offset)
         if isinstance(event, StepEvent):
@@ -513,6 +517,14 @@ class Scope:
         elif event.status is WorkflowStatus.STARTED:
             self._mark_started(write.offset)
         return write
+
+    def running_steps(self) -> dict[str, StepEvent]:
+        """Return the STARTED event of each attempt that is running, by the attempt's name."""
+        return {name: attempt.started for name, attempt in self._open.copy().items()}
+
+    def has_started_call(self) -> bool:
+        """Return whether this scope has started a call."""
+        return bool(self._calls_until_ms)
 
     def may_take(self, attempt: str, timeout_ms: int) -> None:
         """Allow an attempt to run for `timeout_ms` before it counts as hung."""
@@ -732,6 +744,13 @@ class Scope:
     def is_of(self, process: Process) -> bool:
         """Return whether this scope writes its events through `process`."""
         return self._process is process
+
+    def require_open(self) -> None:
+        """Raise an `AmendsError` if this scope must start no more work, because it has ended or was inherited."""
+        if self.process_id != _process_id:
+            raise error_messages.another_process(self.terms.workflow_id)
+        if self.is_left:
+            raise error_messages.left(self.terms.workflow_id, self.standing)
 
     def inherited(self) -> bool:
         """Return whether this process is a fork of the one that opened the scope, and so must not act for it."""

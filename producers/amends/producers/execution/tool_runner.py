@@ -18,7 +18,6 @@ from amends.producers.execution import clock
 from amends.producers.execution.drivers import LATER, drive, unwrap_result
 from amends.producers.execution.scope import AT_ONCE, Scope
 from amends.producers.flows.tool_call import call_flow, observed_flow
-from amends.producers.model import error_messages
 from amends.producers.model.effects import (
     CallFlow,
     Effect,
@@ -126,10 +125,7 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
 
     def _own_flow(self, call: Call) -> CallFlow:
         scope = self.scope
-        if scope.inherited():
-            raise error_messages.another_process(scope.terms.workflow_id)
-        if scope.is_left:
-            raise error_messages.left(scope.terms.workflow_id, scope.standing)
+        scope.require_open()
         flow, gate = call_flow(call, scope.terms), scope.terms.gate
         return flow if gate is None or gate.is_open else gate.guard(call, flow)
 
@@ -264,7 +260,10 @@ class CallExecution:
     def _drive(self, flow: CallFlow, invoke: Callable[[str], Any]) -> Result:
         def perform(effect: Effect) -> Any:
             if type(effect) is Invoke:
-                return self._invoke(effect, invoke)
+                if (around := self._scope.around_tool) is None:
+                    return self._invoke(effect, invoke)
+                with around(self._scope, self.call.contract.tool_name, invoke) as wrapped:
+                    return self._invoke(effect, wrapped)
             if type(effect) is ReadImage:
                 return _result_of(run_capture, effect)
             if type(effect) in _FACTS:
@@ -291,7 +290,11 @@ class CallExecution:
                         if (answer := at_once(scope, effect)) is LATER:
                             answer = await scope.perform_async(effect)
                     elif type(effect) is Invoke:
-                        answer = await self._invoke_async(effect, invoke)
+                        if (around := scope.around_tool) is None:
+                            answer = await self._invoke_async(effect, invoke)
+                        else:
+                            with around(scope, self.call.contract.tool_name, invoke) as wrapped:
+                                answer = await self._invoke_async(effect, wrapped)
                     elif type(effect) is ReadImage:
                         answer = await read_image(effect)
                     else:

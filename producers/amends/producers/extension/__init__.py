@@ -4,28 +4,58 @@
   of an open one, and `find_handle` that of a runner. `unbind` lets the integration decide which code is inside it.
 - **Run a flow.** `WorkflowHandle.run` and `run_async` perform the effects that a generator yields.
 - **Observe a call and wrap its invocation.** `WorkflowHandle.runner` takes a `CallInterceptor`, which can replace a
-  call's flow or give it a `CallObserver`.
+  call's flow or give it a `CallObserver`. A `HostedRuntime` wraps the tools of all of its workflows.
 
-`amends.producers.extension.model` has the data types, and can be imported by pure modules. import-linter keeps
-integrations from importing the producer's other internal modules.
+Two parts have their own modules: `model` has the data types, which pure modules can import, and `kafka` loads the Kafka
+client. import-linter keeps integrations and the sandbox from importing the producer's other internal modules.
 """
 
-from amends.producers.execution.drivers import unwrap_result
-from amends.producers.execution.session import WORKFLOW_ID_BYTES_MAX
+from amends.producers.execution import clock
+from amends.producers.execution.condition import SharedCondition
+from amends.producers.execution.drivers import drive, unwrap_result
+from amends.producers.execution.session import (
+    OBSERVING_WAITS_MS,
+    WORKFLOW_ID_BYTES_MAX,
+    Joining,
+    check_id,
+    recording_runtime,
+)
 from amends.producers.execution.tool_runner import BareRunner
 from amends.producers.extension.handle import WorkflowHandle
-from amends.producers.extension.joining import configure, find_handle, handle_of, mark_as_run, unbind
-from amends.producers.gating import Gate
+from amends.producers.extension.hosting import HostedRuntime, HostedWorkflow, ToolBody
+from amends.producers.extension.joining import (
+    configure,
+    find_handle,
+    find_interceptor,
+    handle_of,
+    mark_as_run,
+    unbind,
+    will_stay_open,
+)
+from amends.producers.gating import Gate, GateRequest
 
 __all__ = [
+    "OBSERVING_WAITS_MS",
     "WORKFLOW_ID_BYTES_MAX",
     "BareRunner",
     "Gate",
+    "GateRequest",
+    "HostedRuntime",
+    "HostedWorkflow",
+    "Joining",
+    "SharedCondition",
+    "ToolBody",
     "WorkflowHandle",
+    "check_id",
+    "clock",
     "configure",
+    "drive",
     "find_handle",
+    "find_interceptor",
     "handle_of",
     "mark_as_run",
+    "recording_runtime",
     "unbind",
     "unwrap_result",
+    "will_stay_open",
 ]

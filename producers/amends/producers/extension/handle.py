@@ -7,14 +7,17 @@ from typing import Any, TypeVar
 
 from amends.producers.execution.drivers import drive, drive_async
 from amends.producers.execution.scope import Scope
-from amends.producers.execution.tool_runner import ObservingRunner, ScopeRunner
+from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner
 from amends.producers.flows.call_identity import identify_call
+from amends.producers.flows.child_workflows import ReferenceFlow
 from amends.producers.flows.intent import ScopeConfig
-from amends.producers.gating import find_gate
+from amends.producers.flows.tool_call import observed_flow
+from amends.producers.gating import find_gate, gated_reference_flow
 from amends.producers.model.effects import Effect, ReadHistory, StatusView
 from amends.producers.model.interceptor import CallInterceptor
 from amends.producers.model.ledger import History, filter_by_run
 from amends.producers.model.outcome import Call
+from amends.schemas.facts import StepEvent, WorkflowEvent
 from amends.schemas.rules.data_flow import call_digest
 from amends.tools.errors import GateRejected
 from amends.tools.runner import Runner
@@ -39,6 +42,11 @@ class WorkflowHandle:
     # --- state ------------------------------------------------------------------------------------------------------
 
     @property
+    def identity(self) -> object:
+        """An opaque object that all handles of this block share. Use it as a weak key for state about the block."""
+        return self._scope
+
+    @property
     def config(self) -> ScopeConfig:
         """The workflow's id and its effective options."""
         return self._scope.terms
@@ -49,9 +57,31 @@ class WorkflowHandle:
         return self._scope.standing
 
     @property
+    def started_offset(self) -> int | None:
+        """The offset of this block's STARTED event, or None until Kafka has acknowledged it."""
+        return self._scope.started_offset
+
+    @property
+    def acknowledged_offset(self) -> int:
+        """The highest offset at which this block has written an event of the workflow and waited for it."""
+        return self._scope.acknowledged_to
+
+    @property
     def is_resumed(self) -> bool:
         """Whether the workflow existed before this block was entered."""
         return self._scope.resumed()
+
+    def require_open(self) -> None:
+        """Raise an `AmendsError` if the block has ended, or belongs to the process from which this one was forked."""
+        self._scope.require_open()
+
+    def add_secrets(self, secrets: Iterable[str]) -> None:
+        """Remove these values from every error message that the workflow records."""
+        self._scope.secrets.update(secrets)
+
+    def queue(self, event: WorkflowEvent) -> None:
+        """Write an event in the background, after those that are pending. Never waits."""
+        self._scope.queue(event)
 
     def read_earlier_events(self) -> History:
         """Read the events that this run of a resumed workflow had before this block was entered. Blocks."""
@@ -70,6 +100,15 @@ class WorkflowHandle:
     def run_async(self, flow: Flow[T]) -> Awaitable[T]:
         """Async version of `run`."""
         return drive_async(flow, self._scope.perform_async, self._scope.at_once_or_later)
+
+    def reference_flow(self) -> ReferenceFlow:
+        """Return the flow that passes the gate and builds the reference for a child in another process."""
+        return gated_reference_flow(self._scope)
+
+    def preliminary_gate_flow(self) -> Flow[None]:
+        """Return the flow that runs the gate before code whose calls are not known. The first call runs it again."""
+        if (gate := find_gate(self._scope)) is not None:
+            yield from gate.await_preliminary_pass()
 
     def gate_flow(self) -> Flow[None] | None:
         """Return the flow that waits for the gate before an effect that is not recorded, or None if nothing waits.
@@ -95,6 +134,22 @@ class WorkflowHandle:
         """Return a runner that records calls in this workflow and lets `interceptor` take part in them."""
         return (ScopeRunner if self.is_enforced else ObservingRunner)(self._scope, interceptor)
 
+    def record_past_call(self, call: Call, status: StatusView) -> None:
+        """Record a call that has succeeded without a step, in the epoch of `status`. Never waits and never rejects."""
+        CallExecution(self._scope, call, None).run(observed_flow(call, self._scope.terms, status), lambda _: None)
+
+    def running_steps(self) -> dict[str, StepEvent]:
+        """Return the STARTED event of each attempt that is running, by the attempt's name."""
+        return self._scope.running_steps()
+
+    def has_started_call(self) -> bool:
+        """Return whether this block has started a call."""
+        return self._scope.has_started_call()
+
+    def has_earlier_call(self) -> bool:
+        """Return whether this block knows of a call that another block of the workflow has made."""
+        return self._scope.has_earlier_call()
+
     def digest(self, call: Call) -> str:
         """Return the digest by which this workflow recognises a repeat of `call`."""
         return call_digest(drive(identify_call(call, self._scope.terms), self._scope.at_once))
@@ -102,3 +157,7 @@ class WorkflowHandle:
     def handle_errors(self, step_ids: Iterable[str] | None = None) -> None:
         """Note that the program has handled the errors of these requests, or else of all in this block."""
         self._scope.handle_errors(step_ids)
+
+    def handled_requests(self) -> tuple[str, ...]:
+        """Return the step ids of the requests that a success does not depend on, because their errors are handled."""
+        return self._scope.handled()

@@ -6,6 +6,7 @@ from amends.producers.execution.session import Joining
 from amends.producers.execution.tool_runner import ObservingRunner, ScopeRunner
 from amends.producers.extension.handle import WorkflowHandle
 from amends.producers.model.call_results import Tracking
+from amends.producers.model.interceptor import CallInterceptor
 from amends.producers.recorder import RecordedStep
 from amends.producers.workflow import workflow
 from amends.schemas._record import replace
@@ -35,6 +36,16 @@ def handle_of(entered: workflow) -> WorkflowHandle | None:
 def find_handle(runner: object) -> WorkflowHandle | None:
     """Return the handle of the workflow in which `runner` records its calls, or None if it records none."""
     return WorkflowHandle(runner.scope) if isinstance(runner, ScopeRunner | ObservingRunner) else None
+
+
+def find_interceptor(runner: object) -> CallInterceptor | None:
+    """Return the interceptor with which `runner` was built, if any."""
+    return runner.interceptor if isinstance(runner, ScopeRunner | ObservingRunner) else None
+
+
+def will_stay_open(entered: workflow) -> bool:
+    """Return whether `leave_open` or `pause` has been called, so that the end of the block reports no outcome."""
+    return entered._session.leave_lease_ms is not None
 
 
 def unbind(entered: workflow) -> Runner:

@@ -4,6 +4,7 @@ from amends.producers.flows.child_workflows import KnownChildren, ParentReferenc
 from amends.producers.flows.gate import UNDECLARED_ACTIVITY
 from amends.producers.flows.intent import ScopeConfig, workflow_event
 from amends.producers.flows.preflight import Preflight
+from amends.producers.flows.verdict import probe_flow, resolve_flow
 from amends.producers.model.call_results import CallResult, CallResults, Tracking
 from amends.producers.model.effects import (
     Acknowledged,
@@ -19,7 +20,7 @@ from amends.producers.model.effects import (
     Unwritten,
     Write,
 )
-from amends.producers.model.error_messages import TURNED_PHASES, workflow_rolled_back
+from amends.producers.model.error_messages import TURNED_PHASES, not_written, workflow_rolled_back
 from amends.producers.model.interceptor import CallInterceptor, CallObserver
 from amends.producers.model.ledger import OLDEST, History, HistoryGone, Listener, OnWritten, filter_by_run
 from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure, qualified_name
@@ -64,7 +65,10 @@ __all__ = [
     "filter_by_run",
     "is_rollback_over",
     "is_rolled_back",
+    "not_written",
+    "probe_flow",
     "qualified_name",
+    "resolve_flow",
     "workflow_event",
     "workflow_rolled_back",
 ]

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
-from amends.producers.execution.tool_runner import ScopeRunner
+from amends.producers.extension import find_handle
 from amends.tools.calling.blocks import find_owner
 
 Names = set[tuple[str, str, str]]
@@ -39,8 +39,8 @@ os.register_at_fork(after_in_child=_after_fork_in_child)
 
 def find_workflow_id() -> str:
     """Return the id of the workflow that the caller is in, or "" if there is none."""
-    owner = find_owner()
-    return owner.scope.terms.workflow_id if isinstance(owner, ScopeRunner) else ""
+    handle = find_handle(find_owner())
+    return handle.config.workflow_id if handle is not None and handle.is_enforced else ""
 
 
 @contextmanager
