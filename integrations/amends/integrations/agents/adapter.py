@@ -32,6 +32,13 @@ class Adapter:
         """Return the meaning of an exception from a tool call or a run. `CONTROL` from a run pauses its workflow."""
         return Verdict.ERROR
 
+    def is_refusal(self, error: BaseException) -> bool:
+        """Return whether a tool's exception means, by the framework's convention, that the tool has done nothing.
+
+        The call is still a failure. If its contract has a probe, the probe decides instead.
+        """
+        return False
+
     def output(self, result: Any) -> Any:
         """Return the tool's own value inside `result`. For an error, return the original exception or else its text."""
         return result

@@ -42,6 +42,12 @@ class NotRun(NotDone):
     __module__ = "amends.integrations"  # the ledger records exception types by this path
 
 
+class Refused(NotDone):
+    """Recorded for an exception with which, by its framework's convention, a tool rejects its input."""
+
+    __module__ = "amends.integrations"
+
+
 class ToolError(Exception):
     """Recorded for a call whose result reports an error."""
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.errors import NotRun, ToolError
+from amends.integrations.agents.errors import NotRun, Refused, ToolError
 from amends.integrations.agents.journal import Journal, declared_effect
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import Call, CallInterceptor, Result
@@ -254,6 +254,9 @@ class _Observer:
         ):
             self._control = error
             raise NotRun(verdict.value) from None
+        if self._call.contract.probe is None and self._invocation.adapter.is_refusal(error):
+            self._control = error
+            raise Refused(str(error)) from None
 
     def rejected(self, error: AmendsError) -> None:
         self._step.has_failed = True

@@ -10,7 +10,7 @@ from amends.integrations.agents.errors import NotProtected
 from amends.integrations.agents.options import Options, read_options
 from amends.integrations.agents.run import Run, find_run
 from amends.integrations.agents.toolbox import Toolbox
-from amends.schemas.contract import Effect
+from amends.schemas.contract import Contract, Effect
 from amends.tools.contracts.catalog import Catalog
 
 
@@ -76,6 +76,14 @@ class Protection:
     def may_have_effects(self, call: ToolCall) -> bool:
         """Return whether a call may change something, which it may unless its tool is declared to have no effect."""
         return self._toolbox.find(call).entry.effect is not Effect.NONE
+
+    def is_essential(self, name: str) -> bool:
+        """Return whether a run is unfinished if the framework drops a call of this tool, as at a limit."""
+        return self._toolbox.is_essential(name)
+
+    def find_contract(self, call: ToolCall) -> Contract:
+        """Return the contract of a call's tool."""
+        return self._toolbox.find(call).entry.contract
 
     def current(self) -> Run:
         """Return this agent's run that the caller is in.

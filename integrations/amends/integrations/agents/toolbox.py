@@ -14,6 +14,7 @@ from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.delegation import find_delegates
 from amends.integrations.agents.ending import INSTEAD
+from amends.integrations.agents.journal import declared_effect
 from amends.integrations.agents.options import Convert, Settings
 from amends.schemas.contract import ALLOW, Effect
 from amends.tools.contracts.catalog import Catalog, ToolEntry
@@ -148,6 +149,14 @@ class Toolbox:
         declared = (name for name, each in self._tools.items() if each.entry.optional)
         inner = {tool.name for each in self._tools.values() for tool in each.tools if tool.optional}
         return inner | self._ledger_names(*self._settings.optional, *declared)
+
+    def is_essential(self, name: str) -> bool:
+        """Return whether a tool has declared side effects and is not optional."""
+        known, optional = self._tools.get(name), self.optional()
+        return known is not None and any(
+            declared_effect(tool.contract) not in (Effect.NONE, Effect.UNCLASSIFIED) and tool.name not in optional
+            for tool in known.tools
+        )
 
     def alternatives(self) -> dict[str, set[str]]:
         """Return, for each tool, the tools whose success recovers its failure."""
