@@ -22,7 +22,7 @@ test: $(STAMP)
 else
 test: $(STAMP)
 	$(BIN)/python -m pytest -q -n 2 $(addprefix --ignore=,tests/integration tests/frameworks tests/engines $(SLOW_SUITES))
-	FRAMEWORKS=langchain $(BIN)/python -m pytest $(WITH_SERVERS) tests/integration tests/frameworks
+	FRAMEWORKS=langchain,tool_loop $(BIN)/python -m pytest $(WITH_SERVERS) tests/integration tests/frameworks
 endif
 
 test-slow: $(STAMP)

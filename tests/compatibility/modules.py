@@ -39,6 +39,8 @@ DOCUMENTED: dict[str, tuple[str, ...]] = {
     "amends.processors.faust_app": ("app",),
     "amends.integrations": ALL,
     "amends.integrations.langchain": ALL,
+    "amends.integrations.tool_loop": ALL,
+    "amends.integrations.agents": ("Adapter", "Answer", "Protection", "Run", "ToolCall", "Verdict"),
     "amends.integrations.gate": ALL,
     "amends.integrations.asgi": ALL,
     "amends.integrations.wsgi": ALL,
@@ -50,6 +52,13 @@ DOCUMENTED: dict[str, tuple[str, ...]] = {
     "amends.testing": ALL,
 }
 """The Python API: the names that the manual documents, and the types that their arguments and results have."""
+
+CREATED_BY_AMENDS = (
+    "amends.integrations.agents.run.Run",
+    "amends.integrations.tool_loop.task.Task",
+    "amends.integrations.tool_loop.tools.ProtectedTools",
+)
+"""Public classes whose constructors are internal, because users get their instances from a function."""
 
 DEPLOYED: dict[str, tuple[str, ...]] = {
     "amends.console.main": ("main",),

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from pydantic import BaseModel
-from tests.compatibility.modules import DEPLOYED, DOCUMENTED, EXPORTING, public_names
+from tests.compatibility.modules import CREATED_BY_AMENDS, DEPLOYED, DOCUMENTED, EXPORTING, public_names
 
 from amends.producers.testing import memory_runtime
 from amends.tools import KEY, Absent, Step, Undone, compensable
@@ -166,6 +166,8 @@ def _describe_default(value: object) -> str:
 def constructor(cls: type) -> inspect.Signature | None:
     """Return the signature for creating an instance, or None if the class has no constructor of its own."""
     if issubclass(cls, BaseModel | enum.Enum) or vars(cls).get("_is_protocol"):
+        return None
+    if f"{cls.__module__}.{cls.__qualname__}" in CREATED_BY_AMENDS:
         return None
     if not any({"__init__", "__new__"} & set(vars(base)) for base in _our_bases(cls)):
         return None if issubclass(cls, BaseException) else inspect.Signature()

@@ -22,11 +22,13 @@ FRAMEWORKS = {
     "google_adk": "google.adk",
     "llama_index": "llama_index.core",
     "strands": "strands",
+    "tool_loop": "anthropic",
 }
 
 FEATURES = {
     "call_ids": "a tool call carries the id that the model gave it",
     "cancellation": "cancelling the task of a run stops the run",
+    "hooks": "tool calls reach amends through a hook, which a new release of the framework could bypass",
     "parallel_calls": "the calls of one model response run at the same time",
     "pauses": "a run can stop for an approval and be resumed",
     "streams": "a run can be read as a stream",

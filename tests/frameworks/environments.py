@@ -36,6 +36,8 @@ FRAMEWORKS = {
     "llama_index": ["llama-index-core"],
     "strands": ["strands-agents"],
 }
+# The plain loop needs no environment of its own, so `make test` runs its driver and these files.
+TOOL_LOOP_TESTS = {"test_tool_loop", "test_tool_loop_sdks"}
 EXTRAS = "processors,compensators,overlay,console"
 COMMON = ["psutil", "pytest", "pytest-timeout"]
 SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "-q", "-p", "no:cacheprovider", "tests/frameworks"]
@@ -70,7 +72,7 @@ def missing_cases(name, report):
 
     A test may be skipped only if it is about another framework, or if the driver declares that it lacks the feature.
     """
-    others = {f"test_{other}" for other in FRAMEWORKS if other != name}
+    others = {f"test_{other}" for other in FRAMEWORKS if other != name} | TOOL_LOOP_TESTS
     shared, skipped = 0, []
     for case in ElementTree.fromstring(report).iter("testcase"):
         title, skip = case.get("name"), case.find("skipped")

@@ -30,8 +30,9 @@ def test_only_declared_skips_are_accepted(cases, problem):
     assert missing_cases("crewai", f"<testsuite>{cases}</testsuite>") == problem
 
 
-def test_each_driver_has_an_environment():
-    assert set(FRAMEWORKS) == set(driver.FRAMEWORKS)
+def test_each_driver_has_an_environment_or_runs_in_make_test():
+    assert {*FRAMEWORKS, "tool_loop"} == set(driver.FRAMEWORKS)
+    assert "FRAMEWORKS=langchain,tool_loop " in (CHECKOUT / "Makefile").read_text()
 
 
 def test_each_lock_has_the_release_that_the_constraints_pin():

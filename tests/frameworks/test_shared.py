@@ -425,7 +425,8 @@ def test_no_tool_runs_and_the_run_stops_when_the_ledger_is_unreachable(driver, b
     assert outcome() == ([], ["car Avis"])
 
 
-def test_a_hook_that_is_never_called_is_an_error(driver, backend, monkeypatch):
+def test_a_hook_that_is_never_called_is_an_error(driver, needs, backend, monkeypatch):
+    needs("hooks")
     trip = Trip(driver, flight(), "Booked.")
     driver.bypass_hook(trip.agent, monkeypatch)
     with pytest.raises(NotProtected):

@@ -1,0 +1,112 @@
+"""A plain tool loop, with a model that follows a script. test_tool_loop_sdks.py has loops on the vendors' clients."""
+
+import asyncio
+import json
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import ClassVar
+
+from tests.frameworks.driver import Blueprint, Driver, EarlyEnding, Reply
+
+from amends.integrations.agents import Protection
+from amends.integrations.tool_loop import ProtectedTools, protect
+
+
+@dataclass
+class Conversation:
+    """What the application stores for a thread."""
+
+    messages: list = field(default_factory=list)
+    state: str | None = None
+
+
+@dataclass
+class Loop:
+    blueprint: Blueprint
+    steps: int = 50
+    tools: ProtectedTools | None = None
+    protection: Protection | None = None
+
+    def conversation(self, thread):
+        return self.blueprint.storage.setdefault(thread, Conversation())
+
+    def ask(self, task, chat):
+        """Return the reply that ends the loop, or else the calls to make."""
+        chat.state = task.state
+        turn = self.blueprint.script.respond(chat.messages)
+        if isinstance(turn, str):
+            chat.messages.append(turn)
+            return Reply(task.finish(turn))
+        calls = [(call.tool, json.dumps(call.arguments), call.id) for call in turn]
+        chat.messages.append(calls)
+        if any(call.tool in self.blueprint.needs_approval for call in turn):
+            task.pause("approval")
+            return Reply(pause=calls)
+        return calls
+
+    def run_sync(self, prompt, thread):
+        chat = self.conversation(thread)
+        with self.tools.task(thread=thread, previous=chat.state) as task:
+            chat.messages += [task.note, prompt]
+            for _ in range(self.steps):
+                if isinstance(turn := self.ask(task, chat), Reply):
+                    return turn
+                chat.messages += [result.text for result in task.call_tools(turn, parallel=True)]
+        return Reply()
+
+    async def events(self, prompt, thread, approved=None):
+        """Yield None for each step, and then the reply. `approved` holds the calls with which a pause is resumed."""
+        chat = self.conversation(thread)
+        earlier = {"previous" if approved is None else "resume": chat.state}
+        reply, turn = Reply(), approved or []
+        async with self.tools.task(thread=thread, **earlier) as task:
+            chat.messages += [task.note, prompt]
+            for _ in range(self.steps):
+                chat.messages += [result.text for result in await task.call_tools_async(turn, parallel=True)]
+                yield None
+                await asyncio.sleep(0)  # A request to a model lets other tasks run.
+                if isinstance(turn := self.ask(task, chat), Reply):
+                    reply = turn
+                    break
+                yield None
+        yield reply
+
+
+class ToolLoopDriver(Driver):
+    lacks: ClassVar = {"hooks": "the loop hands each call to amends itself"}
+
+    def build(self, blueprint):
+        return Loop(blueprint)
+
+    def protect(self, agent, **options):
+        agent.tools = protect(agent.blueprint.tools, **options)
+        agent.protection = agent.tools.protection
+        return agent
+
+    async def run(self, agent, prompt, thread):
+        return [event async for event in agent.events(prompt, thread)][-1]
+
+    def run_sync(self, agent, prompt, thread):
+        return agent.run_sync(prompt, thread)
+
+    async def stream(self, agent, prompt, thread):
+        async with aclosing(agent.events(prompt, thread)) as events:
+            async for event in events:
+                yield event and event.text
+
+    async def resume(self, agent, pause, thread, *, approve):
+        approved = [call for call in pause if approve or call[0] not in agent.blueprint.needs_approval]
+        answer = "The user approved." if approve else "The user rejected this call."
+        return [event async for event in agent.events(answer, thread, approved)][-1]
+
+    def bypass_hook(self, agent, monkeypatch):
+        raise NotImplementedError
+
+    def early_endings(self):
+        def out_of_steps(blueprint, protect, enough=False):
+            return protect(Loop(blueprint, steps=3 if enough else 1)).run_sync("Book my trip.", "trip-7")
+
+        return {"out_of_steps": EarlyEnding(out_of_steps, "without a call of finish()", is_limit=True)}
+
+
+DRIVER = ToolLoopDriver()
