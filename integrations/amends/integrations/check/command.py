@@ -71,7 +71,7 @@ def _report(sources: list[str]) -> tuple[list[ToolReport], list[str]]:
         rows = [row for tools, own in found for row in report_on_agent(own or catalog, tools, set())]
         catalogs = [each for each in (catalog, *(own for _, own in found)) if each]
         rows += [row for each in catalogs for row in report_on_requests(each)]
-        return rows, sorted({name for each in catalogs for name in each.unused()})
+        return rows, _find_unused(catalogs, [tool.name for tools, _ in found for tool in tools], rows)
     rows = report_on_declarations(catalog, [tool for tool in registry if tool.wrapper is not None])
     if not rows:
         raise ContractError(
@@ -79,6 +79,14 @@ def _report(sources: list[str]) -> tuple[list[ToolReport], list[str]]:
             "module:attribute."
         )
     return rows, []
+
+
+def _find_unused(catalogs: list[Catalog], tool_names: list[str], rows: list[ToolReport]) -> list[str]:
+    """Return the contracts that match no tool. Several catalogs can hold a contract, and each sees only its uses."""
+    used = {*tool_names, *(row.name for row in rows)}
+    for each in catalogs:
+        used.update(each.locations.keys() - set(each.unused()))
+    return sorted({name for each in catalogs for name in each.unused(used)})
 
 
 def _tools_of(reference: str) -> tuple[list[FrameworkTool], Catalog | None]:

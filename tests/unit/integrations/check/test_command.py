@@ -124,6 +124,12 @@ def test_a_protected_agent_is_judged_by_its_own_contracts(check, sources, unclas
     assert json.loads(check(*sources, "--json").stdout)["unclassified"] == unclassified
 
 
+def test_a_contract_that_a_protected_agent_applies_is_not_reported_as_unused(check):
+    pytest.importorskip("langchain")
+    result = check("trip_protected:with_contracts", "c.yaml", "--json")
+    assert json.loads(result.stdout)["unused_contracts"] == ["send_male"]
+
+
 def test_a_tool_that_calls_a_decorated_one_is_judged_by_that(check):
     assert [row["name"] for row in json.loads(check("trip_tools:passing_on", "--json").stdout)["tools"]] == [
         "trip.hotel"
