@@ -69,6 +69,11 @@ class _Connection:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read, because {_DOWN}.")
         return self._processor.statuses().get(workflow_id)
 
+    def recent_statuses(self, prefix: str) -> list[WorkflowEcho]:
+        if self._down.is_set():
+            raise LedgerUnavailable(f"the statuses of workflows {prefix!r}* cannot be read, because {_DOWN}.")
+        return [status for id, status in self._processor.statuses().items() if id.startswith(prefix)]
+
     def close(self) -> None:
         self.is_closed = True
 
@@ -166,8 +171,11 @@ class SandboxRuntime(HostedRuntime):
         """Return when the first wait for amends times out, or None if there is no reason to skip time.
 
         A wait for an approval or for a running call is not skipped, because it is the test that will end it.
+        No wait is skipped while the call of a cancelled agent is still running, because it may be waiting for that.
         """
         calling = set(self._calls.copy().values())
+        if any(workflow.identity in calling and not workflow.is_alive for workflow in self._open.copy()):
+            return None
         waits = [
             wait
             for workflow, condition in self._open.copy().items()

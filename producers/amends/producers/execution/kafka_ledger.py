@@ -21,7 +21,7 @@ from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.status_reader import StatusReader
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
 from amends.producers.model.followers import is_answered
-from amends.producers.model.ledger import OLDEST, History, HistoryGone, Listener, OnWritten
+from amends.producers.model.ledger import NEWEST, OLDEST, History, HistoryGone, Listener, OnWritten
 from amends.producers.settings import ProducerSettings
 from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
@@ -39,6 +39,9 @@ CLOSE_WITHIN_MS = 3_000
 SHARD_LEAD_MS = 60_000
 """How far back a lookup reads the shards. They lead `amends.workflows` by a quarter of a second, or by a failover."""
 SHARD_LEAD_RECORDS = 2_000
+RECENT_MS = 15 * 60_000
+"""How far back `recent_statuses` reads. It also reads at most `RECENT_RECORDS` of each partition."""
+RECENT_RECORDS = 2_000
 
 _STARTED = WorkflowStatus.STARTED
 
@@ -129,7 +132,8 @@ class KafkaLedger:
         found: list[Record] = []
         try:
             with PartitionReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:
-                for batch in reader.read({place: start}, {place: to_offset + 1}, idle_max_ms=10_000):
+                ends = reader.ends(place.topic, [place.partition]) if to_offset == NEWEST else {place: to_offset + 1}
+                for batch in reader.read({place: start}, ends, idle_max_ms=10_000):
                     found += [record for record in batch if record.key == key]
         except RecordGone as gone:
             raise HistoryGone(
@@ -158,6 +162,18 @@ class KafkaLedger:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read ({error}).") from error
         return max(reversed(found), key=lambda status: status.folded_to, default=None)
 
+    def recent_statuses(self, prefix: str) -> list[WorkflowEcho]:
+        start, found = record_key(prefix), list[WorkflowEcho]()
+        try:
+            with RecentReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:
+                recent = reader.read_since(self._settings.topics.workflows, clock.wall_ms() - RECENT_MS, RECENT_RECORDS)
+                for batch in itertools.chain(self._shard_batches(reader), recent):
+                    stored = (r for r in batch if r.key is not None and r.key.startswith(start))
+                    found += [decode_as(WorkflowEcho, record.value, record) for record in stored if record.value]
+        except (KafkaFault, UnreadableRecord) as error:
+            raise LedgerUnavailable(f"the statuses of workflows {prefix!r}* cannot be read ({error}).") from error
+        return list({each.workflow_id: each for each in sorted(found, key=lambda status: status.folded_to)}.values())
+
     def close(self) -> None:
         self._status_reader.close()
         self._publisher.close(CLOSE_WITHIN_MS)
@@ -169,6 +185,12 @@ class KafkaLedger:
         """
         topics = self._settings.topics
         place = TopicPartition(topics.workflows, partition_for(key, reader.partitions_of(topics.workflows)))
+        yield from self._shard_batches(reader)
+        yield from reader.read({place: HEAD}, reader.ends(place.topic, [place.partition]), idle_max_ms=10_000)
+
+    def _shard_batches(self, reader: RecentReader) -> Iterator[list[Record]]:
+        """Yield the end of each shard, if there are any."""
+        topics = self._settings.topics
         if self._reads_shards is None:
             from amends.kafka.admin.status_shards import readable_shards  # the admin client is slow to import
 
@@ -178,7 +200,6 @@ class KafkaLedger:
                 yield from reader.read_since(topics.status, clock.wall_ms() - SHARD_LEAD_MS, SHARD_LEAD_RECORDS)
             except (TopicsWrong, AccessRefused):  # the optional topic or its ACL has been removed
                 self._reads_shards = None
-        yield from reader.read({place: HEAD}, reader.ends(place.topic, [place.partition]), idle_max_ms=10_000)
 
     def _naming_shard(self, event: Fact) -> Fact:
         """Add this process's shard to a workflow's STARTED or a status query."""

@@ -22,12 +22,22 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.error_messages import TURNED_PHASES, not_written, workflow_rolled_back
 from amends.producers.model.interceptor import CallInterceptor, CallObserver
-from amends.producers.model.ledger import OLDEST, History, HistoryGone, Listener, OnWritten, filter_by_run
+from amends.producers.model.ledger import (
+    NEWEST,
+    OLDEST,
+    History,
+    HistoryGone,
+    Ledger,
+    Listener,
+    OnWritten,
+    filter_by_run,
+)
 from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure, qualified_name
 from amends.producers.model.rollback_report import is_rollback_over
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 
 __all__ = [
+    "NEWEST",
     "OLDEST",
     "TURNED_PHASES",
     "UNDECLARED_ACTIVITY",
@@ -45,6 +55,7 @@ __all__ = [
     "HistoryGone",
     "Inconclusive",
     "KnownChildren",
+    "Ledger",
     "LedgerPosition",
     "Listener",
     "LoadHistory",

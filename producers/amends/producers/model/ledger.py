@@ -17,6 +17,9 @@ History = tuple[tuple[int, Fact], ...]
 OLDEST = -2
 """As the start of a history: the oldest record that is still in the ledger."""
 
+NEWEST = 2**62
+"""As the end of a history: the newest record in the ledger."""
+
 
 class HistoryGone(LedgerUnavailable):
     """The requested events have been deleted from the ledger."""
@@ -81,6 +84,16 @@ class Ledger(Protocol):
 
     def last_status(self, workflow_id: str) -> WorkflowEcho | None:
         """Return the workflow's latest status record that is still stored, or None if there is none. Blocks.
+
+        Raises:
+            LedgerUnavailable: The status records cannot be read.
+        """
+        ...
+
+    def recent_statuses(self, prefix: str) -> list[WorkflowEcho]:
+        """Return the latest status record of each workflow whose id starts with `prefix`. Blocks.
+
+        To limit the cost, this may leave out workflows whose status has not changed recently.
 
         Raises:
             LedgerUnavailable: The status records cannot be read.
