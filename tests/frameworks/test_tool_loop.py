@@ -1,18 +1,23 @@
 """What only the plain loop does: its input, its results, its state and its misuse."""
 
 import asyncio
+import dataclasses
 import datetime
 import functools
 import json
+import re
 import subprocess
 import sys
 import threading
 from decimal import Decimal
+from types import SimpleNamespace
 
 import pytest
 from pydantic import BaseModel
 from tests.frameworks import travel
 from tests.frameworks.driver import selected_frameworks
+from tests.frameworks.servers import ROOT
+from tests.frameworks.world import VARIABLE, World
 
 from amends.integrations import NotProtected, RolledBack
 from amends.integrations.tool_loop import protect
@@ -83,6 +88,17 @@ def test_arguments_are_converted_where_the_annotation_is_known():
     arguments = {"guest": {"name": "Ann", "born": "1990-01-02"}, "nights": "2", "note": None, "desk": "3", "bed": 1}
     result = call_once(protect({"register": functools.partial(register, "Ms")}), "register", arguments)
     assert result.value == ["Ms", 1990, 3, None, "3", {"bed": 1}]
+
+
+def test_a_type_that_pydantic_cannot_complete_does_not_make_its_tool_unusable():
+    @dataclasses.dataclass
+    class Order:
+        item: "Unknown"  # noqa: F821
+
+    def order(order: Order):
+        return order
+
+    assert call_once(protect([order]), "order", {"order": {"item": 1}}).text == '{"item": 1}'
 
 
 def test_a_tool_cannot_change_the_arguments_in_the_messages():
@@ -175,6 +191,53 @@ def test_a_response_that_is_resumed_from_an_older_state_does_not_repeat_its_call
     with travel_tools().task(resume=stored) as task:
         assert task.finish(task.call_tools([POSTCARD])) == before
     assert world.booked() == ["flight Rome", "postcard Rome"]
+
+
+def test_another_call_with_a_used_id_is_not_answered_from_the_record(world):
+    with travel_tools().task() as task:
+        stored = task.state
+        task.call_tools([POSTCARD, FLIGHT])
+        task.pause()
+    with travel_tools().task(resume=stored) as task:
+        task.finish(task.call_tools([(name, {"city": "Oslo"}, id) for name, _, id in (POSTCARD, FLIGHT)]))
+    assert world.booked() == ["flight Oslo", "flight Rome", "postcard Oslo", "postcard Rome"]
+
+
+PAUSING = """
+with tools.task(thread="trip") as task:
+    task.call_tools([("book_flight", '{"city": "Rome"}', "call_1")])
+    task.pause("approval")
+print(task.state)
+"""
+RESUMING = """
+with contextlib.suppress(RolledBack), tools.task(resume=sys.argv[1]) as task:
+    task.call_tools([("book_flight", '{"city": "Rome"}', "call_2"), ("book_car", '{"company": "Full"}', "call_3")])
+    task.finish("Sorry.")
+with tools.task(previous=task.state) as task:
+    print(task.finish(task.note))
+"""
+
+
+@pytest.mark.kafka
+def test_another_process_resumes_a_pause_and_undoes_the_calls_before_it(deployment, monkeypatch):
+    monkeypatch.setenv(VARIABLE, str(deployment.folder))
+    world = World()
+    world.reset()
+    head = (
+        "import contextlib, sys; from tests.frameworks import travel; from amends.integrations import RolledBack\n"
+        "from amends.integrations.tool_loop import protect\n"
+        "tools = protect(travel.TOOLS, contracts=travel.CONTRACTS, report_within='90s')"
+    )
+
+    def run(program, *arguments):
+        command = [sys.executable, "-c", head + program, *arguments]
+        return subprocess.check_output(command, cwd=ROOT, env=deployment.environment, text=True, timeout=200).strip()
+
+    state = run(PAUSING)
+    assert world.booked() == ["flight Rome"]
+    assert "book_flight" in run(RESUMING, state)
+    assert (world.booked(), world.cancelled()) == ([], ["flight Rome"])
+    assert world.requests() == ["car Full", "flight Rome"]
 
 
 def test_a_pending_operator_approval_pauses_the_task_until_it_is_resumed(backend, world):
@@ -318,3 +381,42 @@ def test_an_async_tool_in_a_running_event_loop_needs_the_async_method(world):
 def test_no_sdk_is_imported():
     program = "import sys, amends.integrations.tool_loop; sys.exit(bool({'openai', 'anthropic'} & set(sys.modules)))"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
+
+
+# Adding a framework
+
+
+class AcmeAgent:
+    """The imaginary framework of the guide. It makes the calls `requests`, and stops after `steps` of them."""
+
+    tools = tuple(SimpleNamespace(name=each.__name__, function=each) for each in travel.TOOLS)
+
+    def add_hooks(self, around_tool, around_run):
+        self.around_tool, self.around_run = around_tool, around_run
+
+    def run(self, *cities, steps=9):
+        requests = [
+            SimpleNamespace(name="book_flight", arguments={"city": city}, id=f"call_{n}", response_id=str(n))
+            for n, city in enumerate(cities[:steps])
+        ]
+
+        def invoke():
+            for request in requests:
+                self.around_tool(request, lambda arguments: travel.book_flight(**arguments))
+            return SimpleNamespace(tool_calls=requests, reached_limit=len(cities) > steps)
+
+        return self.around_run(invoke)
+
+
+def test_the_guides_adapter_protects_a_framework(world):
+    section = (ROOT / "docs/guide/tool-loops.md").read_text().partition("## Adding a framework")[2]
+    names = {"acme": SimpleNamespace(BadArguments=KeyError)}
+    exec(re.search(r"```python\n(.*?)```", section, re.DOTALL)[1], names)
+    agent = names["protect"](AcmeAgent(), contracts=travel.CONTRACTS)
+    agent.run("Oslo", "Oslo")
+    with pytest.raises(RolledBack, match="step limit"):
+        agent.run("Rome", "Bern", steps=1)
+    assert (world.booked(), world.cancelled()) == (["flight Oslo"], ["flight Rome"])
+    agent.around_tool = lambda request, call_tool: call_tool(request.arguments)
+    with pytest.raises(NotProtected):
+        agent.run("Kyiv")

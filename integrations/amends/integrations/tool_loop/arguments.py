@@ -97,6 +97,7 @@ def _build_validator(parameter: Parameter, function: Callable[..., Any]) -> Type
     names = getattr(inner, "__globals__", None) or getattr(module, "__dict__", {})
     holder = SimpleNamespace(__annotations__={"value": parameter.annotation})
     try:
-        return TypeAdapter(get_type_hints(holder, names, include_extras=True)["value"])
+        validator = TypeAdapter[Any](get_type_hints(holder, names, include_extras=True)["value"])
     except Exception:  # an annotation is arbitrary code, and may name what is imported only for type checkers
         return None
+    return validator if validator.pydantic_complete else None
