@@ -25,6 +25,12 @@ def require_extension_points(target: object, framework: str, *names: str) -> Non
         )
 
 
+def require_unprotected(target: object) -> None:
+    """Raise NotProtected if `protect` has already changed `target`."""
+    if is_protected(target):
+        raise NotProtected(f"This {type(target).__name__} is already protected. Call protect() once for each agent.")
+
+
 def is_protected(target: object) -> bool:
     return hasattr(target, "protection")
 

@@ -5,20 +5,22 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
+import itertools
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar, Unpack
 
 from amends.integrations import _in_place
-from amends.integrations._extras import needs_extra
+from amends.integrations._extras import needs_extra, require_names
+from amends.integrations._unfinished import explain_finish_reason
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
 from amends.tools.errors import NotApproved
 
 with needs_extra("llama-index"):
-    from llama_index.core.agent.workflow import AgentWorkflow, BaseWorkflowAgent
+    from llama_index.core.agent.workflow import AgentStream, AgentWorkflow, BaseWorkflowAgent
     from llama_index.core.llms import ChatMessage
     from llama_index.core.tools import FunctionTool, ToolOutput
     from workflows.errors import WorkflowCancelledByUser
@@ -30,6 +32,21 @@ __all__ = ["protect"]
 _AgentT = TypeVar("_AgentT", bound=BaseWorkflowAgent | AgentWorkflow)
 # The key of the ids of the conversation and the task in the store of a Context.
 _IDS = "amends_task"
+_REQUIRED = (
+    "workflows.handler:WorkflowHandler._result_task",
+    "workflows.handler:WorkflowHandler._handle_result_task_done",
+    "workflows.workflow:Workflow._step_functions",
+    "llama_index.core.agent.workflow:AgentOutput.tool_calls",
+    "llama_index.core.tools:FunctionTool.real_fn",
+    *(
+        f"llama_index.core.agent.workflow:{kind}.{method}"
+        for kind in ("BaseWorkflowAgent", "AgentWorkflow")
+        for method in ("init_run", "run_agent_step", "parse_agent_output", "call_tool", "_call_tool")
+    ),
+)
+# LlamaIndex passes a provider's response on as it is. These are its keys for the finish reason, and the way to them.
+_REASON_KEYS = ("finish_reason", "stop_reason", "stopReason", "done_reason", "reason")
+_OUTER_KEYS = ("choices", "candidates", "delta", "messageStop", "response", "incomplete_details")
 _invocation: ContextVar[_Invocation | None] = ContextVar("amends_llama_index_invocation", default=None)
 _call_id: ContextVar[str | None] = ContextVar("amends_llama_index_call_id", default=None)
 
@@ -38,8 +55,8 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     """Make every `agent.run()` a workflow that records its tool calls. Changes `agent` and returns it."""
     if not isinstance(agent, (BaseWorkflowAgent, AgentWorkflow)):
         raise TypeError(f"protect() needs a LlamaIndex agent or an AgentWorkflow, not {type(agent).__name__}.")
-    points = ("init_run", "run_agent_step", "call_tool", "_call_tool")
-    _in_place.require_extension_points(agent, "llama-index-core", *points)
+    _in_place.require_unprotected(agent)
+    require_names("llama-index", *_REQUIRED)
     members = agent.agents.values() if isinstance(agent, AgentWorkflow) else [agent]
     tools = {tool.metadata.get_name(): tool for member in members for tool in member.tools or ()}
     protection = Protection(
@@ -82,7 +99,22 @@ def _protected_class(base: Any, agent_protection: Protection) -> type:
         @functools.wraps(base.run_agent_step)
         async def run_agent_step(self, ctx: Any, ev: Any) -> Any:
             (await _current().open(ctx)).check()
-            return await super().run_agent_step(ctx, ev)
+            return await _current().ask_model(ctx, ev, super().run_agent_step)
+
+        @functools.wraps(base.parse_agent_output)
+        async def parse_agent_output(self, ctx: Any, ev: Any) -> Any:
+            wants_more = bool(ev.tool_calls or ev.retry_messages)  # The step adds to `tool_calls`.
+            result = await super().parse_agent_output(ctx, ev)
+            if isinstance(result, StopEvent):
+                invocation = _current()
+                if wants_more:
+                    reason = "the agent reached max_iterations and was forced to answer"
+                elif result.result.response is not ev.response:  # At the limit, even a final answer is generated again.
+                    reason = _explain_response(result.result.raw)
+                else:
+                    reason = invocation.bad_response or _explain_output(self, result.result)
+                (await invocation.open(ctx)).give_up(reason)
+            return result
 
         @functools.wraps(base.call_tool)
         async def call_tool(self, ctx: Any, ev: Any) -> Any:
@@ -103,6 +135,26 @@ def _current() -> _Invocation:
     if (invocation := _invocation.get()) is None:
         raise NotProtected("This agent is part of an AgentWorkflow, which runs its tools. Protect the AgentWorkflow.")
     return invocation
+
+
+def _explain_response(raw: Any, depth: int = 3) -> str:
+    """Return why a provider's response, or a chunk of it, does not finish the task, or ""."""
+    if isinstance(raw, list):
+        raw = raw[0] if raw else None
+    if raw is None or not depth:
+        return ""
+    read = raw.get if isinstance(raw, Mapping) else lambda key: getattr(raw, key, None)
+    own = (explain_finish_reason(read(key)) for key in _REASON_KEYS)
+    inner = (_explain_response(read(key), depth - 1) for key in _OUTER_KEYS)
+    return next(filter(None, itertools.chain(own, inner)), "")
+
+
+def _explain_output(agent: Any, output: Any) -> str:
+    """LlamaIndex only warns when the model request for `output_cls` fails."""
+    if isinstance(agent, AgentWorkflow) and agent.output_cls is None and agent.structured_output_fn is None:
+        agent = agent.agents[output.current_agent_name]
+    is_missing = agent.output_cls is not None and output.structured_response is None
+    return "the model request for the structured output failed" if is_missing else ""
 
 
 @dataclass(frozen=True)
@@ -156,6 +208,7 @@ class _Invocation:
         self._waiting: set[str] = set()
         self._began_task = False
         self._called: set[str] = set()
+        self.bad_response = ""  # why the model's latest response cannot finish the task
 
     async def open(self, ctx: Any, *, new_task: bool = False) -> Run:
         """Return the open run, after starting or resuming the workflow if necessary."""
@@ -175,6 +228,23 @@ class _Invocation:
             self._began_task |= new_task
             await ctx.store.set(_IDS, [thread, task, run.workflow_id])
             return run
+
+    async def ask_model(self, ctx: Any, event: Any, run_agent_step: Callable[..., Awaitable[Any]]) -> Any:
+        """Run the step `run_agent_step`, and note the finish reason, which need not be in a stream's last chunk."""
+        write, self.bad_response = ctx.write_event_to_stream, ""
+
+        def observe(written: Any) -> None:
+            if isinstance(written, AgentStream):
+                self.bad_response = self.bad_response or _explain_response(written.raw)
+            write(written)
+
+        ctx.write_event_to_stream = observe  # Each run of a step has its own Context.
+        try:
+            output = await run_agent_step(ctx, event)
+        finally:
+            del ctx.write_event_to_stream
+        self.bad_response = self.bad_response or _explain_response(output.raw)
+        return output
 
     async def step(self, ctx: Any, event: Any, call_tool: Callable[..., Awaitable[Any]]) -> Any:
         """Run the step `call_tool`, and pause the workflow if all that remains is waiting for an event."""
@@ -219,7 +289,7 @@ class _Invocation:
                 _invocation.reset(token)
             return _Result(output, _judge(tool, arguments, output))
 
-        turn = str(await ctx.store.get("num_iterations", default=0))
+        turn = str(await ctx.store.get("num_iterations"))
         call = ToolCall(name, given, _call_id.get() or None, getattr(tool, "real_fn", None), turn)
         with run.active():
             reply = await run.call_async(call, invoke)

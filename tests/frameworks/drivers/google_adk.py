@@ -1,19 +1,22 @@
 """Google's Agent Development Kit, with a model that follows a script."""
 
+import functools
 import os
 from contextlib import aclosing
 from typing import Any
 
 os.environ.update(OTEL_SDK_DISABLED="true", NO_GCE_CHECK="true", AWS_EC2_METADATA_DISABLED="true")
 
-from google.adk.agents import LlmAgent
+from google.adk.agents import LlmAgent, SequentialAgent
 from google.adk.models.base_llm import BaseLlm
 from google.adk.models.llm_response import LlmResponse
 from google.adk.runners import Runner
 from google.adk.sessions import InMemorySessionService
+from google.adk.tools.agent_tool import AgentTool
 from google.adk.tools.function_tool import FunctionTool
 from google.genai import types
-from tests.frameworks.driver import Driver, Reply
+from tests.frameworks.driver import Driver, EarlyEnding, Reply, Script
+from tests.frameworks.trips import ModelDown, call
 
 from amends.integrations.google_adk import protect
 
@@ -25,6 +28,9 @@ class ScriptedModel(BaseLlm):
     async def generate_content_async(self, llm_request, stream=False):
         contents = [content.model_dump(exclude_none=True) for content in llm_request.contents]
         turn = self.script.respond([llm_request.config.system_instruction, contents])
+        if isinstance(turn, LlmResponse):
+            yield turn
+            return
         if isinstance(turn, str):
             parts = [types.Part(text=turn)]
         else:
@@ -85,6 +91,47 @@ class GoogleAdkDriver(Driver):
             return None
 
         monkeypatch.setattr(agent.plugin_manager, "run_before_tool_callback", no_plugins)
+
+    def early_endings(self):
+        def ending(turn, reason, combine=lambda agent: agent):
+            return EarlyEnding(functools.partial(_end, turn, combine), reason)
+
+        def then_summarise(agent):
+            summary = LlmAgent(name="summary", model=ScriptedModel(script=Script("Done.")))
+            return SequentialAgent(name="trip", sub_agents=[agent, summary])
+
+        def as_a_tool(agent):
+            model = ScriptedModel(script=Script(call(agent.name, request="Go."), "Done."))
+            return LlmAgent(name="lead", model=model, tools=[AgentTool(agent)])
+
+        return {
+            "hidden_model_error": ending(ModelDown(), "failed with ModelDown"),
+            "truncated": ending(response("I will now", finish_reason="MAX_TOKENS"), "token limit"),
+            "filtered": ending(response("I will", finish_reason="SAFETY"), "filtered"),
+            "malformed_call": ending(response("book(", finish_reason="MALFORMED_FUNCTION_CALL"), "malformed"),
+            "error_code_with_text": ending(response("Sorry.", error_code="OVERLOADED"), "OVERLOADED"),
+            "error_code_of_an_earlier_agent": ending(LlmResponse(error_code="BUSY"), "BUSY", then_summarise),
+            "hidden_error_of_an_earlier_agent": ending(ModelDown(), "failed with ModelDown", then_summarise),
+            "hidden_error_of_an_agent_tool": ending(ModelDown(), "failed with ModelDown", as_a_tool),
+            "error_code_of_an_agent_tool": ending(LlmResponse(error_code="BUSY"), "BUSY", as_a_tool),
+        }
+
+
+def response(text, **fields):
+    return LlmResponse(content=types.Content(role="model", parts=[types.Part(text=text)]), **fields)
+
+
+async def _end(turn, combine, blueprint, protect):
+    """Run an agent whose model gives the response `turn` after the flight."""
+    blueprint.script.turns[1:] = [turn]
+    agent = LlmAgent(
+        name="travel",
+        model=ScriptedModel(script=blueprint.script),
+        tools=list(blueprint.tools),
+        on_model_error_callback=lambda callback_context, llm_request, error: response("Try again later."),
+    )
+    async for _ in protect(new_runner(combine(agent))).run_async(**request("Go.", "trip")):
+        pass
 
 
 def _text(event):

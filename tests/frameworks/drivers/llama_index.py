@@ -5,16 +5,19 @@ import functools
 import inspect
 import json
 import os
+import warnings
 from contextlib import aclosing
 
 os.environ.update(OTEL_SDK_DISABLED="true", HF_HUB_OFFLINE="1")
 
-from llama_index.core.agent.workflow import BaseWorkflowAgent, FunctionAgent
+from llama_index.core.agent.workflow import AgentWorkflow, BaseWorkflowAgent, FunctionAgent
 from llama_index.core.base.llms.types import ToolCallBlock
-from llama_index.core.llms import ChatMessage
+from llama_index.core.llms import ChatMessage, ChatResponse
 from llama_index.core.llms.mock import MockFunctionCallingLLM
 from llama_index.core.workflow import Context, HumanResponseEvent, InputRequiredEvent, JsonPickleSerializer, StopEvent
-from tests.frameworks.driver import Driver, Reply
+from pydantic import BaseModel
+from tests.frameworks.driver import Driver, EarlyEnding, Reply
+from tests.frameworks.trips import ModelDown
 
 from amends.integrations.llama_index import protect
 from amends.tools.errors import NotApproved
@@ -95,6 +98,66 @@ class LlamaIndexDriver(Driver):
 
     def bypass_hook(self, agent, monkeypatch):
         monkeypatch.setattr(type(agent), "_call_tool", BaseWorkflowAgent._call_tool)
+
+    def early_endings(self):
+        def ending(reason, *chunks, streaming=True):
+            return EarlyEnding(functools.partial(end_with_chunks, chunks, streaming), reason)
+
+        length = {"choices": [{"finish_reason": "length"}]}
+        incomplete = {"response": {"status": "incomplete", "incomplete_details": {"reason": "max_output_tokens"}}}
+        return {
+            "max_iterations": EarlyEnding(_at_max_iterations, "max_iterations", True),
+            "max_iterations_of_a_team": EarlyEnding(
+                functools.partial(_at_max_iterations, as_team=True), "max_iterations", True
+            ),
+            "truncated": ending("token limit", length, streaming=False),
+            "truncated_before_the_usage": ending("token limit", length, {"choices": [], "usage": {}}),
+            "truncated_responses_api": ending("token limit", incomplete),
+            "refused_anthropic": ending("refused", {"delta": {"stop_reason": "refusal"}}, {"type": "message_stop"}),
+            "filtered_gemini": ending("filtered", {"candidates": [{"finish_reason": "SAFETY"}]}),
+            "guardrail_bedrock": ending("filtered", {"messageStop": {"stopReason": "guardrail_intervened"}}),
+            "hidden_error_of_structured_output": EarlyEnding(_without_structured_output, "structured output"),
+        }
+
+
+async def _at_max_iterations(blueprint, protect, *, enough=False, as_team=False):
+    blueprint.script.turns.append("Booked.")  # LlamaIndex asks again even if the last response was an answer.
+    agent = DRIVER.build(blueprint)
+    agent = AgentWorkflow([agent]) if as_team else agent
+    await protect(agent).run("Go.", max_iterations=3 if enough else 2, early_stopping_method="generate")
+
+
+async def end_with_chunks(chunks, streaming, blueprint, protect):
+    """Run an agent whose model answers after the flight, with `chunks` as the provider's raw responses."""
+    agent = DRIVER.build(blueprint)
+    agent.streaming = streaming
+    answers = [ChatResponse(message=ChatMessage(role="assistant", content="I will"), raw=raw) for raw in chunks]
+
+    async def stream():
+        for answer in answers:
+            yield answer
+
+    class Model(type(agent.llm)):
+        async def achat(self, messages, **kwargs):
+            return answers[-1] if blueprint.script.requests else await super().achat(messages, **kwargs)
+
+        async def astream_chat(self, messages, **kwargs):
+            return stream() if blueprint.script.requests else await super().astream_chat(messages, **kwargs)
+
+    agent.llm.__class__ = Model
+    await protect(agent).run("Go.")
+
+
+async def _without_structured_output(blueprint, protect):
+    class Trip(BaseModel):
+        city: str
+
+    blueprint.script.turns.append(ModelDown())
+    agent = DRIVER.build(blueprint)
+    agent.output_cls = Trip
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "There was a problem with the generation")
+        await protect(agent).run("Go.")
 
 
 async def _reply(handler):

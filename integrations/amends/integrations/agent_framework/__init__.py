@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Any, TypeVar, Unpack
+from weakref import WeakKeyDictionary
 
 from amends.integrations import _in_place
-from amends.integrations._extras import needs_extra
+from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
 
 with needs_extra("agent-framework"):
@@ -26,22 +27,35 @@ with needs_extra("agent-framework"):
     from agent_framework._tools import _FunctionArgumentsChangedAfterApproval, _FunctionArgumentValidationError
     from agent_framework.exceptions import UserInputRequiredException
 
+    from amends.integrations.agent_framework._endings import Endings, Next, forbids_tools
+
 __all__ = ["protect"]
 
 _AgentT = TypeVar("_AgentT", bound=Agent)
 # The key of the task's id in a session's state, and in the properties of an approval request.
 _TASK = "amends_task"
 _PAUSED = "amends_paused"
+_REQUIRED = (
+    "agent_framework:Agent.default_options",
+    "agent_framework:Agent.run(middleware)",
+    "agent_framework:FunctionTool._instance",
+    "agent_framework:ResponseStream.with_result_hook",
+)
+# For the middleware that stays on the agent between runs.
+_ENDINGS: WeakKeyDictionary[Run, Endings] = WeakKeyDictionary()
 
 
 def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     """Make every `agent.run()` a workflow that records its tool calls. Changes `agent` and returns it."""
     if not isinstance(agent, Agent):
         raise TypeError(f"protect() needs an agent_framework.Agent, not {type(agent).__name__}.")
-    _in_place.require_extension_points(agent, "agent-framework-core", "middleware", "default_options")
+    _in_place.require_unprotected(agent)
+    require_names("agent-framework", *_REQUIRED)
+    require_names("agent-framework", "middleware", on=agent)
+    require_names("agent-framework", "_wrapped_agent", on=Agent.as_tool(agent, name="probe"))
     tools = [tool for tool in agent.default_options.get("tools") or () if isinstance(tool, FunctionTool)]
     for tool in tools:
-        sub_agent = getattr(tool, "_wrapped_agent", None)
+        sub_agent = getattr(tool, "_wrapped_agent", None)  # Only the tools from `as_tool` have it.
         if sub_agent is not None and isinstance(sub_agent, Agent) and not _in_place.is_protected(sub_agent):
             protect(sub_agent, **_in_place.sub_agent_options(options))
     agent_protection = Protection(
@@ -51,6 +65,10 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
         gated=[tool.name for tool in tools if tool.approval_mode == "always_require"],
         schemas={tool.name: tool.parameters() for tool in tools},
     )
+    outermost = [_Outermost(agent_protection), _OutermostChat(agent_protection)]
+
+    def add_middleware(target: Any) -> None:
+        target.middleware = [*outermost, *(each for each in target.middleware or () if each not in outermost)]
 
     class Protected(type(agent)):  # type: ignore[misc]
         protection = agent_protection
@@ -60,17 +78,19 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
             return self.protection.last_run
 
         def run(self, messages: Any = None, *, stream: bool = False, **kwargs: Any) -> Any:
-            invocation = _Invocation(self.protection, super().run, normalize_messages(messages), kwargs)
+            add_middleware(self)  # The user may have replaced the list.
+            options = {**self.default_options, **(kwargs.get("options") or {})}
+            invocation = _Invocation(self.protection, super().run, normalize_messages(messages), kwargs, options)
             return invocation.stream() if stream else invocation.complete()
 
-    agent.middleware = [_Outermost(agent_protection), *(agent.middleware or ())]
+    add_middleware(agent)
     _in_place.replace_class(agent, Protected)
     return agent
 
 
 def _function(tool: FunctionTool) -> Callable[..., Any] | None:
     function: Callable[..., Any] | None = tool.func
-    instance = getattr(tool, "_instance", None)
+    instance = tool._instance
     return function if function is None or instance is None else function.__get__(instance)
 
 
@@ -94,7 +114,12 @@ class _Invocation:
     """One call of `Agent.run`."""
 
     def __init__(
-        self, protection: Protection, run_agent: Callable[..., Any], messages: list[Message], kwargs: dict[str, Any]
+        self,
+        protection: Protection,
+        run_agent: Callable[..., Any],
+        messages: list[Message],
+        kwargs: dict[str, Any],
+        options: dict[str, Any],
     ) -> None:
         self._run_agent, self._messages, self._kwargs = run_agent, messages, kwargs
         session = kwargs.get("session")
@@ -109,6 +134,8 @@ class _Invocation:
             resuming=resumed is not None,
         )
         self._response: Any = None
+        self._endings = Endings(may_be_at_limit=resumed is not None and not forbids_tools(options))
+        _ENDINGS[self._run] = self._endings
 
     def _resumed_task(self) -> str | None:
         approvals = [answer for answer in self._answers if answer.type == "function_approval_response"]
@@ -170,6 +197,8 @@ class _Invocation:
             self._label(response.user_input_requests)
             self._state[_PAUSED] = True
             self._run.pause("waiting for input" if response.user_input_requests else "background response")
+        elif reason := self._endings.find_reason(response):
+            self._run.give_up(reason)
         return self._run.finish(response)
 
     def _label(self, requests: list[Content]) -> None:
@@ -197,13 +226,27 @@ class _Outermost(FunctionMiddleware):  # type: ignore[misc]
     def __init__(self, protection: Protection) -> None:
         self._protection = protection
 
-    async def process(self, context: FunctionInvocationContext, call_next: Callable[[], Awaitable[None]]) -> None:
+    async def process(self, context: FunctionInvocationContext, call_next: Next) -> None:
         try:
             run = self._protection.current()
         except NotProtected as error:
             raise MiddlewareFailure(str(error)) from error
         run.skipped(context.metadata.get("call_id"), context.function.name)
-        await call_next()
+        await _ENDINGS[run].around_call(context, call_next)
+
+
+class _OutermostChat(ChatMiddleware):  # type: ignore[misc]
+    """Sees a model request as the tool loop made it, and the response as the user's middleware left it."""
+
+    def __init__(self, protection: Protection) -> None:
+        self._protection = protection
+
+    async def process(self, context: Any, call_next: Next) -> None:
+        try:
+            run = self._protection.current()
+        except NotProtected:  # A copy of the agent is stopped at its first call.
+            run = None
+        await (call_next() if run is None else _ENDINGS[run].around_request(context, call_next))
 
 
 class _Turns(ChatMiddleware):  # type: ignore[misc]
@@ -213,17 +256,18 @@ class _Turns(ChatMiddleware):  # type: ignore[misc]
         self._run = run
         self.current: str | None = None
 
-    async def process(self, context: Any, call_next: Callable[[], Awaitable[None]]) -> None:
+    async def process(self, context: Any, call_next: Next) -> None:
         self._run.check()
         self.current = uuid.uuid4().hex
-        await call_next()
+        await _ENDINGS[self._run].request(context, call_next)
 
 
 class _Recorder(FunctionMiddleware):  # type: ignore[misc]
     def __init__(self, run: Run, turns: _Turns) -> None:
         self._run, self._turns = run, turns
 
-    async def process(self, context: FunctionInvocationContext, call_next: Callable[[], Awaitable[None]]) -> None:
+    async def process(self, context: FunctionInvocationContext, call_next: Next) -> None:
+        _ENDINGS[self._run].on_call(context)
         tool, given = context.function, dict(context.arguments)
 
         async def invoke(arguments: dict[str, Any]) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from typing import Any, NoReturn, TypeVar, Unpack, cast
 
-from amends.integrations._extras import needs_extra
+from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import NotProtected, Options, Protection, Run
 
 with needs_extra("crewai"):
@@ -18,6 +18,20 @@ with needs_extra("crewai"):
 __all__ = ["protect"]
 
 _Target = TypeVar("_Target", Crew, Agent)
+# The private names that the adapter uses, and the public ones whose loss would raise no error.
+_REQUIRED = (
+    "crewai:Crew.kickoff",
+    "crewai:Crew.akickoff",
+    "crewai:Agent.kickoff",
+    "crewai:Agent.kickoff_async",
+    "crewai:Agent.tools_handler",
+    "crewai.agents.tools_handler:ToolsHandler.cache",
+    "crewai.agents.cache.cache_handler:CacheHandler._cache",
+    "crewai.agents.agent_executor:AgentExecutor._tool_call_counts",
+    "crewai.agents.agent_executor:AgentExecutorState.execution_log",
+    "crewai.tools.base_tool:BaseTool._run",
+    "crewai.tools.structured_tool:CrewStructuredTool._original_tool",
+)
 
 
 def protect(agent: _Target, **options: Unpack[Options]) -> _Target:
@@ -27,6 +41,7 @@ def protect(agent: _Target, **options: Unpack[Options]) -> _Target:
     """
     if not isinstance(agent, Crew | Agent):
         raise TypeError(f"protect() needs a crewai.Crew or Agent, not {type(agent).__name__}. Protect a flow's crews.")
+    require_names("crewai", *_REQUIRED)
     members: list[Any] = [*agent.agents, *agent.tasks] if isinstance(agent, Crew) else [agent]
     if any(isinstance(member, _Protected) for member in (agent, *members)):
         raise NotProtected("This crew or one of its agents is already protected. Call protect() once, on the crew.")
@@ -80,12 +95,12 @@ class _Protected:
         return _attach(super().copy(), self.protection)  # type: ignore[misc]
 
     def _run_workflow(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        with self.protection.run() as run, recording(run):
+        with self.protection.run() as run, recording(run, self):
             return run.finish(getattr(super(), method)(*args, **kwargs))
 
     async def _run_workflow_async(self, method: str, *args: Any, **kwargs: Any) -> Any:
         async with self.protection.run() as run:
-            with recording(run):
+            with recording(run, self):
                 return run.finish(await getattr(super(), method)(*args, **kwargs))
 
 

@@ -19,13 +19,15 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
+from crewai.events.stream_context import add_stream_sink, reset_stream_sinks
 from crewai.hooks.dispatch import HookAborted, InterceptionPoint, get_scoped_hooks, scoped_hooks
 from crewai.tools.agent_tools.base_agent_tools import BaseAgentTool
 from crewai.tools.base_tool import Tool
 from crewai.tools.tool_failure import ToolFailure
 from crewai.utilities.agent_utils import extract_tool_call_info
 
-from amends.integrations.agents import Adapter, Answer, NotProtected, Run, ToolCall, Verdict
+from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
+from amends.integrations.crewai._endings import Endings
 
 # When a provider gives no id, CrewAI uses a memory address, which a later call can have too.
 _INVENTED_ID = re.compile(r"call_\d{9,}")
@@ -60,11 +62,13 @@ class _Turn:
 @dataclass
 class _Kickoff:
     run: Run
+    protection: Protection
+    endings: Endings
     turns: dict[tuple[int, int], _Turn] = field(default_factory=dict)
     caches: list[Any] = field(default_factory=list)
     tasks: set[asyncio.Task[Any]] = field(default_factory=set)  # The async tools that are running.
     invented_ids: set[str] = field(default_factory=set)
-    model_hook_called: bool = False
+    hook_called: bool = False
     has_ended: bool = False
     lock: threading.Lock = field(default_factory=threading.Lock)
 
@@ -88,8 +92,8 @@ _wrapping = threading.Lock()
 
 
 @contextmanager
-def recording(run: Run) -> Iterator[None]:
-    """Record the calls that CrewAI makes in this context."""
+def recording(run: Run, target: Any) -> Iterator[None]:
+    """Record the calls that CrewAI makes in this context for `target`, a protected crew or agent."""
     hooks = {point: get_scoped_hooks(point) for point in InterceptionPoint}
     for point, hook in (
         (InterceptionPoint.PRE_MODEL_CALL, _before_model),
@@ -97,15 +101,22 @@ def recording(run: Run) -> Iterator[None]:
         (InterceptionPoint.POST_TOOL_CALL, _after_tool),
     ):
         hooks[point] = [*(other for other in hooks[point] if other is not hook), hook]
-    kickoff = _Kickoff(run)
+    kickoff = _Kickoff(run, target.protection, Endings(target))
+
+    def observe(source: Any, event: Any) -> None:
+        if _KICKOFF.get() is kickoff:  # A protected crew inside a tool is judged on its own.
+            kickoff.endings.on_event(source, event)
+
     token = _KICKOFF.set(kickoff)
+    sinks = add_stream_sink(observe)  # Unlike a listener of the event bus, a sink is called at once.
     try:
-        with scoped_hooks(hooks):
+        with scoped_hooks(hooks), kickoff.endings.following():
             yield
     except HookAborted:
         run.check()
         raise
     finally:
+        reset_stream_sinks(sinks)
         _KICKOFF.reset(token)
         # CrewAI runs tools in worker threads, which the cancellation of a kickoff does not reach.
         kickoff.has_ended = True
@@ -115,8 +126,11 @@ def recording(run: Run) -> Iterator[None]:
         # A cached "booked" must not answer a later kickoff, because this one may be rolled back.
         for cache in kickoff.caches:
             cache._cache.clear()
-    if not kickoff.model_hook_called:
+    if not kickoff.hook_called:
         raise NotProtected("CrewAI did not call the hooks of amends, so tool calls may be unrecorded. Upgrade amends.")
+    if kickoff.turns and not kickoff.endings.has_judged:
+        raise NotProtected("CrewAI did not report how its agents ended, so the run cannot be judged. Upgrade amends.")
+    run.give_up(kickoff.endings.find_reason())
 
 
 def _hook(function: Callable[[_Kickoff, Any], None]) -> Callable[[Any], None]:
@@ -126,6 +140,7 @@ def _hook(function: Callable[[_Kickoff, Any], None]) -> Callable[[Any], None]:
             return
         if kickoff.has_ended:
             raise HookAborted("amends stopped the run, because its workflow has ended")
+        kickoff.hook_called = True
         try:
             function(kickoff, context)
         except Exception as error:
@@ -136,10 +151,10 @@ def _hook(function: Callable[[_Kickoff, Any], None]) -> Callable[[Any], None]:
 
 @_hook
 def _before_model(kickoff: _Kickoff, context: Any) -> None:
-    kickoff.model_hook_called = True
     kickoff.run.check()
     if context.executor is None:
         return
+    kickoff.endings.on_executor(context.executor)
     key = (id(context.agent), id(context.task))
     if (last := kickoff.turns.get(key)) and not last.hooked:
         for message in context.messages[last.messages_before :]:
@@ -159,6 +174,9 @@ def _before_tool(kickoff: _Kickoff, context: Any) -> None:
         structured.func = _recorded(structured.func)
         if original is not None:
             vars(original)[_body_of(original)] = _recorded(getattr(original, _body_of(original)))
+    function = structured.func._amends_body
+    if kickoff.protection.may_have_effects(ToolCall(context.tool_name, context.tool_input, None, function)):
+        kickoff.endings.on_effect()
     turn = kickoff.turns.get((id(context.agent), id(context.task)))
     with kickoff.lock:
         call_id = _claim_id(turn, context) if turn else None

@@ -8,12 +8,15 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any, TypeVar, Unpack
+from weakref import WeakKeyDictionary
 
 from amends.integrations import _in_place
-from amends.integrations._extras import needs_extra
+from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.google_adk._endings import Endings
 
 with needs_extra("google-adk"):
+    from google.adk.agents.context import Context
     from google.adk.agents.run_config import RunConfig
     from google.adk.events import Event
     from google.adk.plugins.base_plugin import BasePlugin
@@ -21,6 +24,7 @@ with needs_extra("google-adk"):
     from google.adk.tools.agent_tool import AgentTool
     from google.adk.tools.base_tool import BaseTool
     from google.adk.tools.function_tool import FunctionTool
+    from google.adk.workflow._errors import NodeInterruptedError
     from google.genai import types
 
 __all__ = ["protect"]
@@ -30,22 +34,41 @@ _PLUGIN = "amends"
 # The key of the task's id in the custom metadata of every event, which the session service saves.
 _TASK = "amends_task"
 # ADK's own tools, which only steer the run.
-_STEERING = frozenset({"transfer_to_agent", "exit_loop", "set_model_response", "finish_task"})
+_STEERING = frozenset({"transfer_to_agent", "exit_loop", "set_model_response", "finish_task", "adk_handle_model_error"})
+# The private names that the adapter uses, and the public ones whose loss would raise no error.
+_REQUIRED = (
+    "google.adk.runners:Runner.plugin_manager",
+    "google.adk.runners:Runner.run_async",
+    "google.adk.agents.context:Context.get_invocation_context",
+    "google.adk.agents:BaseAgent.sub_agents",
+    "google.adk.agents:LlmAgent.tools",
+    "google.adk.workflow:Workflow.graph",
+    "google.adk.tools.base_tool:BaseTool.run_async(args, tool_context)",
+    "google.adk.tools.base_tool:BaseTool._get_declaration",
+    "google.adk.tools.function_tool:FunctionTool.func",
+    "google.adk.tools.function_tool:FunctionTool._require_confirmation",
+    *(
+        f"google.adk.plugins.base_plugin:BasePlugin.{point}_callback"
+        for point in ("before_agent", "before_model", "after_model", "on_model_error", "before_tool")
+    ),
+)
 
 
 def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
     """Make every invocation of `runner` a workflow that records its tool calls. Changes `runner` and returns it."""
     if not isinstance(runner, Runner):
         raise TypeError(f"protect() needs the Runner of an ADK agent, not {type(runner).__name__}.")
-    _in_place.require_extension_points(runner, "google-adk", "plugin_manager", "run_async")
+    _in_place.require_unprotected(runner)
+    require_names("google-adk", *_REQUIRED)
     tools = {tool.name: tool for tool in _tools(runner.agent, set()) if _is_recorded(tool)}
     runner_protection = Protection(
         _Adapter(),
         {name: getattr(tool, "func", None) for name, tool in tools.items()},
         options,
-        gated=[name for name, tool in tools.items() if getattr(tool, "_require_confirmation", False)],
+        gated=[name for name, tool in tools.items() if isinstance(tool, FunctionTool) and tool._require_confirmation],
         schemas={name: _schema(tool) for name, tool in tools.items()},
     )
+    plugin = _Plugin(runner_protection)
 
     class Protected(type(runner)):  # type: ignore[misc]
         protection = runner_protection
@@ -56,13 +79,13 @@ def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
 
         # `run` and `run_debug` call this method.
         def run_async(self, **kwargs: Any) -> AsyncIterator[Event]:
-            return _invoke(self, super().run_async, kwargs)
+            return _invoke(self, plugin, super().run_async, kwargs)
 
         def run_live(self, **kwargs: Any) -> Any:
             raise NotProtected("A live session has no end that amends can judge. Use run() or run_async().")
 
     # First, because a plugin that answers a callback hides it from the later ones.
-    runner.plugin_manager.plugins.insert(0, _Plugin(runner_protection))
+    runner.plugin_manager.plugins.insert(0, plugin)
     _in_place.replace_class(runner, Protected)
     return runner
 
@@ -102,7 +125,9 @@ def _is_recorded(tool: BaseTool) -> bool:
     return not (tool.name in _STEERING and getattr(tool, "func", tool).__module__.startswith("google.adk."))
 
 
-async def _invoke(runner: Any, run_async: Callable[..., Any], kwargs: dict[str, Any]) -> AsyncIterator[Event]:
+async def _invoke(
+    runner: Any, plugin: _Plugin, run_async: Callable[..., Any], kwargs: dict[str, Any]
+) -> AsyncIterator[Event]:
     session = await runner.session_service.get_session(
         app_name=runner.app_name, user_id=kwargs["user_id"], session_id=kwargs["session_id"]
     )
@@ -125,6 +150,7 @@ async def _invoke(runner: Any, run_async: Callable[..., Any], kwargs: dict[str, 
         previous=None if resumed else _last_task(history),
         resuming=bool(resumed),
     )
+    endings = plugin.endings[run] = Endings(kwargs["session_id"])
 
     async def events() -> AsyncIterator[Event]:
         config = kwargs.get("run_config") or RunConfig()
@@ -140,6 +166,7 @@ async def _invoke(runner: Any, run_async: Callable[..., Any], kwargs: dict[str, 
                 async for event in stream:
                     waiting |= event.long_running_tool_ids or set()
                     _account_for(event, run)
+                    endings.on_event(event)
                     last = event if event.content or event.error_code else last
                     yield event
         except Exception:
@@ -150,8 +177,10 @@ async def _invoke(runner: Any, run_async: Callable[..., Any], kwargs: dict[str, 
             raise RuntimeError("The agent stopped before it finished its task: aborted.")
         if waiting:
             run.pause("waiting for a function response")
-        elif last is not None and last.error_code and not last.content:
+        elif last is not None and last.error_code and not last.content and endings.is_from_agent(last):
             raise RuntimeError(f"The agent stopped before it finished its task: {last.error_code}.")
+        elif reason := endings.find_reason():
+            run.give_up(reason)
 
     async with aclosing(run.stream_async(events, is_final=_is_final)) as stream:
         async for event in stream:
@@ -192,7 +221,7 @@ class _Adapter(Adapter):
         return result.verdict
 
     def judge_error(self, error: BaseException) -> Verdict:
-        return Verdict.CONTROL if type(error).__name__ == "NodeInterruptedError" else Verdict.ERROR
+        return Verdict.CONTROL if isinstance(error, NodeInterruptedError) else Verdict.ERROR
 
     def output(self, result: _Result) -> Any:
         return result.value
@@ -216,10 +245,25 @@ class _Plugin(BasePlugin):  # type: ignore[misc]
     def __init__(self, protection: Protection) -> None:
         super().__init__(_PLUGIN)
         self.protection = protection
+        self.endings: WeakKeyDictionary[Run, Endings] = WeakKeyDictionary()
+
+    def current_endings(self) -> Endings:
+        return self.endings[self.protection.current()]
+
+    async def before_agent_callback(self, *, agent: Any, callback_context: Any) -> None:
+        self.current_endings().on_agent(agent.name)
+
+    async def after_model_callback(self, *, callback_context: Any, llm_response: Any) -> None:
+        self.current_endings().on_response(callback_context, llm_response)
+
+    async def on_model_error_callback(self, *, callback_context: Any, llm_request: Any, error: BaseException) -> None:
+        if isinstance(error, Exception):  # ADK also reports the requests that it cancels.
+            self.current_endings().on_error(callback_context, error)
 
     async def before_model_callback(self, *, callback_context: Any, llm_request: Any) -> None:
         # An error callback may have shown the model why the run must stop, instead of stopping it.
         self.protection.current().check()
+        self.current_endings().on_request(callback_context)
 
     async def before_tool_callback(self, *, tool: BaseTool, tool_args: dict[str, Any], tool_context: Any) -> None:
         # A later callback or a pending confirmation may answer the call, so that the tool does not run.
@@ -241,8 +285,9 @@ def _recording(tool_class: type) -> type:
 
         async def run_async(self, *, args: dict[str, Any], tool_context: Any) -> Any:
             run_tool = super().run_async
-            invocation = getattr(tool_context, "_invocation_context", None)
-            plugin = invocation.plugin_manager.get_plugin(_PLUGIN) if invocation else None
+            plugin = None
+            if isinstance(tool_context, Context):  # The user's own code may call a tool without one.
+                plugin = tool_context.get_invocation_context().plugin_manager.get_plugin(_PLUGIN)
             if not isinstance(plugin, _Plugin):
                 return await run_tool(args=args, tool_context=tool_context)
 
@@ -252,6 +297,8 @@ def _recording(tool_class: type) -> type:
 
             call_id = tool_context.function_call_id
             call = ToolCall(self.name, args, call_id, getattr(self, "func", None), _turn(tool_context))
+            if plugin.protection.may_have_effects(call):
+                plugin.current_endings().on_effect(tool_context)
             reply = await plugin.protection.current().call_async(call, invoke)
             if not isinstance(reply, Answer):
                 return reply.value
