@@ -5,6 +5,7 @@ import json
 from contextlib import ExitStack, aclosing
 
 import pytest
+from tests.frameworks import travel
 from tests.frameworks.trips import ModelDown, Trip, call, car, caused_by, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
@@ -391,7 +392,8 @@ def delegating_to(child):
 def test_a_sub_agent_is_rolled_back_with_its_parent(driver, backend, outcome):
     child = Trip(driver, hotel(), "Booked.", name="hotels")
     turns = flight(), call("delegate", task="A hotel."), car("Full"), "Sorry."
-    rolled_back(Trip(driver, *turns, tools=[delegating_to(child)]).run())
+    contracts = [*travel.CONTRACTS, {"tools": {"delegate": {"effect": "none"}}}]
+    rolled_back(Trip(driver, *turns, tools=[delegating_to(child)], contracts=contracts).run())
     assert outcome() == ([], FLIGHT_AND_HOTEL)
     assert len(backend.workflows()) == 2
     assert backend.incidents() == []

@@ -154,6 +154,9 @@ ACCEPTED = "amends.Accepted"
 NOT_AWAITED = "amends.NotAwaited"
 """The `Failure.type` of an attempt that is UNKNOWN because the tool returned something that has yet to run."""
 
+INTERRUPTED = "amends.Interrupted"
+"""The `Failure.type` of an attempt that is UNKNOWN because the tool paused its agent's run."""
+
 NOT_UNDONE = "amends.NotUndone"
 """The `Failure.type` of an undo whose handler or service reported that it had no effect."""
 REQUEST_NOT_ALLOWED = "amends.RequestNotAllowed"

@@ -17,6 +17,7 @@ from amends.schemas.contract import Effect
 from amends.tools.answers import ProbeAnswer, VerifyAnswer
 from amends.tools.calling.call import NO_OPTIONS, CallOptions
 from amends.tools.calling.outer_options import ToolAttributes, holding, pending, through
+from amends.tools.definition.agent_rules import parse_agent_rules
 from amends.tools.definition.declared import remember
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.definition.handlers import Exceptions, Handler, Role
@@ -165,6 +166,7 @@ def _decorator(effect: Effect, name: str, options: ToolOptions) -> Callable[[Cal
         contract = build_contract(effect, name, shape, options)
         tool = Tool(shape=shape, terms=contract, refused_by=options.get("refused_by", ()))
         tool.optional, tool.alternatives = parse_end_of_run(f"{shape.location}: {name!r}", options)
+        tool.rules = parse_agent_rules(f"{shape.location}: {name!r}", options, effect)
         tool.checks = parse_checks(f"{shape.location}: {name!r}", options.get("checks"), shape)
         return cast("DeclaredTool[P, R]", _build_wrapper(tool))
 

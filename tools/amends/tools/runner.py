@@ -7,6 +7,8 @@ compensators use `running` to make the step available to user code through `curr
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
@@ -146,6 +148,17 @@ class running:  # noqa: N801 - used like a function; `contextmanager` would be t
 
     def __exit__(self, *_: object) -> None:
         _running.reset(self._token)
+
+
+@contextmanager
+def outside_current_step() -> Iterator[None]:
+    """Run a block as if the current step were not running, so that its requests are steps of their own."""
+    token = _running.set(_running.get()[:-1])
+    try:
+        yield
+    finally:
+        with suppress(ValueError):  # the garbage collector closes an abandoned coroutine in another context
+            _running.reset(token)
 
 
 def current_step() -> RunningStep:

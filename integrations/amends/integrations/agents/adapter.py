@@ -39,6 +39,10 @@ class Adapter:
         """
         return False
 
+    def is_before_tool(self, outcome: Any) -> bool:
+        """Return whether a `CONTROL` result or exception came from the framework, before the tool's own code ran."""
+        return False
+
     def output(self, result: Any) -> Any:
         """Return the tool's own value inside `result`. For an error, return the original exception or else its text."""
         return result

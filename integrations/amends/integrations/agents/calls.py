@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 import inspect
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
+from dataclasses import replace
 from typing import Any
+from uuid import uuid4
 
-from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord
+from amends.integrations.agents.errors import Interrupted, NotRun
 from amends.integrations.agents.invocation import NO_RESULT, Invocation
 from amends.integrations.agents.journal import Journal
+from amends.integrations.agents.observer import error_for_control
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.recovery import (
     RecoveryFlow,
@@ -28,8 +31,10 @@ from amends.integrations.agents.toolbox import UNCLASSIFIED_ROUTES, KnownTool, R
 from amends.producers import RecordedStep, recorder, workflow
 from amends.producers.extension import handle_of, mark_as_run
 from amends.schemas.contract import ALLOW, Contract, Effect
-from amends.tools.errors import AmendsError, OutsideWorkflow
-from amends.tools.runner import NO_OPTIONS, CallOptions, Runner, active_runner
+from amends.schemas.rules.data_flow import call_digest, canonical_call
+from amends.tools.calling.copies import copy_arguments
+from amends.tools.errors import AmendsError, NotApproved, OutsideWorkflow
+from amends.tools.runner import NO_OPTIONS, CallOptions, Runner, active_runner, outside_current_step
 
 Invoke = Callable[[dict[str, Any]], Any]
 
@@ -75,6 +80,7 @@ class Calls:
 
     def make(self, call: ToolCall, invoke: Invoke) -> Any:
         """Make a call in this thread. See `Run.call`."""
+        call = _own_copy(call)
         if (other := self._find_replacement(call, can_await=False)) is not None:
             return _repeat_replaced(call, self._pass(other, _direct(other), _Direct(self._adapter)))
         first = self._pass(call, invoke, self._adapter)
@@ -89,7 +95,7 @@ class Calls:
                 break
             if isinstance(wanted, Retry):
                 time.sleep(wanted.delay_ms / 1000)
-                answer = self._pass(call, invoke, self._adapter)
+                answer = self._pass(call, invoke, self._adapter, is_retry=True)
             elif isinstance(wanted, Resolve):
                 self.resolve()
             else:
@@ -99,6 +105,7 @@ class Calls:
 
     async def make_async(self, call: ToolCall, invoke: Invoke) -> Any:
         """Async version of `make`."""
+        call = _own_copy(call)
         if (other := self._find_replacement(call, can_await=True)) is not None:
             return _repeat_replaced(call, await self._pass_async(other, _direct_async(other), _Direct(self._adapter)))
         first = await self._pass_async(call, invoke, self._adapter)
@@ -113,7 +120,7 @@ class Calls:
                 break
             if isinstance(wanted, Retry):
                 await asyncio.sleep(wanted.delay_ms / 1000)
-                answer = await self._pass_async(call, invoke, self._adapter)
+                answer = await self._pass_async(call, invoke, self._adapter, is_retry=True)
             elif isinstance(wanted, Resolve):
                 await self.resolve_async()
             else:
@@ -151,30 +158,38 @@ class Calls:
 
     # --- one pass through the framework -----------------------------------------------------------------------------
 
-    def _pass(self, call: ToolCall, invoke: Invoke, adapter: Adapter) -> Invocation:
+    def _pass(self, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False) -> Invocation:
         tool, route, passing = self._begin(call, adapter)
 
         def framework(arguments: dict[str, Any]) -> Any:
             try:
-                result = invoke(arguments)
+                result = invoke(copy_arguments(arguments))
             except Exception as error:
                 passing.raised(error)
             else:
                 passing.returned(result)
             return passing.output() if route is Route.BY_NAME else None
 
+        def wrapper(recorded: dict[str, Any]) -> Any:
+            with outside_current_step():
+                framework({**call.arguments, **recorded})
+            return self._output_of_wrapper(passing)
+
         runner = self._runner_for(passing)
         tokens = active_runner.set(runner), position.set((self._run, passing))
         try:
             if route is Route.BY_NAME:
                 passing.value = runner.call(tool.entry.bind(call.arguments, framework, _options(call)))
+            elif route is Route.WRAPPING:
+                options = self._options_of_wrapper(tool, call, is_retry)
+                passing.value = runner.call(tool.entry.bind(_recordable(tool, call), wrapper, options))
             elif route is not Route.BLOCKED:
                 if self.handle is not None and _needs_gate(tool) and (waiting := self.handle.gate_flow()) is not None:
                     self.handle.run(waiting)
                 framework(dict(call.arguments))
-                if (step := self._step_afterwards(tool, passing)) is not None:
-                    with step:
-                        step.succeed()
+            if (step := self._step_afterwards(tool, route, passing)) is not None:
+                with step:
+                    step.succeed()
         except Exception as error:
             self._escaped(passing, error)
         except BaseException:
@@ -185,17 +200,24 @@ class Calls:
             position.reset(tokens[1])
         return self._end(route, passing)
 
-    async def _pass_async(self, call: ToolCall, invoke: Invoke, adapter: Adapter) -> Invocation:
+    async def _pass_async(
+        self, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False
+    ) -> Invocation:
         tool, route, passing = self._begin(call, adapter)
 
         async def framework(arguments: dict[str, Any]) -> Any:
             try:
-                result = await invoke(arguments)
+                result = await invoke(copy_arguments(arguments))
             except Exception as error:
                 passing.raised(error)
             else:
                 passing.returned(result)
             return passing.output() if route is Route.BY_NAME else None
+
+        async def wrapper(recorded: dict[str, Any]) -> Any:
+            with outside_current_step():
+                await framework({**call.arguments, **recorded})
+            return self._output_of_wrapper(passing)
 
         runner = self._runner_for(passing)
         tokens = active_runner.set(runner), position.set((self._run, passing))
@@ -203,13 +225,17 @@ class Calls:
             if route is Route.BY_NAME:
                 bound = tool.entry.bind(call.arguments, framework, _options(call), asynchronous=True)
                 passing.value = await runner.call_async(bound)
+            elif route is Route.WRAPPING:
+                options = self._options_of_wrapper(tool, call, is_retry)
+                bound = tool.entry.bind(_recordable(tool, call), wrapper, options, asynchronous=True)
+                passing.value = await runner.call_async(bound)
             elif route is not Route.BLOCKED:
                 if self.handle is not None and _needs_gate(tool) and (waiting := self.handle.gate_flow()) is not None:
                     await self.handle.run_async(waiting)
                 await framework(dict(call.arguments))
-                if (step := self._step_afterwards(tool, passing)) is not None:
-                    async with step:
-                        step.succeed()
+            if (step := self._step_afterwards(tool, route, passing)) is not None:
+                async with step:
+                    step.succeed()
         except Exception as error:
             self._escaped(passing, error)
         except BaseException:
@@ -231,35 +257,48 @@ class Calls:
         route = tool.route
         if route is Route.BLOCKED:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
-        return tool, route, Invocation(call, adapter, self.journal, self.stop, self.handle)
+        return (
+            tool,
+            route,
+            Invocation(call, adapter, self.journal, self.stop, self.handle, tool, self._toolbox.rules_of),
+        )
 
     def _runner_for(self, passing: Invocation) -> Runner:
         """Return the runner for the steps of one pass."""
         return self.runner if self.handle is None else self.handle.runner(passing)
 
-    def _step_afterwards(self, tool: KnownTool, passing: Invocation) -> RecordedStep | None:
-        """Return the step for a successful call that recorded nothing, if the workflow must know about it.
+    def _options_of_wrapper(self, tool: KnownTool, call: ToolCall, is_retry: bool) -> CallOptions:
+        """Return the id of a wrapper's own step, which leaves the model's id to the first call that it makes."""
+        recorded = tool.entry.bind(_recordable(tool, call), dict, asynchronous=True).arguments
+        digest = call_digest(canonical_call(tool.entry.tool.name, recorded))[:16]
+        return CallOptions(call_id=self.journal.id_of_wrapper(call.id or uuid4().hex, digest, is_retry=is_retry))
 
-        A tool that was expected to delegate may have had effects of its own. A required tool must still count as
-        completed after a resume.
-        """
-        if passing.verdict is not Verdict.OK or passing.records or self.stopped is not None:
+    def _output_of_wrapper(self, passing: Invocation) -> Any:
+        """Return or raise what a wrapper's own step records. A pending approval interrupts it."""
+        if isinstance(stopped := self.stopped, NotApproved) and not stopped.rejected:
+            raise error_for_control(Verdict.CONTROL, passing.tool.rules, self.handle)
+        return passing.output()
+
+    def _step_afterwards(self, tool: KnownTool, route: Route, passing: Invocation) -> RecordedStep | None:
+        """Return the step by which a required tool still counts as completed after a resume, if it has no other."""
+        if not tool.is_required or route in (Route.BY_NAME, Route.BLOCKED) or self.stopped is not None:
             return None
-        call, is_silent = passing.call, tool.route is Route.DELEGATING and not passing.has_delegated
-        if is_silent and self._settings.unclassified is not Unclassified.ALLOW:
-            effect, arguments = Effect.UNCLASSIFIED, {} if any(t.shape.secrets for t in tool.tools) else call.arguments
-        elif tool.is_required and passing.refusal is None:
-            effect, arguments = Effect.NONE, {}
-        else:
+        if passing.verdict is not Verdict.OK or passing.refusal is not None:
             return None
-        name = tool.entry.tool.name
-        self.journal.add(CallRecord(name, True, effect is not Effect.NONE, _effect=effect))
-        contract = Contract(name, effect, duplicates=ALLOW)
-        step = recorder.step(name, arguments, contract=contract, tool_call_id=call.id or None, reuse=True)
-        return mark_as_run(step)
+        name, records = tool.entry.tool.name, passing.records
+        names = {name, *(each.name for each in tool.tools)}
+        if any(each.tool in names or not (each.succeeded or each._is_request) for each in records):
+            return None
+        self.journal.add(CallRecord(name, True, False, _effect=Effect.NONE))
+        contract = Contract(name, Effect.NONE, duplicates=ALLOW)
+        # If it made other calls, the first of them has the model's id.
+        own_id = f"{passing.call.id}#done" if passing.call.id and records else passing.call.id or None
+        return mark_as_run(recorder.step(name, {}, contract=contract, tool_call_id=own_id, reuse=True))
 
     def _escaped(self, passing: Invocation, error: Exception) -> None:
         """Handle an exception from recording. If it only stands for the framework's own outcome, drop it."""
+        if isinstance(error, NotRun | Interrupted):
+            return
         if passing.verdict is not Verdict.OK or (passing.refusal is not None and isinstance(error, AmendsError)):
             return
         if not isinstance(error, AmendsError):
@@ -282,6 +321,16 @@ class Calls:
 def _needs_gate(tool: KnownTool) -> bool:
     """Return whether a tool may have effects but is not recorded, so that no step of its own waits for the gate."""
     return tool.route is Route.UNRECORDED and tool.entry.effect is not Effect.NONE
+
+
+def _own_copy(call: ToolCall) -> ToolCall:
+    """Return the call with arguments that no tool can reach, so that a retry equals the first try."""
+    return replace(call, arguments=copy_arguments(call.arguments))
+
+
+def _recordable(tool: KnownTool, call: ToolCall) -> Mapping[str, Any]:
+    """Return the arguments of a wrapper's own step. Any of them may be a secret of a tool that it calls."""
+    return {} if any(each.shape.secrets for each in tool.tools) else call.arguments
 
 
 def _options(call: ToolCall) -> CallOptions:

@@ -1,7 +1,7 @@
 """Finds the declared tools and protected agents that a function's body refers to, without running any user code.
 
-A framework's tool that only passes its call on to one of these needs no record of its own. A reference that is missed
-is safe: the tool is then recorded as unclassified, beside the calls that it makes.
+Such a wrapper may also have effects of its own, so it still needs a contract. The references tell which tools an option
+that names the wrapper applies to, and which tools a gate checks.
 """
 
 from __future__ import annotations
@@ -16,12 +16,22 @@ from amends.schemas.contract import Effect
 from amends.tools.definition.tool import Tool
 
 _DEPTH_MAX = 3
+_FRAMEWORKS = frozenset(
+    {"agent_framework", "agents", "amends", "crewai", "deepagents", "google", "langchain", "langchain_core"}
+    | {"langgraph", "llama_index", "pydantic_ai", "strands"}
+)
 
 
 def find_delegates(function: object, agent_type: type) -> list[object]:
     """Return the tools with side effects, and the instances of `agent_type`, that `function` may call."""
     home = getattr(getattr(function, "func", function), "__module__", None)
     return list(dict.fromkeys(_search(function, agent_type, home, _DEPTH_MAX, set())))
+
+
+def is_from_framework(function: object) -> bool:
+    """Return whether a function belongs to an agent framework, as the one that runs an agent as a tool does."""
+    code = getattr(getattr(function, "func", function), "__globals__", {})
+    return str(code.get("__name__")).partition(".")[0] in _FRAMEWORKS
 
 
 def _search(value: object, agent_type: type, home: object, depth: int, seen: set[int]) -> Iterator[object]:

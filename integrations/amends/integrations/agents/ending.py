@@ -37,6 +37,8 @@ class CallRecord:
     _turn: str | None = field(default=None, repr=False)
     _call_id: str = field(default="", repr=False)
     _overwrites: bool = field(default=False, repr=False)  # it has a before-image
+    _is_error_text: bool = field(default=False, repr=False)  # the tool answered with an error in words
+    _is_left: bool = field(default=False, repr=False)  # if the run succeeds, it is reported and not waited for
     _is_request: bool = field(default=False, repr=False)
     _is_handled: bool = field(default=False, repr=False)  # a failed request, whose tool returned a result all the same
 

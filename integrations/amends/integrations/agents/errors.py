@@ -43,7 +43,7 @@ class NotRun(NotDone):
 
 
 class Refused(NotDone):
-    """Recorded for an exception with which, by its framework's convention, a tool rejects its input."""
+    """Recorded for a call that had no effect, as its framework's convention or its contract's `refusal_text` shows."""
 
     __module__ = "amends.integrations"
 
@@ -52,3 +52,15 @@ class ToolError(Exception):
     """Recorded for a call whose result reports an error."""
 
     __module__ = "amends.integrations"
+
+
+class ErrorText(ToolError):
+    """Recorded for a call whose text result reports an error, such as "Error: busy". Its outcome is unknown."""
+
+    __module__ = "amends.integrations"
+
+
+class Interrupted(Exception):
+    """Recorded for a call whose tool paused the run. It is not a failure, but its outcome is unknown."""
+
+    __module__ = "amends"  # this gives `schemas.facts.INTERRUPTED`

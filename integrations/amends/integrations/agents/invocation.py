@@ -7,7 +7,8 @@ lies.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import inspect
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -15,11 +16,13 @@ from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
 from amends.integrations.agents.journal import Journal, declared_effect
-from amends.producers.extension import WorkflowHandle, unwrap_result
-from amends.producers.extension.model import Call, CallInterceptor, Result
-from amends.schemas.contract import RESULT, Idempotency
-from amends.schemas.facts import StepEvent, StepStatus
+from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_text
+from amends.integrations.agents.toolbox import KnownTool, Route
+from amends.producers.extension import WorkflowHandle
+from amends.producers.extension.model import Call, CallInterceptor
 from amends.tools.arguments.error_results import Source, reported_error
+from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
+from amends.tools.definition.tool import Tool
 from amends.tools.errors import (
     AlreadyDone,
     AlreadyRunning,
@@ -31,7 +34,6 @@ from amends.tools.errors import (
 )
 from amends.tools.runner import NO_OPTIONS, BoundCall, CallOptions
 
-_NOT_RUN_IN_BODY = (Verdict.CONTROL, Verdict.REJECTED)
 NO_RESULT: Any = object()
 
 
@@ -39,6 +41,9 @@ class Invocation(CallInterceptor):
     """What happened during one pass of a tool call.
 
     Attributes:
+        tool: The declaration of the tool that the model called.
+        is_wrapper: Whether the tool is recorded as unclassified, beside the calls that it makes.
+        is_blocking: Whether the tool is a synchronous function, which async frameworks run in a thread.
         result: What the framework returned, or NO_RESULT.
         error: What the framework raised.
         value: The tool's own value, which is the recorded one if the framework was not invoked.
@@ -57,8 +62,14 @@ class Invocation(CallInterceptor):
         journal: Journal,
         stop: Callable[[AmendsError], None],
         handle: WorkflowHandle | None,
+        known: KnownTool,
+        rules_of: Callable[[Tool], AgentRules],
     ) -> None:
         self.call, self.adapter, self.journal, self._handle = call, adapter, journal, handle
+        self.tool, self._has_contract, self._rules_of = known.entry.tool, known.entry.has_contract, rules_of
+        self.is_wrapper = known.route is Route.WRAPPING
+        self.is_blocking = _is_blocking(call.function or known.function)
+        self._text_error: Exception | None = None
         self.result: Any = NO_RESULT
         self.error: Exception | None = None
         self.value: Any = None
@@ -71,20 +82,28 @@ class Invocation(CallInterceptor):
         self.running: set[str] = set()
         self.children = 0
         self.stop = stop
-        self._steps: list[_Step] = []
+        self._steps: list[StepObserver] = []
 
     # --- the framework's side ---------------------------------------------------------------------------------------
 
     def returned(self, result: Any) -> None:
         """Note the framework's result."""
         self.result, self.error, self.verdict = result, None, self.adapter.judge_result(result)
+        self._text_error = None
         if self.verdict is not Verdict.OK:
             return
-        is_recorded = self.running or self.records
-        if reported_error(result) is not None or (
-            is_recorded and reported_error(self.adapter.output(result), Source.AGENT_RESULT)
-        ):
+        if reported_error(result) is not None:
             self.verdict = Verdict.ERROR
+        elif self.running or self.records:
+            value = self.adapter.output(result)
+            if reported_error(value, Source.AGENT_RESULT):
+                self.verdict = Verdict.ERROR
+            elif self._reads_text() and (error := error_in_text(value, self._rules_of(self.tool))) is not None:
+                self.verdict, self._text_error = Verdict.ERROR, error
+
+    def _reads_text(self) -> bool:
+        """Return whether the tool is known to have side effects. If not, its text may be what it has read."""
+        return self._has_contract or bool(self.records) or self._rules_of(self.tool) is not DEFAULT_RULES
 
     def raised(self, error: Exception) -> None:
         """Note the framework's exception."""
@@ -92,14 +111,20 @@ class Invocation(CallInterceptor):
 
     def output(self) -> Any:
         """Return the value to record for the framework's result, or raise the exception to record."""
+        rules = self._rules_of(self.tool)
         if self.verdict is not Verdict.OK and self.verdict is not Verdict.ERROR:
-            raise NotRun(self.verdict.value)
+            if self.verdict is Verdict.CONTROL and self.adapter.is_before_tool(self.error or self.result):
+                raise NotRun(self.verdict.value)
+            raise error_for_control(self.verdict, rules, self._handle)
         if self.error is not None:
             raise self.error
         value = self.adapter.output(self.result)
-        if self.verdict is Verdict.ERROR:
-            raise value if isinstance(value, Exception) else ToolError(value)
-        return value
+        if self.verdict is Verdict.OK:
+            return value
+        if isinstance(value, Exception):
+            raise value
+        flagged = error_in_text(value, rules)
+        raise self._text_error or (flagged if isinstance(flagged, Refused) else ToolError(value))
 
     def give_up(self) -> None:
         """Note that nobody waits for the steps that are still running, as after a framework's timeout."""
@@ -107,13 +132,18 @@ class Invocation(CallInterceptor):
             self.journal.give_up(attempt)
 
     def handle_errors(self) -> list[str]:
-        """Excuse the failed requests of a tool that has returned a result all the same, and return their steps."""
+        """Excuse the failed requests of a tool that has returned a result all the same, and return their steps.
+
+        Also return the steps that answered with an error in words, if only an operator can find out what they did. They
+        are still failures, but a run that recovers from them does not wait for that operator.
+        """
+        left = [each._step_id for each in self.records if each._is_left]
         if self.verdict is not Verdict.OK or self.result is NO_RESULT:
-            return []
+            return left
         failed = [each for each in self.records if each._is_request and not each.succeeded]
         for record in failed:
             record._is_handled = True
-        return [record._step_id for record in failed]
+        return left + [record._step_id for record in failed]
 
     def finish(self) -> None:
         """Count the call as failed if the model gets an error for it although all its steps succeeded."""
@@ -126,24 +156,27 @@ class Invocation(CallInterceptor):
 
     # --- the ledger's side ------------------------------------------------------------------------------------------
 
-    def observe(self, bound: BoundCall) -> _Observer:
+    def observe(self, bound: BoundCall) -> StepObserver:
         """Give a step its id. A tool's body may make several calls, and may retry one that failed."""
+        assert self._handle is not None  # in off mode, nothing is intercepted
+        rules = self._rules_of(bound.tool)
+        if self.is_wrapper and bound.tool is self.tool:
+            return WrapperObserver(bound, self, self._handle, rules)
         self.has_delegated = True
-        step, options = _Step(bound), bound.options
-        number = len(self._steps)
-        equal = next((each for each in reversed(self._steps) if each.is_equal(bound)), None) if number else None
-        self._steps.append(step)
+        options, number = bound.options, len(self._steps)
+        equal = next((each for each in reversed(self._steps) if _is_equal(each.bound, bound)), None) if number else None
         if self.call.id and options.call_id is None and options.tool_call_id is None:
             if equal is not None and equal.has_failed:
-                options = replace(options, call_id=equal.options.call_id, tool_call_id=equal.options.tool_call_id)
+                before = equal.bound.options
+                options = replace(options, call_id=before.call_id, tool_call_id=before.tool_call_id)
             elif equal is not None:  # the body asks for a second effect
                 options = replace(options, call_id=f"{self.call.id}#{number}")
             else:
                 own = f"{self.call.id}#{number}" if number else self.call.id
                 options = CallOptions(tool_call_id=own) if options is NO_OPTIONS else replace(options, tool_call_id=own)
-            step.options, bound = options, replace(bound, options=options)
-        assert self._handle is not None  # in off mode, nothing is intercepted
-        return _Observer(bound, step, self, self._handle)
+            bound = replace(bound, options=options)
+        self._steps.append(step := StepObserver(bound, self, self._handle, rules))
+        return step
 
     def not_made(self, call: Call, handle: WorkflowHandle, error: AmendsError | None) -> None:
         """Note a call that amends rejected with `error`, or answered from the record."""
@@ -178,95 +211,11 @@ def is_already_done(error: AmendsError) -> bool:
     return isinstance(error, AlreadyDone) or (isinstance(error, Rejected) and error.which == "result not kept")
 
 
-class _Step:
-    """A call of a declared tool within an invocation."""
-
-    __slots__ = ("arguments", "has_failed", "options", "tool")
-
-    def __init__(self, bound: BoundCall) -> None:
-        self.tool, self.arguments, self.options = bound.tool, bound.arguments, bound.options
-        self.has_failed = False
-
-    def is_equal(self, bound: BoundCall) -> bool:
-        return self.tool is bound.tool and self.arguments == bound.arguments
+def _is_equal(one: BoundCall, other: BoundCall) -> bool:
+    return one.tool is other.tool and one.arguments == other.arguments
 
 
-class _Observer:
-    """The `CallObserver` of a step. It reports to the journal, and records a framework's control flow as "not run"."""
-
-    __slots__ = ("_call", "_control", "_handle", "_invocation", "_reported", "_step", "bound")
-
-    def __init__(self, bound: BoundCall, step: _Step, invocation: Invocation, handle: WorkflowHandle) -> None:
-        self.bound, self._step, self._invocation, self._handle = bound, step, invocation, handle
-        self._control: BaseException | None = None
-        self._reported: Any = None
-
-    def invalid(self, error: AmendsError) -> None:
-        self._invocation.stop(error)
-
-    def prepare(self, call: Call) -> Call:
-        if call.tool_call_id and call.contract.captures and call.contract.duplicates == RESULT:
-            own = self._invocation.journal.id_of_rewrite(call.tool_call_id, self._handle.digest(call))
-            call = call if own is None else replace(call, call_id=own, tool_call_id=None)
-        self._call = call
-        return call
-
-    def on_event(self, event: StepEvent) -> None:
-        invocation, contract = self._invocation, self._call.contract
-        if event.status is StepStatus.STARTED:
-            invocation.running.add(event.attempt)
-            invocation.journal.begin(event, declared_effect(contract), invocation.call.turn)
-            return
-        invocation.running.discard(event.attempt)
-        if (record := invocation.journal.end(event)) is not None:
-            invocation.records.append(record)
-            self._step.has_failed = not record.succeeded
-            if record.took_effect is None and contract.call.idempotency is Idempotency.NEITHER:
-                invocation.is_repeatable = False
-
-    def invoke(self, key: str) -> Any:
-        try:
-            value = self.bound.invoke(key)
-        except Exception as error:
-            self._check_control(error)
-            raise
-        return self._check_value(value)
-
-    async def invoke_async(self, key: str) -> Any:
-        try:
-            value = await self.bound.invoke(key)
-        except Exception as error:
-            self._check_control(error)
-            raise
-        return self._check_value(value)
-
-    def _check_value(self, value: Any) -> Any:
-        """Record a value that reports an error like an exception. The caller still gets the value."""
-        if isinstance(value, Mapping) and reported_error(value, Source.AGENT_RESULT):
-            self._reported = value
-            raise ToolError(value)
-        return value
-
-    def _check_control(self, error: Exception) -> None:
-        if (
-            not isinstance(error, NotRun)
-            and (verdict := self._invocation.adapter.judge_error(error)) in _NOT_RUN_IN_BODY
-        ):
-            self._control = error
-            raise NotRun(verdict.value) from None
-        if self._call.contract.probe is None and self._invocation.adapter.is_refusal(error):
-            self._control = error
-            raise Refused(str(error)) from None
-
-    def rejected(self, error: AmendsError) -> None:
-        self._step.has_failed = True
-        self._invocation.not_made(self._call, self._handle, error)
-
-    def finish(self, result: Result, *, has_run: bool) -> Any:
-        if self._control is not None:
-            raise self._control
-        if self._reported is not None:
-            return self._reported
-        if not has_run:
-            self._invocation.not_made(self._call, self._handle, None)
-        return unwrap_result(result)
+def _is_blocking(function: Any) -> bool:
+    """Return whether a function is known to be synchronous, also below its decorators."""
+    layers = [function, inspect.unwrap(function)] if inspect.isfunction(function) or inspect.ismethod(function) else []
+    return bool(layers) and not any(inspect.iscoroutinefunction(f) or inspect.isasyncgenfunction(f) for f in layers)

@@ -6,14 +6,16 @@ import itertools
 from collections.abc import Iterable, Mapping
 
 from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.errors import NotRun
+from amends.integrations.agents.errors import ErrorText, NotRun
 from amends.producers.extension.model import qualified_name
 from amends.schemas.contract import DECLARED, Contract, Effect
-from amends.schemas.facts import ACCEPTED, LATE, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import ACCEPTED, INTERRUPTED, LATE, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT, steps_in
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
-_NOT_RUN = qualified_name(NotRun)
+_NOT_FAILURES = (qualified_name(NotRun), INTERRUPTED)
+_ERROR_TEXT = qualified_name(ErrorText)
+_WRAPPER = "#wrapper"  # part of the call id of a wrapper's own step
 _OUTCOMES = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN})
 
 
@@ -30,6 +32,8 @@ class Journal:
         self._clock = itertools.count(1)
         self._dropped: set[str] = set()  # steps that a service accepted and never carried out
         self._given_up: set[str] = set()  # attempts whose result nobody waits for
+        self._wrappers: dict[str, bool] = {}  # call id of a wrapper's own step -> whether it succeeded
+        self.has_error_text = False
         self.inherited: set[str] = set()  # the steps of earlier processes
 
     def calls(self) -> tuple[CallRecord, ...]:
@@ -39,7 +43,9 @@ class Journal:
     def load(self, history: Iterable[object]) -> None:
         """Add the events of the processes that ran the workflow earlier."""
         for event in history:
-            if isinstance(event, StepEvent) and event.status is StepStatus.STARTED:
+            if isinstance(event, StepEvent) and _WRAPPER in event.call_id:
+                self.note_wrapper(event)
+            elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED:
                 self.begin(event, _effect_of(event), None)
             elif isinstance(event, StepEvent):
                 self.end(event)
@@ -50,7 +56,7 @@ class Journal:
                     call._is_handled = call._is_handled and call._step_id not in abandoned
                 for step_id in event.handled:
                     for call in [call for call in self.calls() if call._step_id == step_id][-1:]:
-                        call._is_handled = True
+                        call._is_left, call._is_handled = call._is_error_text, not call._is_error_text
         self.inherited = {call._step_id for call in self.calls()}
 
     def begin(self, event: StepEvent, effect: Effect, turn: str | None) -> None:
@@ -64,12 +70,14 @@ class Journal:
     def end(self, event: StepEvent) -> CallRecord | None:
         """Apply a later event of an attempt. Return the attempt if the event is its outcome and it was made."""
         record, status, error = self._attempts.get(event.attempt), event.status, event.error
-        if status is StepStatus.NOT_EXECUTED or (error is not None and error.type == _NOT_RUN):
+        if status is StepStatus.NOT_EXECUTED or (error is not None and error.type in _NOT_FAILURES):
             self._attempts.pop(event.attempt, None)
             return None
         if record is None or status not in _OUTCOMES:
             return None
         record.took_effect = None if status is StepStatus.UNKNOWN else status is StepStatus.SUCCEEDED
+        if error is not None and error.type == _ERROR_TEXT:
+            record._is_error_text = self.has_error_text = True
         if LATE not in event.attributes and event.attempt not in self._given_up:  # or else nobody received it
             record._ended = next(self._clock)
             error = None if event.may_repeat else error  # the caller got the result of the client's last try
@@ -109,6 +117,32 @@ class Journal:
             return last._call_id if last._call_id.endswith(f"#{digest}") else None
         return own if any(call._began > last._began and call.took_effect is not False for call in calls) else None
 
+    def id_after_error_text(self, tool_call_id: str, digest: str, turn: str | None) -> str | None:
+        """Return a call id of its own for a model's retry, if every earlier try was answered with an error in words.
+
+        The tool has told the model that it failed, so the retry runs as it would without amends. The earlier tries stay
+        unknown. A try that gave no answer, as after a timeout, still prevents a retry.
+        """
+        equal, own = [call for call in self.calls() if call._digest == digest], f"{tool_call_id}#again"
+        if any(call._call_id == own for call in equal):
+            return own
+        tries = [call for call in equal if call._is_error_text and call.took_effect is None]
+        if any(call._call_id == tool_call_id or (turn is not None and call._turn == turn) for call in tries):
+            return None  # the model has not read that error
+        steps = {call._step_id for call in tries}
+        return own if steps and all(call._step_id in steps or call.took_effect is False for call in equal) else None
+
+    def note_wrapper(self, event: StepEvent) -> None:
+        """Apply an event of a wrapper's own step, which is not among the `calls`."""
+        self._wrappers[event.call_id] = self._wrappers.get(event.call_id) or event.status is StepStatus.SUCCEEDED
+
+    def id_of_wrapper(self, tool_call_id: str, digest: str, *, is_retry: bool) -> str:
+        """Return the call id of a wrapper's own step. A wrapper that has not finished runs again, as a new step."""
+        prefix = f"{tool_call_id}{_WRAPPER}/{digest}/"
+        number = next(n for n in itertools.count() if f"{prefix}{n}" not in self._wrappers)
+        last = f"{prefix}{number - 1}"
+        return last if self._wrappers.get(last) and not is_retry else f"{prefix}{number}"
+
     def find_step(self, digest: str) -> str:
         """Return the latest step with this call digest that may have taken effect, or ""."""
         steps = (call for call in reversed(self.calls()) if call._digest == digest and call.took_effect is not False)
@@ -127,7 +161,7 @@ class Journal:
         """Return whether the outcome of a call with a contract is unknown."""
         calls = self.calls()
         settled = {call._step_id for call in calls if call.took_effect}
-        calls = tuple(call for call in calls if not call._is_handled)
+        calls = tuple(call for call in calls if not call._is_handled and not call._is_left)
         return any(
             call.took_effect is None and call._effect is not Effect.UNCLASSIFIED and call._step_id not in settled
             for call in calls
@@ -138,7 +172,8 @@ class Journal:
         calls = self.calls()
         reported = {call._step_id for call in calls if call.succeeded}
         failed = {call._step_id for call in calls if call.took_effect is not False and not call._is_handled}
-        return (failed | self._dropped) - reported - {""}
+        left = {call._step_id for call in calls if call._is_left}
+        return (failed | self._dropped) - reported - left - {""}
 
 
 def _effect_of(started: StepEvent) -> Effect:

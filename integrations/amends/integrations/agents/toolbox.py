@@ -12,12 +12,15 @@ from uuid import uuid4
 
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.adapter import ToolCall
-from amends.integrations.agents.delegation import find_delegates
+from amends.integrations.agents.delegation import find_delegates, is_from_framework
 from amends.integrations.agents.ending import INSTEAD
 from amends.integrations.agents.journal import declared_effect
 from amends.integrations.agents.options import Convert, Settings
 from amends.schemas.contract import ALLOW, Effect
+from amends.tools.calling.copies import copy_arguments
 from amends.tools.contracts.catalog import Catalog, ToolEntry
+from amends.tools.contracts.foreign_tool import ForeignTool
+from amends.tools.definition.agent_rules import AgentRules
 from amends.tools.definition.tool import Tool
 
 if TYPE_CHECKING:
@@ -40,7 +43,8 @@ class Route(Enum):
     """How a tool's calls reach the ledger."""
 
     DECORATED = auto()  # The tool records itself.
-    DELEGATING = auto()  # Its body calls tools that record themselves, or a protected agent.
+    DELEGATING = auto()  # It only calls tools that record themselves, or a protected agent.
+    WRAPPING = auto()  # It calls those, and the core records it as unclassified because it may do more.
     BY_NAME = auto()  # The core records it.
     UNRECORDED = auto()
     BLOCKED = auto()
@@ -82,6 +86,7 @@ class Toolbox:
     ) -> None:
         self._catalog, self._settings, self._schemas = catalog, settings, schemas
         self._gated, self._agent_type = frozenset(gated), agent_type
+        self._rules: dict[object, AgentRules] = {}  # by a decorated tool's function
         self._tools = {name: self._resolve(name, function) for name, function in functions.items()}
         self._namesakes: dict[tuple[str, object], KnownTool] = {}
         self._warn_of_unclassified(list(self._tools.values()))
@@ -111,24 +116,45 @@ class Toolbox:
                 self._tools = {**self._tools, call.name: found}
         return found
 
+    def rules_of(self, tool: Tool) -> AgentRules:
+        """Return how to read a tool's text results and interrupts. A contract file may override a decorator."""
+        if isinstance(tool, ForeignTool) or tool.wrapper is None:
+            return tool.rules
+        if (rules := self._rules.get(tool.wrapper)) is None:
+            is_named = tool.name in self._catalog.locations
+            rules = self._catalog.resolve(tool.name, None, tool.wrapper).tool.rules if is_named else tool.rules
+        return rules
+
     def _resolve(self, name: str, function: Callable[..., Any] | None) -> KnownTool:
         entry = self._catalog.resolve(name, self._schemas.get(name), function)
         tools: tuple[Tool, ...] = (entry.tool,)
+        is_open = not entry.decorated and (not entry.has_contract or entry.effect is Effect.NONE)
+        delegates = find_delegates(function, self._agent_type) if is_open else []
+        if delegates:
+            tools = tuple(each for each in delegates if isinstance(each, Tool))
         if entry.decorated:
-            route = Route.DECORATED
-        elif entry.has_contract:
+            route, self._rules[entry.tool.wrapper] = Route.DECORATED, entry.tool.rules
+        elif entry.has_contract and not delegates:
             route = Route.UNRECORDED if entry.effect is Effect.NONE else Route.BY_NAME
-        elif delegates := find_delegates(function, self._agent_type):
-            route, tools = Route.DELEGATING, tuple(each for each in delegates if isinstance(each, Tool))
+        elif delegates:
+            is_trusted = entry.has_contract or self._settings.unclassified is Unclassified.ALLOW
+            route = Route.DELEGATING if is_trusted or is_from_framework(function) else Route.WRAPPING
         else:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified]
         is_required = not {name, entry.tool.name}.isdisjoint(self._settings.requires)
         return KnownTool(entry, route, function, tools, is_required)
 
     def _warn_of_unclassified(self, tools: list[KnownTool]) -> None:
-        names = [
-            each.entry.name for each in tools if not each.entry.has_contract and each.route is not Route.DELEGATING
-        ]
+        if wrappers := [each.entry.name for each in tools if each.route is Route.WRAPPING]:
+            logger.warning(
+                "these tools call declared tools or protected agents, but have no contract of their own: %s. They "
+                "run%s and are recorded as unclassified, so a rollback leaves them to an operator. If they have no "
+                'effects of their own, declare them with `contract(name, effect="none")`.',
+                ", ".join(wrappers),
+                ' despite unclassified="block",' if self._settings.unclassified is Unclassified.BLOCK else "",
+            )
+        delegating = (Route.DELEGATING, Route.WRAPPING)
+        names = [each.entry.name for each in tools if not each.entry.has_contract and each.route not in delegating]
         if names:
             has_requests = self._catalog.routes or any(name.startswith("aws.") for name in self._catalog.locations)
             logger.warning(
@@ -192,7 +218,7 @@ class Toolbox:
             if other is None or other.function is None or other.route is Route.BLOCKED or name in self._gated:
                 continue
             try:
-                arguments = dict(convert(dict(call.arguments)))
+                arguments = dict(convert(copy_arguments(call.arguments)))
             except Exception as error:  # the model's arguments may be anything; its message may quote a secret
                 logger.warning("cannot convert the arguments of %s for %s: %s", call.name, name, type(error).__name__)
                 continue

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from amends.integrations.agents.delegation import is_from_framework
 from amends.integrations.check.framework_tools import FrameworkTool
 from amends.integrations.check.protected_agents import delegates_of, tools_of_protection
 from amends.schemas.contract import COMPARE, NO_RESEND, Effect, Idempotency, lane_of
@@ -42,8 +43,8 @@ def report_on_agent(catalog: Catalog, tools: Iterable[FrameworkTool], seen: set[
             )
             rows.append(ToolReport(tool.name, Effect.UNCLASSIFIED.value, needs_operator=(why,)))
             continue
-        inner, agents = ([], []) if entry.has_contract else delegates_of(tool)
-        if not inner and not agents:
+        inner, agents = delegates_of(tool) if not entry.has_contract or entry.effect is Effect.NONE else ([], [])
+        if not (inner or agents) or not (entry.has_contract or is_from_framework(tool.function)):
             rows.append(_row(entry))
         rows += [_row(catalog.resolve(each.name, None, each.wrapper)) for each in inner]
         for agent in set(agents) - seen:

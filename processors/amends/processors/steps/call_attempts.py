@@ -49,6 +49,7 @@ from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_ref
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
 from amends.schemas.facts import (
     ACCEPTED,
+    INTERRUPTED,
     LATE,
     UNDO_UNRESOLVED,
     Decision,
@@ -316,6 +317,8 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         if (why := event.attributes.get(UNDO_UNRESOLVED)) and all(t.kind != _MISSING for t in step.incidents):
             draft = StoredIncident(_MISSING, DRAFT, why[:_REASON_MAX], offset, 0, at_ms)
             changes["incidents"] = (*step.incidents, draft)
+    elif event.error is not None and event.error.type == INTERRUPTED:
+        changes["optional"] = True  # a success that lists the step as handled neither probes nor reports it
     if undo_arguments is None:
         return changes
     reads = contract is not None and contract.captures

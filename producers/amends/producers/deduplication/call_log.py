@@ -65,6 +65,7 @@ from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency
 from amends.schemas.facts import (
     ACCEPTED,
     BEHIND,
+    INTERRUPTED,
     LATE,
     Decision,
     Fact,
@@ -519,6 +520,8 @@ class CallLog:
             step.attempts.setdefault(event.attempt, event.status)
         elif event.status in _ENDS and before not in WITHOUT_EFFECT and before is not SUCCEEDED:
             step.attempts[event.attempt] = event.status
+            if event.error is not None and event.error.type == INTERRUPTED:
+                step.absent.add(event.attempt)  # the resumed tool must run again, whatever it did before its interrupt
 
     def _resolve(self, event: Resolution) -> None:
         step = self._steps.get(event.step_id or "")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Generator, Iterable
 from typing import Any, TypeVar
 
+from amends.producers.execution import clock
 from amends.producers.execution.drivers import drive, drive_async
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner
@@ -13,11 +14,12 @@ from amends.producers.flows.child_workflows import ReferenceFlow
 from amends.producers.flows.intent import ScopeConfig
 from amends.producers.flows.tool_call import observed_flow
 from amends.producers.gating import find_gate, gated_reference_flow
-from amends.producers.model.effects import Effect, ReadHistory, StatusView
+from amends.producers.model.effects import Effect, Raised, ReadHistory, Returned, StatusView
 from amends.producers.model.interceptor import CallInterceptor
 from amends.producers.model.ledger import History, filter_by_run
-from amends.producers.model.outcome import Call
-from amends.schemas.facts import StepEvent, WorkflowEvent
+from amends.producers.model.outcome import Call, build_outcome
+from amends.schemas._record import replace
+from amends.schemas.facts import LATE, StepEvent, WorkflowEvent
 from amends.schemas.rules.data_flow import call_digest
 from amends.tools.errors import GateRejected
 from amends.tools.runner import Runner
@@ -153,6 +155,12 @@ class WorkflowHandle:
     def digest(self, call: Call) -> str:
         """Return the digest by which this workflow recognises a repeat of `call`."""
         return call_digest(drive(identify_call(call, self._scope.terms), self._scope.at_once))
+
+    def record_late(self, started: StepEvent, call: Call, value: object, error: BaseException | None = None) -> None:
+        """Record the value or error with which an attempt ended after its caller had stopped waiting."""
+        result = Returned(value) if error is None else Raised(error)
+        ended = build_outcome(started, call, result, self.config.limits, clock.wall_ms())
+        self._scope.queue(replace(ended, attributes={**ended.attributes, LATE: "true"}))
 
     def handle_errors(self, step_ids: Iterable[str] | None = None) -> None:
         """Note that the program has handled the errors of these requests, or else of all in this block."""

@@ -3,7 +3,8 @@
 Only the agent knows this: a repeated call that is answered from the record leaves no step event in the ledger.
 
 An intercepted request is not abandoned if the program handled its error, which means that the block, tool or activity
-that made it returned normally. Whatever became of such a request, the success stands and nothing is undone.
+that made it returned normally. Whatever became of such a request, the success stands and nothing is undone. The
+same applies to a call that its tool interrupted to pause the run.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 from amends.schemas.contract import Effect
 from amends.schemas.facts import (
     ACCEPTED,
+    INTERRUPTED,
     LATE,
     NOT_AWAITED,
     Decision,
@@ -78,6 +80,7 @@ class _Call:
     answers: set[str] = field(default_factory=set[str])  # attempts whose result a caller received
     unheard: set[str] = field(default_factory=set[str])  # attempts whose caller had stopped waiting
     absent: set[str] = field(default_factory=set[str])
+    interrupted: set[str] = field(default_factory=set[str])  # attempts that ended because the tool paused the run
     is_present: bool = False
     is_kept: bool = False
     is_request: bool = False
@@ -103,6 +106,12 @@ class _Call:
     @property
     def is_unanswered(self) -> bool:
         return not self.is_answered and not self.is_awaited and not self.was_refused
+
+    @property
+    def is_only_interrupted(self) -> bool:
+        """Whether the only attempts that may have taken effect are interrupted ones."""
+        others = (status for attempt, status in self.attempts.items() if attempt not in self.interrupted)
+        return bool(self.interrupted) and not self.is_abandoned and all(s in _WITHOUT_EFFECT for s in others)
 
     @property
     def took_effect(self) -> bool | None:
@@ -137,6 +146,8 @@ class CallResults:
             call.is_present |= event.status is StepStatus.SUCCEEDED
             if call.attempts.get(attempt, StepStatus.STARTED) in _UNSURE:
                 call.attempts[attempt] = event.status
+            if event.error is not None and event.error.type == INTERRUPTED:
+                call.interrupted.add(attempt)
             if LATE in event.attributes:
                 call.unheard.add(attempt)
             elif event.writer is Party.AGENT and _is_result(event):
@@ -199,13 +210,14 @@ class CallResults:
         return True
 
     def handle(self, step_ids: Iterable[str] | None = None) -> tuple[str, ...]:
-        """Note that the errors of these requests are handled, and return those that are known.
+        """Note that the errors of these calls are handled, and return those that are known.
 
         The default is every request from which this scope got no result.
         """
         if step_ids is None:
             step_ids = [step_id for step_id, call in self._calls.items() if call.is_met and call.is_unanswered]
-        calls = {each: call for each in step_ids if (call := self._calls.get(each)) is not None and call.is_request}
+            step_ids = [step_id for step_id in step_ids if self._calls[step_id].is_request]
+        calls = {each: call for each in step_ids if (call := self._calls.get(each)) is not None}
         for call in calls.values():
             call.is_handled, call.is_dismissed = True, not call.looks_successful
         return tuple(calls)
@@ -223,6 +235,8 @@ class CallResults:
         )
 
     def _is_spared(self, call: _Call) -> bool:
+        if call.is_only_interrupted or (call.is_handled and not call.is_request and not call.is_abandoned):
+            return True
         if not call.is_request or self._tracking is Tracking.NEVER_HANDLED:
             return False
         if self._tracking is Tracking.REQUESTS:
@@ -234,7 +248,7 @@ class CallResults:
         return {
             step_id: min((place.offset for place in call.places.values()), default=status.workflow_offset)
             for step_id, call in self._current(status)
-            if call.took_effect is None and not call.is_awaited and not call.is_dismissed
+            if call.took_effect is None and not (call.is_awaited or call.is_dismissed or call.is_only_interrupted)
         }
 
     def results(self, status: StatusView, asked: Iterable[str] = ()) -> tuple[CallResult, ...]:

@@ -216,7 +216,7 @@ def test_a_declared_tool_is_recorded_once_wherever_it_lies(world, box, invoke):
     def ride(place):
         return f"Booked {world.taxi(place)}"
 
-    agent = Agent(world.flight, wrapped, ride)
+    agent = Agent(world.flight, wrapped, ride, contracts=[contract("ride", effect="none")])
     invoke(agent, *(ask(name, id=name + again) for again in ("", "2") for name in ("flight", "car", "ride")))
     assert started(box) == [("travel.flight", "flight"), ("travel.car", "car"), ("travel.taxi", "ride")]
     assert world.booked == ["flight Rome", "car Rome", "taxi Rome"]
@@ -284,7 +284,7 @@ def test_a_tool_that_did_not_delegate_after_all_is_recorded(world, box):
         return world.car(place) if place == "Pisa" else "did something else"
 
     Agent(maybe).invoke(ask("maybe", id="1"))
-    assert started(box) == [("maybe", "1")]
+    assert [name for name, _ in started(box)] == ["maybe"]
 
 
 def test_a_contract_by_name_gets_its_key_and_its_undo(world, invoke):
@@ -557,8 +557,9 @@ def test_a_sub_agent_is_undone_with_its_parent(world, box, invoke):
     def delegate(place):
         return str(helper.invoke(ask("flight", place), thread="t", task="1"))
 
+    agent = world.agent(delegate, contracts=[contract("delegate", effect="none")])
     with pytest.raises(RolledBack):
-        invoke(world.agent(delegate), ask("delegate", id="d"), ask("car", "full"), thread="t", task="1")
+        invoke(agent, ask("delegate", id="d"), ask("car", "full"), thread="t", task="1")
     assert (world.booked, box.incidents()) == ([], [])
     assert helper.protection.last_run.workflow_id == "t/1/d/1"
 

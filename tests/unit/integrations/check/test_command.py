@@ -115,7 +115,7 @@ def test_an_agents_tool_without_a_contract_fails_the_check(check, agent):
     ("sources", "unclassified"),
     [
         (["trip_protected:with_contracts"], ["send_mail"]),
-        (["trip_protected:callers"], ["send_mail"]),
+        (["trip_protected:callers"], ["ask", "send_mail"]),
         (["trip_protected:without", "c.yaml"], ["book_car", "send_mail"]),
     ],
 )
@@ -130,10 +130,14 @@ def test_a_contract_that_a_protected_agent_applies_is_not_reported_as_unused(che
     assert json.loads(result.stdout)["unused_contracts"] == ["send_male"]
 
 
-def test_a_tool_that_calls_a_decorated_one_is_judged_by_that(check):
-    assert [row["name"] for row in json.loads(check("trip_tools:passing_on", "--json").stdout)["tools"]] == [
-        "trip.hotel"
-    ]
+def test_a_tool_that_calls_a_decorated_one_needs_a_contract_of_its_own(check, tmp_path):
+    def rows(*more):
+        report = json.loads(check("trip_tools:passing_on", *more, "--json").stdout)
+        return {row["name"]: row["effect"] for row in report["tools"]}
+
+    assert rows() == {"book_for_me": "unclassified", "trip.hotel": "compensable"}
+    (tmp_path / "wrapper.yaml").write_text("tools: {book_for_me: {effect: none}}")
+    assert rows("wrapper.yaml") == {"trip.hotel": "compensable"}
 
 
 def test_a_hosted_tool_passes_only_if_it_is_read_only(check, tmp_path):

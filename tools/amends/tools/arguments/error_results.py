@@ -10,12 +10,14 @@ Each `Source` counts the signs of those above it, and adds its own:
     WRITE_RESPONSE  `status` in those nested values too
     UNDO_RESPONSE   `status` says that the work is not finished, such as "pending"
 
-Free text is never interpreted, so a string containing "failover" or "0 errors" is an ordinary result.
+`reported_error` never interprets free text. Tools that answer a model often report errors in words, so a protected
+agent also matches the start of a text result against `ERROR_TEXT`. "failover" and "0 errors" are ordinary results.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from enum import IntEnum
 from typing import Any, cast
@@ -28,6 +30,20 @@ _FAILED = ("error", "fail", "failed", "failure")
 _UNFINISHED = ("pending", "queued", "processing", "requires_action")
 _ABSENT = object()
 _NO_ERROR = frozenset({str, int, float, bool, bytes, list, tuple, type(None)})
+_MCP_FIELDS = frozenset({"content", "structuredContent", "structured_content", "_meta", "meta", *_FLAGS})
+
+ERROR_TEXT = re.compile(
+    r"""
+      \[?error\]?\s*(?::|!|-\s|$) | \[error\] | (?:MCP\ )?error\ \(?-?\d+\)?:
+    | error\ (?:occurred|while|when|in\ tool|from\ tool)\b
+    | error\ (?!(?:alert|handl|logg|monitor|report|track)ing)\w+ing\b  # "Error executing tool", but no feature's name
+    | an\ (?:unexpected\ )?error\ (?:has\ )?occurred | (?:I\ )?encountered\ (?:an\ )?error
+    | tool\ (?:\S+\ )?(?:error:|failed\b) | failed(?::|\ to\b)
+    | (?-i:(?:[\w.]*[A-Z]\w*Error|[\w.]*Exception)[:(] | Traceback\ \(most\ recent\ call)
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
+"""How the agent frameworks, MCP servers and Python begin a text that reports an error."""
 
 
 class Source(IntEnum):
@@ -59,6 +75,34 @@ def reported_error(value: object, source: Source = Source.RETURN_VALUE) -> str |
         return _error_in_body(value, source, is_nested=False)
     except RecursionError:
         return "it is nested too deeply to inspect"
+
+
+def find_text(value: object) -> str | None:
+    """Return a result's text without leading spaces, or None if the result is data.
+
+    Text can be a string, a list of text blocks, a string in `result`, or a framework's or MCP's wrapper around one.
+    """
+    if isinstance(value, str):
+        return value.lstrip()
+    if type(value) is tuple:  # a text with an artifact
+        return find_text(value[0]) if len(value) == 2 and isinstance(value[0], str) else None
+    if isinstance(value, list):
+        blocks = cast("list[object]", value)
+        text = _field(blocks[0], "text") if blocks and _field(blocks[0], "type") == "text" else None
+        return text.lstrip() if isinstance(text, str) else None
+    if isinstance(value, Mapping):
+        names = cast("Mapping[object, object]", value).keys()
+        if names == {"result"} and isinstance(wrapped := _field(value, "result"), str):
+            return wrapped.lstrip()
+        is_mcp = names <= _MCP_FIELDS
+    elif isinstance(_field(value, "tool_call_id"), str):  # LangChain's `ToolMessage`
+        return find_text(_field(value, "content"))
+    elif isinstance(wrapped := _field(value, "return_value"), str):  # Pydantic AI's `ToolReturn`
+        return wrapped.lstrip()
+    else:
+        is_mcp = any(_field(value, flag) is not _ABSENT for flag in _FLAGS)
+    content = _field(value, "content") if is_mcp else None
+    return find_text(content) if isinstance(content, list) else None
 
 
 def _explicit_error(value: object) -> str | None:

@@ -26,6 +26,7 @@ from amends.tools.contracts.patterns import best_pattern, is_pattern
 from amends.tools.contracts.request_contract import RequestContract, check_path_parameters
 from amends.tools.contracts.routes import build_routes, refuse_ambiguous
 from amends.tools.contracts.sources import ContractSource, load_sources
+from amends.tools.definition.agent_rules import parse_agent_rules
 from amends.tools.definition.options import parse_end_of_run
 from amends.tools.definition.signature import AnyCallable
 from amends.tools.definition.tool import BoundCall, Tool
@@ -192,6 +193,7 @@ class Catalog:
             before = {"optional": tool.optional, "alternatives": tool.alternatives}
             tool = tool._with_contract(entry.override(tool.contract, tool.shape))
             tool.optional, tool.alternatives = parse_end_of_run(entry.location(), before | entry.local_options)
+            tool.rules = parse_agent_rules(entry.location(), entry.local_options, tool.effect, tool.rules)
             _merge_checks(tool, entry)
         return tool
 

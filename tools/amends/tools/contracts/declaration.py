@@ -22,6 +22,7 @@ from amends.tools.contracts.request_contract import (
     parse_request_contract,
 )
 from amends.tools.decorators import HANDLER_DECORATORS, F, PreflightHandler, ProbeHandler, VerifyHandler
+from amends.tools.definition.agent_rules import parse_agent_rules
 from amends.tools.definition.declared import remember_contract
 from amends.tools.definition.handlers import Handler, Role
 from amends.tools.definition.options import (
@@ -37,7 +38,7 @@ from amends.tools.errors import ContractError
 from amends.tools.overrides.checks import parse_checks
 from amends.tools.overrides.from_data import parse_effect
 
-EffectName = Literal["reversible", "compensable", "irreversible", "read_only", "unclassified"]
+EffectName = Literal["reversible", "compensable", "irreversible", "read_only", "none", "unclassified"]
 
 ARGUMENT_OPTIONS = ("key_argument", "secrets", "request")
 """The options that say what a decorated function says in its signature."""
@@ -132,7 +133,8 @@ def contract(
 
     Args:
         name: The tool's name as the model sees it, or a pattern with `*`, `?` or `[abc]`.
-        effect: The effect class, by the name of its decorator.
+        effect: The effect class, by the name of its decorator. "none" is another name for "read_only". It also suits a
+            tool that only calls declared tools, protected agents and intercepted services, which record themselves.
         key_argument: The tool's argument that takes an idempotency key. amends sets it, whatever the model passed, and
             neither records nor compares it.
         secrets: The tool's arguments that are recorded only as digests.
@@ -172,6 +174,7 @@ def build_tool(
         check_resource(f"{location}: resources", text, name, shape)
     tool = ForeignTool(shape, terms, given.get("refused_by", ()), declared_as=declared._name, parameters=parameters)
     tool.optional, tool.alternatives = parse_end_of_run(f"{location}: {name!r}", given)
+    tool.rules = parse_agent_rules(f"{location}: {name!r}", options, declared._effect)
     tool.checks = parse_checks(f"{location}: {name}", given.get("checks"), shape)
     tool.request = request
     if request is not None and request.capture is not None:

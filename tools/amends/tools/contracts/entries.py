@@ -23,6 +23,7 @@ from amends.tools.contracts.parameters import Parameters, build_shape, check_res
 from amends.tools.contracts.patterns import is_pattern
 from amends.tools.contracts.request_contract import parse_request_contract
 from amends.tools.decorators import HANDLER_DECORATORS
+from amends.tools.definition.agent_rules import AGENT_RULES, parse_agent_rules
 from amends.tools.definition.options import END_OF_RUN, ToolOptions, parse_end_of_run, refuse_unknown
 from amends.tools.definition.signature import AnyCallable, Shape
 from amends.tools.errors import ContractError
@@ -142,9 +143,12 @@ def _checked(entry: Entry) -> Entry:
 
     for key in split_mcp_options(require_mapping(at(), entry.spec))[0]:
         refuse_unknown(at(key), {str(key): None}, _KEYS)
+    has_rules = "effect" in entry.spec and not entry.spec.keys().isdisjoint(AGENT_RULES)
+    effect = parse_effect(at("effect"), entry.spec["effect"]) if has_rules else None
     for option, value in entry.local_options.items():
         parse_argument_options(at(option), {option: value})
         parse_end_of_run(at(option), {option: value})
+        parse_agent_rules(at(option), {option: value, "request": entry.spec.get("request")}, effect)
     parse_checks(at("checks"), entry.spec.get("checks"))
     if entry.spec.get("request") is not None:
         parse_request_contract(f"{at('request')}.request", entry.spec["request"])

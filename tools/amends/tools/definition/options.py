@@ -27,6 +27,7 @@ from amends.schemas.contract import (
 from amends.schemas.policy import SECONDED, Around
 from amends.tools.answers import Accepted
 from amends.tools.arguments.call_conditions import ALWAYS, NEVER
+from amends.tools.definition.agent_rules import AGENT_RULES
 from amends.tools.definition.amount_options import amount_attributes
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.definition.handlers import Exceptions
@@ -94,6 +95,15 @@ class ToolOptions(TypedDict, total=False):
     """Whether a protected agent's run can succeed although a call of this tool failed. Default: False."""
     alternatives: Sequence[str]
     """Tools whose later success makes up for a failed call of this one, in a protected agent's run."""
+    error_text: str | Literal[False]
+    """A regular expression for the start of a text result that reports an error to a protected agent's model. The
+    outcome of such a call is unknown. Default: conventional texts such as "Error: busy". False turns this off."""
+    refusal_text: str | Literal[False]
+    """A regular expression for the start of a text result which proves, in a protected agent's run, that the call had
+    no effect. It takes precedence over `error_text`. Default: none."""
+    interrupts_before_acting: bool
+    """Whether the tool has changed nothing when it pauses a protected agent's run, as with LangGraph's `interrupt()`.
+    Otherwise the outcome of the interrupted call is unknown. Default: False."""
     amount: str
     """A JMESPath expression over `input` and `output` for the money that the call moves. Operators see it as the amount
     at stake. A value that is not a number is not recorded, and never fails the call."""
@@ -115,7 +125,7 @@ class ToolOptions(TypedDict, total=False):
     "limits", "resources", "lane", and functions under names of your own. Without a gate, nothing is checked."""
 
 
-END_OF_RUN = ("optional", "alternatives", "checks")
+END_OF_RUN = ("optional", "alternatives", "checks", *AGENT_RULES)
 """The options that only the agent's process reads. They are not part of the recorded contract."""
 
 

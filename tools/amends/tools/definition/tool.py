@@ -39,6 +39,7 @@ from amends.tools.calling.call import NO_OPTIONS, NOTHING_UNRECORDED, CallOption
 from amends.tools.calling.dispatch import fresh_key, runner_for, secrets_here
 from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition import recording, validation
+from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
 from amends.tools.definition.handlers import Exceptions, Handler, is_one_of, qualified_name
 from amends.tools.definition.signature import AnyCallable, Shape
 from amends.tools.errors import CannotResend, ContractError
@@ -104,6 +105,7 @@ class Tool:
     optional: bool = False  # Whether a protected run can succeed although a call failed.
     alternatives: tuple[str, ...] = ()  # The tools whose success makes up for a failed call.
     checks: Mapping[str, Any] = field(default_factory=dict)  # What a pre-flight gate checks, as parsed, by name.
+    rules: AgentRules = DEFAULT_RULES  # How a protected agent reads its text results and interrupts.
     signature: inspect.Signature = field(init=False)
     """The signature that a model sees, without `self` and the key parameter."""
 

@@ -1,0 +1,194 @@
+"""Follows one step of a tool call: reports its events to the journal, and decides what its result is recorded as."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from amends.integrations.agents.adapter import Verdict
+from amends.integrations.agents.errors import ErrorText, Interrupted, NotRun, Refused, ToolError
+from amends.integrations.agents.journal import declared_effect
+from amends.producers.extension import WorkflowHandle, unwrap_result
+from amends.producers.extension.model import Call, Result
+from amends.schemas.contract import REFUSE, RESULT, Contract, Idempotency
+from amends.schemas.facts import StepEvent, StepStatus
+from amends.tools.arguments.error_results import Source, find_text, reported_error
+from amends.tools.definition.agent_rules import AgentRules
+from amends.tools.errors import AmendsError
+from amends.tools.runner import BoundCall
+
+if TYPE_CHECKING:
+    from amends.integrations.agents.invocation import Invocation
+
+
+def error_in_text(value: object, rules: AgentRules) -> Refused | ErrorText | None:
+    """Return the exception to record for a value whose text reports an error, or None."""
+    text = find_text(value)
+    if text is None or not rules.is_error(text):
+        return None
+    return Refused(text) if rules.is_refusal(text) else ErrorText(text)
+
+
+def error_for_control(verdict: Verdict, rules: AgentRules, handle: WorkflowHandle | None) -> NotRun | Interrupted:
+    """Return the exception to record for a call that was interrupted, declined or given invalid arguments."""
+    # An agent of release 0.3.0 could not resume an interrupted step.
+    is_recordable = handle is not None and handle.is_enforced and not handle.config.is_upgrading
+    if verdict is Verdict.CONTROL and is_recordable and not rules.interrupts_before_acting:
+        return Interrupted("the tool paused the run, and may have acted before that")
+    return NotRun(verdict.value)
+
+
+def _is_unresolvable(contract: Contract) -> bool:
+    """Return whether neither a probe nor a repeat can show what a call with an unknown outcome did."""
+    return contract.probe is None and contract.call.idempotency is Idempotency.NEITHER
+
+
+def _may_follow_error_text(contract: Contract) -> bool:
+    return _is_unresolvable(contract) and contract.duplicates != REFUSE
+
+
+def _needs_operator(contract: Contract) -> bool:
+    """Return whether only an operator can take back a call with an unknown outcome."""
+    is_undone_anyway = contract.undo is not None and contract.undo.idempotency is Idempotency.NATURAL
+    return _is_unresolvable(contract) and not is_undone_anyway
+
+
+class StepObserver:
+    """The `CallObserver` of a step.
+
+    Attributes:
+        has_failed: Whether an equal call from the same tool's body is a retry of this step.
+    """
+
+    def __init__(self, bound: BoundCall, invocation: Invocation, handle: WorkflowHandle, rules: AgentRules) -> None:
+        self.bound, self._invocation, self._handle, self._rules = bound, invocation, handle, rules
+        self.has_failed = False
+        self._is_by_name = (
+            bound.tool is invocation.tool and bound.tool.wrapper is None
+        )  # the invocation judges its result
+        self._control: BaseException | None = None
+        self._reported: Any = None
+
+    def invalid(self, error: AmendsError) -> None:
+        self._invocation.stop(error)
+
+    def prepare(self, call: Call) -> Call:
+        contract, journal, own = call.contract, self._invocation.journal, None
+        if call.tool_call_id and contract.captures and contract.duplicates == RESULT:
+            own = journal.id_of_rewrite(call.tool_call_id, self._handle.digest(call))
+        if own is None and call.tool_call_id and journal.has_error_text and _may_follow_error_text(contract):
+            own = journal.id_after_error_text(call.tool_call_id, self._handle.digest(call), self._invocation.call.turn)
+        self._call = call if own is None else replace(call, call_id=own, tool_call_id=None)
+        return self._call
+
+    def on_event(self, event: StepEvent) -> None:
+        invocation, contract = self._invocation, self._call.contract
+        if event.status is StepStatus.STARTED:
+            self._started = event
+            invocation.running.add(event.attempt)
+            invocation.journal.begin(event, declared_effect(contract), invocation.call.turn)
+            return
+        invocation.running.discard(event.attempt)
+        if (record := invocation.journal.end(event)) is not None:
+            invocation.records.append(record)
+            self.has_failed = not record.succeeded
+            if record._is_error_text and _needs_operator(contract) and not self._handle.config.is_upgrading:
+                record._is_left = True
+            if record.took_effect is None and contract.call.idempotency is Idempotency.NEITHER:
+                invocation.is_repeatable = False
+                self.has_failed = self.has_failed and not record._is_error_text  # the body has read it, and decides
+
+    def invoke(self, key: str) -> Any:
+        try:
+            value = self.bound.invoke(key)
+        except Exception as error:
+            self._check_control(error)
+            raise
+        return self._check_value(value)
+
+    async def invoke_async(self, key: str) -> Any:
+        try:
+            body = self.bound.invoke(key)
+            value = await (self._outlive_caller(body) if self._is_by_name and self._invocation.is_blocking else body)
+        except Exception as error:
+            self._check_control(error)
+            raise
+        return self._check_value(value)
+
+    async def _outlive_caller(self, body: Coroutine[Any, Any, Any]) -> Any:
+        """Await a synchronous tool. Its thread cannot be cancelled, so its result is recorded even if the caller is."""
+        task = _ThreadTask(body)
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            if task.done():
+                self._record_late(task)
+            else:
+                task.detach(self._call.contract.call.lease_ms / 1000)
+                task.add_done_callback(self._record_late)
+            raise
+
+    def _record_late(self, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled():
+            error = task.exception()
+            self._handle.record_late(self._started, self._call, None if error else task.result(), error)
+
+    def _check_value(self, value: Any) -> Any:
+        """Record a value that reports an error like an exception. The caller still gets the value."""
+        error = None if self._is_by_name or self._call.own_key is not None else error_in_text(value, self._rules)
+        if error is None and isinstance(value, Mapping) and reported_error(value, Source.AGENT_RESULT):
+            error = ToolError(value)
+        if error is not None:
+            self._reported = value
+            raise error
+        return value
+
+    def _check_control(self, error: Exception) -> None:
+        if isinstance(error, NotRun | Interrupted | Refused | ErrorText):
+            return
+        if self._call.contract.probe is None and self._invocation.adapter.is_refusal(error):
+            self._control = error
+            raise Refused(str(error)) from None
+        if (verdict := self._invocation.adapter.judge_error(error)) in (Verdict.CONTROL, Verdict.REJECTED):
+            self._control = error
+            raise error_for_control(verdict, self._rules, self._handle) from None
+
+    def rejected(self, error: AmendsError) -> None:
+        self.has_failed = True
+        self._invocation.not_made(self._call, self._handle, error)
+
+    def finish(self, result: Result, *, has_run: bool) -> Any:
+        if self._control is not None:
+            raise self._control
+        if self._reported is not None:
+            return self._reported
+        if not has_run:
+            self._invocation.not_made(self._call, self._handle, None)
+        return unwrap_result(result)
+
+
+class WrapperObserver(StepObserver):
+    """Follows the unclassified step of a wrapper. The calls that the wrapper makes decide on recovery and success."""
+
+    def on_event(self, event: StepEvent) -> None:
+        self._started = event if event.status is StepStatus.STARTED else self._started
+        self._invocation.journal.note_wrapper(event)
+
+
+class _ThreadTask(asyncio.Task[Any]):
+    """A task that waits for a thread. Once detached, it also outlasts the cancellation that ends `asyncio.run`."""
+
+    _detached: set[_ThreadTask] = set()  # noqa: RUF012 - the event loop holds only weak references
+
+    def detach(self, limit_seconds: float) -> None:
+        """Ignore cancellations for a limited time."""
+        self._detached.add(self)
+        timer = self.get_loop().call_later(limit_seconds, super().cancel)
+        self.add_done_callback(self._detached.discard)
+        self.add_done_callback(lambda _: timer.cancel())
+
+    def cancel(self, msg: Any | None = None) -> bool:
+        # A loop that shuts down cancels from outside any task, and may reach this task before its caller.
+        return False if self in self._detached or asyncio.current_task(self.get_loop()) is None else super().cancel(msg)

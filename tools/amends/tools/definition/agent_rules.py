@@ -1,0 +1,73 @@
+"""The options that tell a protected agent how to read a tool's text results and interrupts. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from amends.schemas.contract import Effect
+from amends.tools.arguments.error_results import ERROR_TEXT
+from amends.tools.errors import ContractError
+
+AGENT_RULES = ("error_text", "refusal_text", "interrupts_before_acting")
+
+
+@dataclass(frozen=True, slots=True)
+class AgentRules:
+    """The parsed options. See `ToolOptions`. They are not part of the recorded contract."""
+
+    error_text: re.Pattern[str] | None = ERROR_TEXT
+    refusal_text: re.Pattern[str] | None = None
+    interrupts_before_acting: bool = False
+
+    def is_refusal(self, text: str) -> bool:
+        """Return whether a text result proves that the call had no effect."""
+        return self.refusal_text is not None and self.refusal_text.match(text) is not None
+
+    def is_error(self, text: str) -> bool:
+        """Return whether a text result reports an error, which may be a refusal."""
+        return self.is_refusal(text) or (self.error_text is not None and self.error_text.match(text) is not None)
+
+
+DEFAULT_RULES = AgentRules()
+
+
+def parse_agent_rules(
+    where: str, given: Mapping[str, Any], effect: Effect | None, base: AgentRules = DEFAULT_RULES
+) -> AgentRules:
+    """Return `base` with the options in `given`. `effect` is None if it is not known yet. Raises ContractError."""
+    changes: dict[str, Any] = {}
+    for option in (name for name in AGENT_RULES if name in given):
+        value: object = given[option]
+        if effect is Effect.NONE:
+            raise ContractError(f"{where}: {option} does not apply to a tool that changes nothing. Remove it.")
+        if given.get("request") is not None:
+            raise ContractError(f"{where}: {option} applies to an agent's tools, not to a request. Remove it.")
+        if option != "interrupts_before_acting":
+            value = None if value is False else _compile(where, option, value)
+        elif not isinstance(value, bool):
+            raise ContractError(f"{where}: {option}={value!r} must be True or False.")
+        changes[option] = value
+    return replace(base, **changes) if changes else base
+
+
+def _compile(where: str, option: str, value: object) -> re.Pattern[str]:
+    if not isinstance(value, str):
+        raise ContractError(
+            f'{where}: {option}={value!r} must be a regular expression in a string, such as "Sold out|Sorry", or False.'
+        )
+    if value.lower() in ("true", "false"):
+        raise ContractError(
+            f"{where}: {option}={value!r} is a string. Write False without quotes, or a longer pattern."
+        )
+    try:
+        pattern = re.compile(value)
+    except re.error as error:
+        raise ContractError(f"{where}: {option}={value!r} is not a valid regular expression: {error}.") from None
+    if pattern.match(""):
+        raise ContractError(
+            f"{where}: {option}={value!r} also matches an empty result. Give the words with which the text begins."
+        )
+    return pattern
