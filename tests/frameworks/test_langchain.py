@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from contextlib import aclosing, closing, nullcontext
+from contextlib import aclosing, closing, nullcontext, suppress
 from typing import Annotated
 
 import pytest
@@ -10,18 +10,27 @@ import pytest
 pytest.importorskip("langchain")
 
 from langchain.agents import create_agent
-from langchain.agents.middleware import HumanInTheLoopMiddleware, ToolRetryMiddleware, wrap_tool_call
+from langchain.agents.middleware import (
+    HumanInTheLoopMiddleware,
+    ModelCallLimitMiddleware,
+    ModelFallbackMiddleware,
+    ToolCallLimitMiddleware,
+    ToolRetryMiddleware,
+    after_agent,
+    before_model,
+    wrap_tool_call,
+)
 from langchain.agents.structured_output import ToolStrategy
 from langchain.tools import InjectedState, ToolRuntime
 from langchain_core.callbacks import BaseCallbackHandler
-from langchain_core.messages import AIMessageChunk, ToolMessage
+from langchain_core.messages import AIMessage, AIMessageChunk, ToolMessage
 from langchain_core.outputs import ChatGenerationChunk
 from langchain_core.runnables import RunnableConfig, RunnableLambda
 from langchain_core.tools import BaseTool, StructuredTool, ToolException, tool
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, tools_condition
-from langgraph.types import Command, interrupt
+from langgraph.types import Command, RetryPolicy, interrupt
 from pydantic import BaseModel, ValidationError
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
@@ -33,7 +42,7 @@ from amends.integrations.langchain import protect
 from amends.producers import workflow
 from amends.producers.settings import ProducerSettings
 from amends.producers.testing import memory_runtime
-from amends.testing import AgentKilled
+from amends.testing import AgentKilled, Sandbox
 from amends.tools import contract
 
 ASK, THREAD = asking("Book my trip."), in_thread("trip-7")
@@ -639,3 +648,195 @@ def test_the_task_after_a_killed_one_is_told_that_its_work_will_be_undone(backen
         agent.invoke(ASK, THREAD)
     assert any("will be undone" in message.text for message in agent.invoke(ASK, THREAD)["messages"])
     assert outcome() == ([], ["car Avis", "flight Rome"])
+
+
+# Early endings. The shared suite has the plain ones.
+
+
+def limited(*turns, **options):
+    return agent_of(*turns, middleware=[ModelCallLimitMiddleware(run_limit=1)], **options)
+
+
+def summarise(state):
+    return {"messages": [ScriptedModel(script=Script("All done.")).invoke("Summarise.")]}
+
+
+def with_a_fallback_model():
+    fallback = ScriptedModel(script=Script(hotel(), "Booked."))
+    return agent_of(flight(), ModelDown(), middleware=[ModelFallbackMiddleware(fallback)])
+
+
+def with_a_retried_node():
+    script = Script(ModelDown(), "Go.")
+
+    def plan(state):
+        try:
+            ScriptedModel(script=script).invoke("Plan.")
+        finally:
+            script.turns[:] = ["Go."]
+
+    builder = StateGraph(MessagesState).add_node(
+        "plan", plan, retry_policy=RetryPolicy(0.001, retry_on=ModelDown, jitter=False)
+    )
+    builder.add_node("book", agent_of(flight(), hotel(), "Booked."))
+    return builder.add_edge(START, "plan").add_edge("plan", "book").compile()
+
+
+def with_a_title(response):
+    @after_agent
+    def add_title(state, runtime):
+        with suppress(ModelDown):
+            ScriptedModel(script=Script(response)).invoke("Write a title.")
+
+    return agent_of(flight(), hotel(), "Booked.", middleware=[add_title])
+
+
+def with_a_model_inside_a_tool():
+    def book_hotel(city: str) -> dict:
+        """Book a hotel."""
+        with suppress(ModelDown):
+            ScriptedModel(script=Script(ModelDown())).invoke("Choose a hotel.")
+        return travel.book_hotel(city)
+
+    return agent_of(flight(), hotel(), tools=[travel.book_flight, tool(book_hotel, return_direct=True)])
+
+
+def with_a_deliberate_end():
+    @before_model(can_jump_to=["end"])
+    def end_when_booked(state, runtime):
+        return {"jump_to": "end"} if state["messages"][-1].name == "book_hotel" else None
+
+    return agent_of(flight(), hotel(), middleware=[end_when_booked])
+
+
+def with_a_blocked_call(last):
+    return agent_of(flight(), hotel(), last, "Booked.", middleware=[ToolCallLimitMiddleware(run_limit=2)])
+
+
+NORMAL_ENDINGS = {
+    "fallback model": with_a_fallback_model,
+    "retried node": with_a_retried_node,
+    "failed title": lambda: with_a_title(ModelDown()),
+    "truncated title": lambda: with_a_title(AIMessage("A", response_metadata={"finish_reason": "length"})),
+    "model inside a tool": with_a_model_inside_a_tool,
+    "deliberate end": with_a_deliberate_end,
+    "blocked read": lambda: with_a_blocked_call(call("search", city="Rome")),
+    "blocked repeat": lambda: with_a_blocked_call(flight()),
+    "reader at its limit": lambda: chain_of(
+        limited(call("search", city="Rome"), tools=[travel.search]), agent_of(flight(), hotel(), "Booked.")
+    ),
+}
+
+
+@pytest.mark.parametrize("case", NORMAL_ENDINGS)
+def test_a_finished_task_is_not_taken_for_an_early_ending(outcome, case):
+    protected(NORMAL_ENDINGS[case]()).invoke(ASK)
+    assert outcome() == (FLIGHT_AND_HOTEL, [])
+
+
+@pytest.mark.parametrize("entry_point", ENTRY_POINTS)
+def test_a_later_answer_does_not_hide_a_subgraph_that_reached_its_limit(outcome, entry_point):
+    with pytest.raises(RolledBack, match="limit of ModelCallLimitMiddleware"):
+        ENTRY_POINTS[entry_point](protected(chain_of(limited(flight()), summarise)))
+    assert outcome() == ([], ["flight Rome"])
+
+
+def test_a_subgraph_that_finishes_when_it_is_run_again_has_succeeded(outcome):
+    agent = agent_of(flight(), hotel(), "Booked.", middleware=[ModelCallLimitMiddleware(run_limit=2)])
+    builder = StateGraph(MessagesState).add_node("agent", agent).add_edge(START, "agent")
+    builder.add_conditional_edges("agent", lambda state: [] if state["messages"][-1].text == "Booked." else "agent")
+    protected(builder.compile()).invoke(ASK)
+    assert outcome() == (FLIGHT_AND_HOTEL, [])
+
+
+def test_a_limit_before_a_pause_still_counts_after_it(outcome):
+    graph = protected(chain_of(limited(flight()), ask_user, checkpointer=InMemorySaver()))
+    graph.invoke(ASK, THREAD)
+    with pytest.raises(RolledBack, match="limit"):
+        graph.invoke(Command(resume=True), THREAD)
+    assert outcome() == ([], ["flight Rome"])
+
+
+def test_a_child_that_reaches_its_limit_fails_alone(outcome):
+    child = protected(limited(car("Avis")))
+
+    def try_a_car(state):
+        with pytest.raises(RolledBack, match="limit"):
+            child.invoke(ASK)
+
+    protected(chain_of(agent_of(flight(), "Booked."), try_a_car)).invoke(ASK)
+    assert outcome() == (["flight Rome"], ["car Avis"])
+
+
+def test_the_next_task_in_a_thread_is_judged_by_its_own_messages(outcome):
+    turns = flight("Oslo"), hotel("Oslo"), "Half done.", flight(), "Booked."
+    limit = ToolCallLimitMiddleware(run_limit=1)
+    agent = protected(agent_of(*turns, middleware=[limit], checkpointer=InMemorySaver()))
+    with pytest.raises(RolledBack):
+        agent.invoke(ASK, THREAD)
+    agent.invoke(ASK, THREAD)
+    assert outcome() == (["flight Rome"], ["flight Oslo"])
+
+
+# Ids beside the content
+
+
+class TripState(MessagesState):
+    booking: str
+
+
+def in_artifact(booking, call_id):
+    return "Booked.", {"id": booking, "passport": "X123"}
+
+
+def in_artifact_beside_an_object(booking, call_id):
+    return '{"seat": "4A"}', {"id": booking}
+
+
+def in_message(booking, call_id):
+    return ToolMessage("Booked.", tool_call_id=call_id, artifact={"id": booking})
+
+
+def in_update(booking, call_id):
+    return Command(update={"booking": booking, "messages": [ToolMessage("Booked.", tool_call_id=call_id)]})
+
+
+def in_content(booking, call_id):
+    return json.dumps({"id": booking}), {"id": "another id"}
+
+
+def as_content(booking, call_id):
+    return booking, {"id": "another id"}
+
+
+@pytest.mark.parametrize(
+    ("result", "expression"),
+    [
+        (in_artifact, "output.id"),
+        (in_artifact_beside_an_object, "output.artifact.id"),
+        (in_message, "output.artifact.id"),
+        (in_update, "output.update.booking"),
+        (in_update, "output.booking"),
+        (in_content, "output.id"),
+        (as_content, "output"),
+    ],
+)
+def test_an_undo_finds_an_id_in_an_artifact_or_a_state_update(world, result, expression):
+    @tool(response_format="content" if result in (in_message, in_update) else "content_and_artifact")
+    def reserve(city: str, runtime: ToolRuntime):
+        """Reserve a seat."""
+        return result(world.book(f"seat {city}")["id"], runtime.tool_call_id)
+
+    def release(booking: str) -> None:
+        world.cancel(booking)
+
+    seat = contract("reserve", effect="compensable")
+    seat.undo(arguments={"booking": expression})(release)
+    turns = call("reserve", city="Rome"), call("reserve", city="Rome"), "Booked."
+    agent = agent_of(*turns, tools=[reserve], state_schema=TripState)
+    with Sandbox(contracts=[seat]) as sandbox, pytest.raises(RolledBack) as raised:
+        protect(agent, contracts=[seat], succeeded=lambda _: False).invoke(ASK)
+    assert (world.booked(), world.cancelled()) == ([], ["seat Rome"])
+    first, repeat = (each.text for each in raised.value.result["messages"] if isinstance(each, ToolMessage))
+    assert repeat == first, "the model sees only the content"
+    assert "X123" not in str(sandbox.events())

@@ -1,14 +1,16 @@
 """What is particular to Pydantic AI: its other entry points, toolsets and ways to report an error."""
 
 import asyncio
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 
 import pytest
 
 pytest.importorskip("pydantic_ai")
 
 from pydantic import BaseModel
-from pydantic_ai import Agent, ApprovalRequired, DeferredToolRequests, DeferredToolResults, ModelRetry, RunContext
+from pydantic_ai import Agent, ApprovalRequired, DeferredToolRequests, DeferredToolResults, ModelRetry, RunContext, Tool
+from pydantic_ai.capabilities import ModelFallback
+from pydantic_ai.exceptions import ModelAPIError
 from pydantic_ai.toolsets import FunctionToolset
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
@@ -17,7 +19,7 @@ from tests.frameworks.trips import call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
 from amends.integrations.pydantic_ai import protect
-from amends.tools import contract
+from amends.tools import compensable, contract
 
 
 def protected(*turns, tools=(travel.book_flight, travel.book_car), **options):
@@ -167,3 +169,79 @@ def test_a_contract_sees_the_fields_of_an_only_parameter(backend):
 def test_a_realtime_session_is_refused(backend):
     with pytest.raises(NotProtected, match="realtime"):
         protected().realtime("test")
+
+
+def reject(city):
+    raise ModelRetry("Write the city in capitals.")
+
+
+def reject_after_parsing(city):
+    try:
+        int(city)
+    except ValueError as error:
+        raise ModelRetry("Write the city in capitals.") from error
+
+
+def lose_the_response(city):
+    try:
+        raise ConnectionError
+    except ConnectionError:
+        raise ModelRetry("Try again.") from None
+
+
+def checking_flight(check):
+    def book_flight(city: str) -> dict:
+        return travel.book_flight(city) if city == "Rome" else check(city)
+
+    return book_flight
+
+
+@pytest.mark.parametrize("check", [reject, reject_after_parsing])
+@pytest.mark.parametrize("last", [[], [car("Full")]], ids=["success", "rollback"])
+def test_model_retry_for_bad_input_opens_no_incident(backend, world, check, last):
+    agent = protected(flight("rome"), flight(), *last, "Done.", tools=[checking_flight(check), travel.book_car])
+    with pytest.raises(RolledBack) if last else nullcontext():
+        asyncio.run(agent.run("Book."))
+    backend.advance("10m")
+    assert (world.booked(), backend.incidents()) == ([] if last else ["flight Rome"], [])
+
+
+def test_model_retry_from_a_decorated_tool_reaches_the_model_and_opens_no_incident(backend):
+    @compensable("travel.seat")
+    def reserve(city: str) -> str:
+        return reject(city)
+
+    script = Script(call("reserve", city="rome"), "Sorry.")
+    with pytest.raises(RolledBack, match="capitals"):
+        asyncio.run(protect(Agent(scripted_model(script), tools=[reserve])).run("Book."))
+    backend.advance("10m")
+    assert "in capitals" in script.requests[-1]
+    assert backend.incidents() == []
+
+
+async def book_slowly(city: str) -> dict:
+    await asyncio.sleep(60)
+
+
+@pytest.mark.parametrize(
+    "tool", [checking_flight(lose_the_response), Tool(book_slowly, name="book_flight", timeout=0.01)]
+)
+def test_model_retry_after_a_lost_response_or_a_timeout_is_an_unknown_outcome(backend, tool):
+    agent = Agent(scripted_model(Script(flight("Oslo"), "Sorry.")), tools=[tool])
+    with pytest.raises(RolledBack):
+        asyncio.run(protect(agent, contracts=travel.CONTRACTS, resolve_within="1ms").run("Book."))
+    backend.advance("10m")
+    assert len(backend.incidents()) == 1
+
+
+async def with_plain_run(agent):
+    await agent.run("Book.")
+
+
+@pytest.mark.parametrize("run", [with_plain_run, with_run_stream, with_run_stream_left_unread])
+def test_a_run_that_a_fallback_model_finishes_has_succeeded(backend, world, run):
+    first = scripted_model(Script(flight(), ModelAPIError("first", "down")))
+    agent = Agent(first, tools=[travel.book_flight], capabilities=[ModelFallback(scripted_model(Script("Booked.")))])
+    asyncio.run(run(protect(agent, contracts=travel.CONTRACTS)))
+    backend.advance("10m")
+    assert world.booked() == ["flight Rome"]

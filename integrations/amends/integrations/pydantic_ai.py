@@ -4,24 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import json
+import traceback
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any, NoReturn, TypeVar, Unpack
+from typing import Any, NoReturn, TypeVar, Unpack, cast
 
 from pydantic_core import to_jsonable_python
 
-from amends.integrations._extras import needs_extra
+from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._tasks import swap_last_task
+from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
 
 with needs_extra("pydantic-ai"):
-    from pydantic_ai import ApprovalRequired, CallDeferred, DeferredToolRequests, RunContext
+    from pydantic_ai import ApprovalRequired, CallDeferred, DeferredToolRequests, ModelRetry, RunContext
+    from pydantic_ai._function_schema import FunctionSchema
     from pydantic_ai.agent import AbstractAgent, WrapperAgent
     from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
     from pydantic_ai.exceptions import ToolFailed
-    from pydantic_ai.messages import ModelMessage, ModelResponse, ToolReturn, UserPromptPart
+    from pydantic_ai.messages import ModelMessage, ModelResponse, ToolReturn, ToolReturnPart, UserPromptPart
     from pydantic_ai.toolsets import AbstractToolset, ApprovalRequiredToolset, FunctionToolset, WrapperToolset
+    from pydantic_ai.toolsets.function import FunctionToolsetTool
 
 __all__ = ["protect"]
 
@@ -30,6 +34,21 @@ _Output = TypeVar("_Output")
 
 # The key in each model response's metadata that names its workflow. Pydantic AI does not send metadata to the model.
 _METADATA_KEY = "amends"
+# How Pydantic AI answers a call that it drops, because the same response holds the final output.
+_DROPPED = "Tool not executed"
+
+# A hook that was renamed would never be called.
+_HOOKS = (
+    *("get_wrapper_toolset", "before_model_request", "after_model_request", "after_tool_execute"),
+    *("wrap_output_process", "on_model_request_error", "on_node_run_error", "on_run_error"),
+)
+FRAGILE_NAMES = (
+    *(f"pydantic_ai.capabilities:AbstractCapability.{hook}" for hook in _HOOKS),
+    "pydantic_ai._function_schema:FunctionSchema.function",
+    "pydantic_ai._function_schema:FunctionSchema.single_arg_name",
+    "pydantic_ai.toolsets.combined:_CombinedToolsetTool.source_tool",
+    "pydantic_ai.toolsets.function:FunctionToolsetTool.call_func",
+)
 
 
 def protect(agent: AbstractAgent[_Deps, _Output], **options: Unpack[Options]) -> _ProtectedAgent[_Deps, _Output]:
@@ -41,6 +60,7 @@ def protect(agent: AbstractAgent[_Deps, _Output], **options: Unpack[Options]) ->
         raise TypeError(f"protect() needs a pydantic_ai.Agent, not {type(agent).__name__}.")
     if isinstance(agent, _ProtectedAgent):
         raise NotProtected("This agent is already protected. Pass all options to one protect() call.")
+    require_names("pydantic-ai", *FRAGILE_NAMES)
     return _ProtectedAgent(agent, options)
 
 
@@ -49,6 +69,25 @@ class _PydanticAIAdapter(Adapter):
 
     def judge_error(self, error: BaseException) -> Verdict:
         return Verdict.CONTROL if isinstance(error, ApprovalRequired | CallDeferred) else Verdict.ERROR
+
+    def is_refusal(self, error: BaseException) -> bool:
+        """Recognise the `ModelRetry` with which a tool's own code rejects its input.
+
+        Pydantic AI also raises it after a timeout or an MCP error, and a tool may raise it for an error that it has
+        caught. The call may then have taken effect, unless that error comes from parsing or looking up a value.
+        """
+        if not isinstance(error, ModelRetry):
+            return False
+        modules = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
+        if not modules or modules[-1].startswith("pydantic_ai."):
+            return False
+        cause: BaseException = error
+        seen = {id(cause)}
+        while (inner := cause.__cause__ or cause.__context__) is not None and id(inner) not in seen:
+            if not isinstance(inner, ValueError | LookupError) or isinstance(inner, json.JSONDecodeError | OSError):
+                return False
+            seen.add(id(cause := inner))
+        return True
 
     def output(self, result: Any) -> Any:
         value = result.return_value if isinstance(result, ToolReturn) else result
@@ -115,8 +154,24 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             run.saw(None, "a tool of this agent")
         if isinstance(getattr(agent_run.result, "output", None), DeferredToolRequests):
             run.pause("approval or deferred tool call")
+        elif reason := recorder.swallowed or self._explain_messages(recorder, agent_run.new_messages()):
+            run.give_up(reason)
         run.finish(result)
         await run.end_async()
+
+    def _explain_messages(self, recorder: _Recorder, messages: Sequence[ModelMessage]) -> str:
+        """Return why a run with these messages is unfinished, or "" if it is not."""
+        for part in messages[-1].parts if messages else ():
+            is_dropped = isinstance(part, ToolReturnPart) and str(part.content).startswith(_DROPPED)
+            if is_dropped and self.protection.is_essential(name := cast("ToolReturnPart", part).tool_name):
+                return f"the run ended before it made the model's call of {name}"
+        response = next((each for each in reversed(messages) if isinstance(each, ModelResponse)), None)
+        if response is None or response.tool_calls:
+            return ""
+        is_read = recorder.answer is None or recorder.answer.is_complete
+        if is_read and response.state == "incomplete":
+            return "the model's response was cut off (incomplete)"
+        return explain_finish_reason(response.finish_reason)
 
     async def _start(self, recorder: _Recorder, agent_run: Any, prompt: Any, continuing: bool) -> None:
         messages = agent_run.all_messages()
@@ -180,6 +235,7 @@ class _Recorder(AbstractCapability[Any]):
     attached: bool = False
     answer: Any = None
     tools: set[str] = field(default_factory=set)
+    swallowed: str = ""  # An error that no response of a model has followed. It matters if the run returns anyway.
 
     def get_ordering(self) -> CapabilityOrdering:
         return CapabilityOrdering(position="innermost")
@@ -196,9 +252,23 @@ class _Recorder(AbstractCapability[Any]):
         return request_context
 
     async def after_model_request(self, ctx: RunContext[Any], *, request_context: Any, response: ModelResponse) -> Any:
+        if response.model_name is not None:  # A hook's substitute for a response names no model.
+            self.swallowed = ""
         marker = {"workflow_id": self.run.workflow_id, "task": self.task}
         response.metadata = {**(response.metadata or {}), _METADATA_KEY: marker}
         return response
+
+    # The innermost capability sees each error first, before another can replace it with a result.
+    async def on_model_request_error(self, ctx: RunContext[Any], *, request_context: Any, error: Exception) -> NoReturn:
+        self.swallowed = explain_model_error(error)
+        raise error
+
+    async def on_node_run_error(self, ctx: RunContext[Any], *, node: Any, error: Exception) -> NoReturn:
+        await self.on_run_error(ctx, error=error)
+
+    async def on_run_error(self, ctx: RunContext[Any], *, error: BaseException) -> NoReturn:
+        self.swallowed = f"a capability replaced {type(error).__name__} with a result"
+        raise error
 
     async def after_tool_execute(
         self, ctx: RunContext[Any], *, call: Any, tool_def: Any, args: Any, result: Any
@@ -225,7 +295,7 @@ class _RecordingToolset(WrapperToolset[Any]):
     async def call_tool(self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: Any) -> Any:
         schema, requested = _function_schema(tool), tool_args
         # The model sees the fields of a function's only parameter, if that is an object, as the tool's arguments.
-        only = getattr(schema, "single_arg_name", None)
+        only = schema and schema.single_arg_name
         if only and only not in schema.json_schema.get("properties", ()):
             requested = to_jsonable_python(tool_args[only])
 
@@ -234,7 +304,7 @@ class _RecordingToolset(WrapperToolset[Any]):
                 arguments = tool_args if arguments == requested else tool.args_validator.validate_python(arguments)
             return await self.wrapped.call_tool(name, arguments, ctx, tool)
 
-        function = getattr(schema, "function", None)
+        function = schema and schema.function
         call = ToolCall(name, requested, ctx.tool_call_id, function, f"{ctx.run_id}/{ctx.run_step}")
         reply = await self.recorder.run.call_async(call, execute)
         if not isinstance(reply, Answer):
@@ -248,4 +318,5 @@ def _function_schema(tool: Any) -> Any:
     """Return the description of the Python function below a tool, if it has one."""
     while hasattr(tool, "source_tool"):
         tool = tool.source_tool
-    return getattr(getattr(tool, "call_func", None), "__self__", None)
+    schema = getattr(tool.call_func, "__self__", None) if isinstance(tool, FunctionToolsetTool) else None
+    return schema if isinstance(schema, FunctionSchema) else None

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import math
 import uuid
+import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from typing import Any, TypeVar, Unpack
 
 from amends.integrations import _in_place
-from amends.integrations._extras import needs_extra
+from amends.integrations._extras import needs_extra, require_names
+from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
 
 with needs_extra("strands"):
     from strands import Agent
-    from strands.hooks import AfterToolCallEvent, BeforeToolCallEvent
+    from strands.hooks import AfterToolCallEvent, BeforeInvocationEvent, BeforeModelCallEvent, BeforeToolCallEvent
     from strands.interrupt import InterruptException
-    from strands.middleware import ExecuteToolContext, ExecuteToolStage, ToolResultEvent
-    from strands.tools.structured_output.structured_output_tool import StructuredOutputTool
+    from strands.middleware import ExecuteToolContext, ExecuteToolStage, InvokeModelStage, ToolResultEvent
     from strands.types._events import ToolInterruptEvent
+    from strands.vended_plugins.goal import GoalLoop
 
 __all__ = ["protect"]
 
@@ -27,13 +30,25 @@ _AgentT = TypeVar("_AgentT", bound=Agent)
 # The key of the task's id in `agent.state`, which a session manager saves.
 _TASK = "amends_task"
 
+FRAGILE_NAMES = (
+    "strands:Agent._background_tasks",
+    "strands:Agent._plugin_registry",
+    "strands:Agent.add_middleware",
+    "strands:Agent.session_id",
+    "strands:Agent.stream_async",
+    "strands.agent._agent_as_tool:_AgentAsTool.agent",
+    "strands.plugins.registry:_PluginRegistry._plugins",
+)
+
 
 def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     """Make every invocation of `agent` a workflow that records its tool calls. Changes `agent` and returns it."""
     if not isinstance(agent, Agent):
         raise TypeError(f"protect() needs a strands.Agent, not {type(agent).__name__}.")
-    _in_place.require_extension_points(agent, "strands-agents", "add_middleware", "stream_async", "session_id")
-    if getattr(agent, "_background_tasks", None) is not None:
+    if _in_place.is_protected(agent):
+        raise NotProtected(f"This {type(agent).__name__} is already protected. Call protect() once for each agent.")
+    require_names("strands", *FRAGILE_NAMES)
+    if agent._background_tasks is not None:
         raise NotProtected("A background task can outlive its workflow. Build the agent without background_tasks.")
     tools = agent.tool_registry.registry
     for tool in tools.values():
@@ -56,9 +71,11 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
 
         # `agent(...)`, `invoke_async`, graphs and swarms all call this method.
         def stream_async(self, prompt: Any = None, **kwargs: Any) -> AsyncIterator[Any]:
-            return _stream(self, super().stream_async, prompt, kwargs)
+            return _stream(self, super().stream_async, prompt, kwargs, endings)
 
-    hooks = _Hooks(agent_protection)
+    hooks, endings = _Hooks(agent_protection), _Endings(agent_protection)
+    agent.hooks.add_callback([BeforeInvocationEvent, BeforeModelCallEvent], endings.note_denial, order=math.inf)
+    agent.add_middleware(InvokeModelStage, endings.note_model_error)
     agent.hooks.add_callback(BeforeToolCallEvent, hooks.before)
     agent.hooks.add_callback(AfterToolCallEvent, hooks.after)
     agent.add_middleware(ExecuteToolStage.Input, hooks.enter)
@@ -71,7 +88,7 @@ def _function(tool: Any) -> Callable[..., Any] | None:
     """Return a function that takes the model's arguments by name, if this kind of tool has one."""
     if tool.tool_type == "agent" and (sub_agent := getattr(tool, "agent", None)) is not None:
         return lambda input: str(sub_agent(input))  # The core finds the sub-agent in the closure.
-    function: Callable[..., Any] | None = tool._tool_func if tool.tool_type == "function" else None
+    function: Callable[..., Any] | None = tool.__wrapped__ if tool.tool_type == "function" else None
     return function
 
 
@@ -103,7 +120,9 @@ class _Adapter(Adapter):
         return _in_place.parse_result("\n".join(block["text"] for block in blocks if "text" in block))
 
 
-def _stream(agent: Any, stream_agent: Callable[..., Any], prompt: Any, kwargs: dict[str, Any]) -> AsyncIterator[Any]:
+def _stream(
+    agent: Any, stream_agent: Callable[..., Any], prompt: Any, kwargs: dict[str, Any], endings: _Endings
+) -> AsyncIterator[Any]:
     last_task = agent.state.get(_TASK)
     resuming = _is_resumption(prompt)
     if resuming and last_task is None:
@@ -124,7 +143,7 @@ def _stream(agent: Any, stream_agent: Callable[..., Any], prompt: Any, kwargs: d
                     if "message" in event or "start_event_loop" in event:
                         run.check()
                     if "result" in event:
-                        _finish(run, event["result"])
+                        _finish(run, event["result"], endings.find_reason(run, agent))
                     yield event
         except Exception:
             run.check()
@@ -153,12 +172,58 @@ def _is_final(event: dict[str, Any]) -> bool:
     return answered or "result" in event
 
 
-def _finish(run: Run, result: Any) -> None:
+def _finish(run: Run, result: Any, unfinished: str) -> None:
     run.finish(result)
     if result.stop_reason in ("interrupt", "checkpoint"):
         run.pause(result.stop_reason)
     elif result.stop_reason == "cancelled" or result.stop_reason.startswith("limit_"):
         raise RuntimeError(f"The agent stopped before it finished its task: {result.stop_reason}.")
+    elif reason := explain_finish_reason(result.stop_reason) or unfinished:
+        run.give_up(reason)
+
+
+class _Endings:
+    """Watches for the unfinished runs that Strands reports with the normal stop reason."""
+
+    def __init__(self, protection: Protection) -> None:
+        self._protection = protection
+        # Why a run's latest model request has no response, and how many tokens its models had written by then.
+        self._unanswered: weakref.WeakKeyDictionary[Run, tuple[str, int]] = weakref.WeakKeyDictionary()
+
+    def note_denial(self, event: Any) -> None:
+        """Note a hook that stops the agent in the middle of its tool calls. Denying a new prompt is an answer."""
+        content = event.agent.messages[-1]["content"] if event.agent.messages else ()
+        unfinished = "toolUse" if isinstance(event, BeforeInvocationEvent) else "toolResult"
+        if event.cancel and any(unfinished in block for block in content):
+            self._note("a hook or an intervention denied the model's next turn", event.agent)
+
+    async def note_model_error(self, context: Any, next_fn: Callable[..., Any]) -> AsyncIterator[Any]:
+        """Note a model's error, which the user's middleware may replace with an answer."""
+        self._unanswered.pop(self._protection.current(), None)
+        try:
+            async with aclosing(next_fn(context)) as events:
+                async for event in events:
+                    yield event
+        except Exception as error:
+            self._note(explain_model_error(error), context.agent)
+            raise
+
+    def _note(self, reason: str, agent: Any) -> None:
+        self._unanswered[self._protection.current()] = reason, _count_tokens(agent)
+
+    def find_reason(self, run: Run, agent: Any) -> str:
+        """Return why a run that has ended is unfinished, or "" if it is not."""
+        reason, tokens = self._unanswered.pop(run, ("", 0))
+        if reason and tokens == _count_tokens(agent):  # otherwise middleware has asked another model itself
+            return reason
+        for plugin in agent._plugin_registry._plugins.values():
+            if isinstance(plugin, GoalLoop) and (goal := plugin.last_result(agent)) and not goal.passed:
+                return f"the GoalLoop ended without meeting its goal ({goal.stop_reason})"
+        return ""
+
+
+def _count_tokens(agent: Any) -> int:
+    return int(agent.event_loop_metrics.accumulated_usage["outputTokens"])
 
 
 class _Hooks:
@@ -179,7 +244,7 @@ class _Hooks:
         return context
 
     async def record(self, context: ExecuteToolContext, next_fn: Callable[..., Any]) -> AsyncIterator[Any]:
-        if context.tool is None or isinstance(context.tool, StructuredOutputTool):
+        if context.tool is None or context.tool.tool_type == "structured_output":
             async for event in next_fn(context):
                 yield event
             return

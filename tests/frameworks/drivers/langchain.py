@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import warnings
 from contextlib import aclosing
 from typing import Any
 
 from langchain.agents import create_agent
-from langchain.agents.middleware import AgentMiddleware, HumanInTheLoopMiddleware
+from langchain.agents.middleware import (
+    AgentMiddleware,
+    HumanInTheLoopMiddleware,
+    ModelCallLimitMiddleware,
+    ModelRetryMiddleware,
+    ToolCallLimitMiddleware,
+    wrap_model_call,
+)
 from langchain_core.language_models import BaseChatModel
 from langchain_core.messages import AIMessage, ToolMessage
 from langchain_core.outputs import ChatGeneration, ChatResult
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.errors import GraphBubbleUp
+from langgraph.graph import END, START, MessagesState, StateGraph
+from langgraph.prebuilt import ToolNode, create_react_agent, tools_condition
 from langgraph.types import Command
-from tests.frameworks.driver import Driver, Reply
+from tests.frameworks.driver import Driver, EarlyEnding, Reply
 
 from amends.integrations.langchain import protect
 
@@ -32,6 +42,8 @@ class ScriptedModel(BaseChatModel):
         turn = self.script.respond([message.content for message in messages])
         if isinstance(turn, str):
             message = AIMessage(turn)
+        elif isinstance(turn, AIMessage):
+            message = turn
         else:
             message = AIMessage("", tool_calls=[{"name": c.tool, "args": c.arguments, "id": c.id} for c in turn])
         return ChatResult(generations=[ChatGeneration(message=message)])
@@ -72,7 +84,97 @@ def reply(state):
     return Reply(text=state["messages"][-1].text)
 
 
+DOWN = ConnectionError("the provider is down")
+
+
+def ending_with(middleware=lambda enough: (), then=None):
+    """Return the `run` of an early ending. `then` replaces the model's second response."""
+
+    async def run(blueprint, protect, enough=False):
+        if then is not None:
+            blueprint.script.turns[1] = then
+        agent = create_agent(ScriptedModel(script=blueprint.script), blueprint.tools, middleware=middleware(enough))
+        await protect(agent).ainvoke(asking("Book."))
+
+    return run
+
+
+@wrap_model_call
+async def apologise(request, handler):
+    try:
+        return await handler(request)
+    except ConnectionError:
+        return AIMessage("Please try again later.")
+
+
+def run_out_of_steps(blueprint, protect, enough=False):
+    with warnings.catch_warnings(action="ignore"):  # it is deprecated
+        agent = create_react_agent(ScriptedModel(script=blueprint.script), blueprint.tools)
+    protect(agent).invoke(asking("Book."), {"recursion_limit": 6 if enough else 4})
+
+
+def build_loop(blueprint, route=tools_condition, **model_options):
+    model, builder = ScriptedModel(script=blueprint.script), StateGraph(MessagesState)
+    builder.add_node("model", lambda state: {"messages": [model.invoke(state["messages"])]}, **model_options)
+    builder.add_node("tools", ToolNode(blueprint.tools))
+    return builder.add_edge(START, "model").add_conditional_edges("model", route).add_edge("tools", "model").compile()
+
+
+def run_to_own_step_limit(blueprint, protect, enough=False):
+    def route(state):
+        return END if len(state["messages"]) >= (6 if enough else 4) else tools_condition(state)
+
+    protect(build_loop(blueprint, route)).invoke(asking("Book."))
+
+
+def run_to_error_handler(blueprint, protect):
+    blueprint.script.turns[1] = DOWN
+    protect(build_loop(blueprint, error_handler=lambda state: {})).invoke(asking("Book."))
+
+
+def answering(**fields):
+    return ending_with(then=AIMessage(**{"content": "I will now", **fields}))
+
+
+EARLY_ENDINGS = {
+    "model_call_limit": EarlyEnding(
+        ending_with(lambda enough: [ModelCallLimitMiddleware(run_limit=3 if enough else 1)]),
+        "limit of ModelCallLimitMiddleware",
+        is_limit=True,
+    ),
+    "tool_call_limit": EarlyEnding(
+        ending_with(lambda enough: [ToolCallLimitMiddleware(run_limit=2 if enough else 1, exit_behavior="end")]),
+        "limit of ToolCallLimitMiddleware",
+        is_limit=True,
+    ),
+    "blocked_tool_call": EarlyEnding(
+        ending_with(lambda enough: [ToolCallLimitMiddleware(run_limit=2 if enough else 1)]),
+        "book_hotel was blocked",
+        is_limit=True,
+    ),
+    "recursion_limit": EarlyEnding(run_out_of_steps, "recursion_limit", is_limit=True),
+    "own_step_limit": EarlyEnding(run_to_own_step_limit, "call of book_hotel", is_limit=True),
+    "model_retries": EarlyEnding(
+        ending_with(lambda _: [ModelRetryMiddleware(max_retries=1, initial_delay=0)], DOWN), "ConnectionError"
+    ),
+    "own_middleware": EarlyEnding(ending_with(lambda _: [apologise], DOWN), "ConnectionError"),
+    "error_handler": EarlyEnding(run_to_error_handler, "ConnectionError"),
+    "truncated": EarlyEnding(answering(response_metadata={"stop_reason": "max_tokens"}), "token limit"),
+    "incomplete": EarlyEnding(
+        answering(response_metadata={"incomplete_details": {"reason": "max_output_tokens"}}), "token limit"
+    ),
+    "filtered": EarlyEnding(answering(response_metadata={"finish_reason": "content_filter"}), "filtered"),
+    "refusal": EarlyEnding(answering(additional_kwargs={"refusal": "I cannot."}), "refused"),
+    "unparsable_call": EarlyEnding(
+        answering(invalid_tool_calls=[{"name": "book_hotel", "args": '{"ci', "id": "2", "error": None}]), "malformed"
+    ),
+}
+
+
 class LangChainDriver(Driver):
+    def early_endings(self):
+        return EARLY_ENDINGS
+
     def build(self, blueprint):
         middleware = [ShowErrors()]
         if blueprint.needs_approval:

@@ -6,7 +6,8 @@ from contextlib import aclosing
 
 from agents import Agent, Runner, RunState, function_tool, set_tracing_disabled
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
-from tests.frameworks.driver import Driver, Reply
+from openai.types.responses import ResponseOutputMessage, ResponseOutputRefusal
+from tests.frameworks.driver import Driver, EarlyEnding, Reply
 
 from amends.integrations.openai_agents import protect
 
@@ -18,6 +19,8 @@ def scripted_model(script):
         turn = script.respond([request.system_instructions, request.input])
         if isinstance(turn, str):
             return [assistant_message(turn)]
+        if isinstance(turn, ResponseOutputMessage):
+            return [turn]
         return [function_call(call.tool, call.arguments, call_id=call.id) for call in turn]
 
     return ScriptedModel([ModelStep.respond(respond)] * 100)
@@ -55,7 +58,42 @@ def reply(result):
     return Reply(text=result.final_output)
 
 
+def ending_with(handled=None, then=None, is_streamed=False, output_type=None):
+    """Return the `run` of an early ending. `then` replaces the model's second response."""
+
+    async def run(blueprint, protect, enough=False):
+        if then is not None:
+            blueprint.script.turns[1] = then
+        agent = protect(DRIVER.build(blueprint).clone(output_type=output_type))
+        options = {
+            "max_turns": 1 if then is None and not enough else 3,
+            "error_handlers": {handled: lambda details: 0 if output_type else "Sorry."} if handled else None,
+        }
+        if is_streamed:
+            async for _ in Runner.run_streamed(agent, "Book.", **options).stream_events():
+                pass
+        else:
+            await Runner.run(agent, "Book.", **options)
+
+    return run
+
+
+REFUSAL = assistant_message("").model_copy(update={"content": [ResponseOutputRefusal(type="refusal", refusal="No.")]})
+EARLY_ENDINGS = {
+    "max_turns": EarlyEnding(ending_with("max_turns"), "MaxTurnsExceeded", is_limit=True),
+    "max_turns_streamed": EarlyEnding(ending_with("max_turns", is_streamed=True), "MaxTurnsExceeded", is_limit=True),
+    "refusal": EarlyEnding(ending_with("model_refusal", REFUSAL), "ModelRefusalError"),
+    "invalid_output": EarlyEnding(ending_with("invalid_final_output", "{", output_type=int), "ModelBehaviorError"),
+    "truncated": EarlyEnding(
+        ending_with(then=assistant_message("I will now").model_copy(update={"status": "incomplete"})), "cut off"
+    ),
+}
+
+
 class OpenAIAgentsDriver(Driver):
+    def early_endings(self):
+        return EARLY_ENDINGS
+
     def build(self, blueprint):
         model = scripted_model(blueprint.script)
         model.storage = blueprint.storage

@@ -3,12 +3,23 @@
 import asyncio
 import json
 
-from pydantic_ai import Agent, AgentRunResultEvent, DeferredToolRequests, DeferredToolResults, Tool
+from pydantic_ai import (
+    Agent,
+    AgentRunResult,
+    AgentRunResultEvent,
+    DeferredToolRequests,
+    DeferredToolResults,
+    Tool,
+    UsageLimitExceeded,
+    UsageLimits,
+)
 from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.messages import ModelMessagesTypeAdapter, ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
+from pydantic_ai.result import FinalResult
 from pydantic_ai.toolsets import WrapperToolset
-from tests.frameworks.driver import Driver, Reply
+from pydantic_graph import End
+from tests.frameworks.driver import Driver, EarlyEnding, Reply
 
 from amends.integrations import pydantic_ai as adapter
 
@@ -18,6 +29,8 @@ def scripted_model(script):
         turn = script.respond([info.instructions, messages])
         if isinstance(turn, str):
             return ModelResponse([TextPart(turn)])
+        if isinstance(turn, ModelResponse):
+            return turn
         return ModelResponse([ToolCallPart(call.tool, call.arguments, call.id) for call in turn])
 
     async def stream(messages, info):
@@ -47,7 +60,76 @@ def reply(agent, thread, result):
     return Reply(text=result.output)
 
 
+class RecoverRun(AbstractCapability):
+    async def on_run_error(self, ctx, *, error):
+        return AgentRunResult("Sorry.")
+
+
+class WrapRun(AbstractCapability):
+    async def wrap_run(self, ctx, *, handler):
+        try:
+            return await handler()
+        except UsageLimitExceeded:
+            return AgentRunResult("Sorry.")
+
+
+class RecoverNode(AbstractCapability):
+    async def on_node_run_error(self, ctx, *, node, error):
+        return End(FinalResult("Sorry."))
+
+
+class RecoverRequest(AbstractCapability):
+    async def on_model_request_error(self, ctx, *, request_context, error):
+        return ModelResponse([TextPart("Sorry.")])
+
+
+class WrapRequest(AbstractCapability):
+    async def wrap_model_request(self, ctx, *, request_context, handler):
+        try:
+            return await handler(request_context)
+        except ConnectionError:
+            return ModelResponse([TextPart("Sorry.")])
+
+
+def ending_with(*capabilities, then=None, **options):
+    """Return the `run` of an early ending. `then` makes the model's second response; without it, there is a limit."""
+
+    async def run(blueprint, protect, enough=False):
+        if then is not None:
+            blueprint.script.turns[1] = then()
+        agent = Agent(scripted_model(blueprint.script), tools=blueprint.tools, capabilities=capabilities, **options)
+        await protect(agent).run("Book.", usage_limits=UsageLimits(request_limit=3 if then or enough else 1))
+
+    return run
+
+
+def answering(**fields):
+    return ending_with(then=lambda: ModelResponse([TextPart("I will now")], **fields))
+
+
+def output_beside_a_call():
+    return ModelResponse([ToolCallPart("final_result", {"response": 1}), ToolCallPart("book_hotel", {"city": "Rome"})])
+
+
+EARLY_ENDINGS = {
+    "on_run_error": EarlyEnding(ending_with(RecoverRun()), "UsageLimitExceeded", is_limit=True),
+    "wrap_run": EarlyEnding(ending_with(WrapRun()), "UsageLimitExceeded", is_limit=True),
+    "on_node_run_error": EarlyEnding(ending_with(RecoverNode()), "UsageLimitExceeded", is_limit=True),
+    "on_model_request_error": EarlyEnding(ending_with(RecoverRequest(), then=ConnectionError), "ConnectionError"),
+    "wrap_model_request": EarlyEnding(ending_with(WrapRequest(), then=ConnectionError), "ConnectionError"),
+    "truncated": EarlyEnding(answering(finish_reason="length"), "token limit"),
+    "filtered": EarlyEnding(answering(finish_reason="content_filter"), "filtered"),
+    "incomplete": EarlyEnding(answering(state="incomplete"), "cut off"),
+    "dropped_call": EarlyEnding(
+        ending_with(then=output_beside_a_call, output_type=int, end_strategy="early"), "call of book_hotel"
+    ),
+}
+
+
 class PydanticAIDriver(Driver):
+    def early_endings(self):
+        return EARLY_ENDINGS
+
     def build(self, blueprint):
         model = scripted_model(blueprint.script)
         model.storage = blueprint.storage

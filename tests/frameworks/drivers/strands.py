@@ -9,17 +9,19 @@ from contextlib import aclosing
 os.environ.update(OTEL_SDK_DISABLED="true", AWS_EC2_METADATA_DISABLED="true")
 
 from strands import Agent, tool
-from strands.hooks import BeforeToolCallEvent
+from strands.hooks import BeforeModelCallEvent, BeforeToolCallEvent
+from strands.middleware import InvokeModelStage, ModelStopReason
 from strands.models import Model
 from strands.session import FileSessionManager
-from tests.frameworks.driver import Driver, Reply
+from strands.vended_plugins.goal import GoalLoop
+from tests.frameworks.driver import Driver, EarlyEnding, Reply
 
 from amends.integrations.strands import protect
 
 
 class ScriptedModel(Model):
-    def __init__(self, script):
-        self.script = script
+    def __init__(self, script, stop_reason="end_turn"):
+        self.script, self.stop_reason = script, stop_reason
 
     def get_config(self):
         return {}
@@ -41,7 +43,7 @@ class ScriptedModel(Model):
                 yield {"contentBlockStart": {"start": {"toolUse": {"name": call.tool, "toolUseId": call.id}}}}
                 yield {"contentBlockDelta": {"delta": {"toolUse": {"input": json.dumps(call.arguments)}}}}
                 yield {"contentBlockStop": {}}
-        yield {"messageStop": {"stopReason": "end_turn" if isinstance(turn, str) else "tool_use"}}
+        yield {"messageStop": {"stopReason": self.stop_reason if isinstance(turn, str) else "tool_use"}}
 
 
 class Conversations:
@@ -80,11 +82,71 @@ class Conversations:
             event.cancel_tool = "The user rejected this call."
 
 
+def build_agent(blueprint, stop_reason="end_turn", **options):
+    model = ScriptedModel(blueprint.script, stop_reason)
+    return Agent(model=model, tools=[tool(function) for function in blueprint.tools], callback_handler=None, **options)
+
+
+def stopping_with(stop_reason):
+    def run(blueprint, protect):
+        blueprint.script.turns[1] = "I will now"
+        protect(build_agent(blueprint, stop_reason))("Book.")
+
+    return run
+
+
+def run_to_denial(blueprint, protect, enough=False):
+    def limit(event):
+        event.cancel = len(blueprint.script.requests) >= (3 if enough else 1)
+
+    agent = protect(build_agent(blueprint))
+    agent.hooks.add_callback(BeforeModelCallEvent, limit)
+    agent("Book.")
+
+
+def run_to_last_attempt(blueprint, protect, enough=False):
+    blueprint.script.turns.insert(1, "Half done.")
+    goal = GoalLoop(lambda response, agent: "Booked." in str(response), max_attempts=2 if enough else 1)
+    protect(build_agent(blueprint, plugins=[goal]))("Book.")
+
+
+def run_to_swallowed_error(blueprint, protect):
+    async def apologise(context, next_fn):
+        try:
+            async for event in next_fn(context):
+                yield event
+        except ConnectionError:
+            usage = {"inputTokens": 0, "outputTokens": 0, "totalTokens": 0}
+            message = {"role": "assistant", "content": [{"text": "Sorry."}]}
+            yield ModelStopReason("end_turn", message, usage, {"latencyMs": 0})
+
+    blueprint.script.turns[1] = ConnectionError("the provider is down")
+    agent = build_agent(blueprint)
+    agent.add_middleware(InvokeModelStage, apologise)
+    protect(agent)("Book.")
+
+
+EARLY_ENDINGS = {
+    **{
+        reason: EarlyEnding(stopping_with(reason), reason)
+        for reason in ("content_filtered", "guardrail_intervened", "refusal", "model_context_window_exceeded")
+    },
+    "denied_model_call": EarlyEnding(run_to_denial, "denied", is_limit=True),
+    "goal_loop": EarlyEnding(run_to_last_attempt, "max_attempts", is_limit=True),
+    "own_middleware": EarlyEnding(run_to_swallowed_error, "ConnectionError"),
+}
+
+
 class StrandsDriver(Driver):
+    def early_endings(self):
+        return EARLY_ENDINGS
+
     def build(self, blueprint):
         return Conversations(blueprint)
 
     def protect(self, agent, **options):
+        if isinstance(agent, Agent):
+            return protect(agent, **options)
         agent.options = options
         agent.protection = agent.agent(None).protection  # Bad options are refused now.
         return agent

@@ -13,14 +13,33 @@ from langgraph._internal._config import merge_configs
 from langgraph.errors import ParentCommand
 from langgraph.pregel import Pregel
 
-from amends.integrations.agents import NotProtected, Options, Protection, Run
+from amends.integrations._extras import require_names
+from amends.integrations.agents import NotProtected, Options, Protection, Run, ToolCall
 from amends.integrations.langchain.final_answer import Lookahead
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
+from amends.integrations.langchain.progress import Layout, NodePath
 from amends.integrations.langchain.results import LangChainAdapter
 from amends.integrations.langchain.tasks import Invocation, with_note
 from amends.integrations.langchain.tool_hook import function_of
 from amends.integrations.langchain.watcher import RunWatcher
 from amends.producers import Runtime
+
+FRAGILE_NAMES = (
+    "langchain_core.tools:BaseTool._run",
+    "langchain_core.tools:BaseTool._arun",
+    "langgraph._internal._runnable:RunnableCallable.func",
+    "langgraph._internal._runnable:RunnableCallable.afunc",
+    "langgraph._internal._scratchpad:PregelScratchpad.subgraph_counter",
+    "langgraph.callbacks:GraphCallbackHandler.on_interrupt",
+    "langgraph.errors:UnknownInterruptError",
+    "langgraph.errors:is_invalid_resume",
+    "langgraph.prebuilt:ToolNode._func",
+    "langgraph.prebuilt:ToolNode._afunc",
+    "langgraph.prebuilt:ToolNode._execute_tool_sync",
+    "langgraph.prebuilt:ToolNode._execute_tool_async",
+    "langgraph.pregel:Pregel._own_checkpoint_config",
+    "langgraph.pregel:Pregel._resolve_checkpointer",
+)
 
 
 def protect(agent: Pregel[Any, Any, Any, Any], **options: Unpack[Options]) -> ProtectedGraph:
@@ -31,7 +50,8 @@ def protect(agent: Pregel[Any, Any, Any, Any], **options: Unpack[Options]) -> Pr
         options: The options that all frameworks share, such as `contracts` and `requires`.
 
     Raises:
-        NotProtected: The graph has no `ToolNode`, or has one that amends cannot reach.
+        NotProtected: The graph has no `ToolNode`, or has one that amends cannot reach, or this version of LangChain
+            lacks something that amends needs.
     """
     if not isinstance(agent, Pregel):
         raise TypeError(
@@ -39,7 +59,8 @@ def protect(agent: Pregel[Any, Any, Any, Any], **options: Unpack[Options]) -> Pr
         )
     if is_protected(agent):
         raise ValueError("This graph is already protected. Pass the original to protect it with other options.")
-    copier = GraphCopier(lambda: protection.current())  # noqa: PLW0108 - it needs the tools, so it is made later
+    require_names("langchain", *FRAGILE_NAMES)
+    copier = GraphCopier(lambda: protection)  # it needs the tools, so it is made later
     graph = copier.copy_graph(agent)
     if not copier.found_tool_node:
         raise NotProtected(
@@ -54,10 +75,16 @@ def protect(agent: Pregel[Any, Any, Any, Any], **options: Unpack[Options]) -> Pr
         gated=copier.needs_approval,
         schemas={name: _schema_of(tool) for name, tool in tools.items()},
     )
+
+    def only_reads(subgraph: NodePath) -> bool:
+        names = copier.tools_by_graph.get(subgraph, ())
+        return bool(names) and not any(protection.may_have_effects(ToolCall(name, {})) for name in names)
+
+    direct_tools = {name for name in tools if tools[name].return_direct}
     # These are attributes of a class of its own, because `copy` and `with_config` keep only the class.
     attributes = {
         "protection": protection,
-        "_direct_tools": {name for name in tools if tools[name].return_direct},
+        "_layout": Layout(copier.limits, direct_tools, protection.is_essential, only_reads),
         "_runtime": options.get("runtime"),
     }
     bases = (ProtectedGraph,) if type(agent) is Pregel else (ProtectedGraph, type(agent))
@@ -92,7 +119,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
     """A graph whose runs are workflows. LangGraph builds every other way to run it on `stream` and `astream`."""
 
     protection: ClassVar[Protection]
-    _direct_tools: ClassVar[set[str]]
+    _layout: ClassVar[Layout]
     _runtime: ClassVar[Runtime | None]
 
     @property
@@ -109,7 +136,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
             return
 
         def items() -> Iterator[Any]:
-            watcher, lookahead, handoff = RunWatcher(run), Lookahead(self._direct_tools), None
+            watcher, lookahead, handoff = RunWatcher(run, self._layout), Lookahead(self._layout.direct_tools), None
             watched = merge_configs(invocation.config, {"callbacks": [watcher]})
             try:
                 with closing(unprotected(with_note(input, run.note), watched, **options)) as stream:
@@ -133,7 +160,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
             return
 
         async def items() -> AsyncIterator[Any]:
-            watcher, lookahead, handoff = RunWatcher(run), Lookahead(self._direct_tools), None
+            watcher, lookahead, handoff = RunWatcher(run, self._layout), Lookahead(self._layout.direct_tools), None
             watched = merge_configs(invocation.config, {"callbacks": [watcher]})
             try:
                 async with aclosing(unprotected(with_note(input, run.note), watched, **options)) as stream:
@@ -155,7 +182,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
     async def _holding_the_end(self, events: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
         """Hold back the final answer's events, which callbacks deliver while `astream` is still running."""
-        lookahead, calls_started = Lookahead(self._direct_tools), 0
+        lookahead, calls_started = Lookahead(self._layout.direct_tools), 0
         async with aclosing(events):
             async for event in events:
                 calls_started += event["event"] in ("on_chat_model_start", "on_tool_start")

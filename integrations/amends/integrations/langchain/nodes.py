@@ -13,10 +13,14 @@ from langchain_core.tools import BaseTool
 from langgraph.prebuilt import ToolNode
 from langgraph.pregel import Pregel
 
-from amends.integrations.agents import NotProtected, Protection, Run
+from amends.integrations._extras import require_names
+from amends.integrations.agents import NotProtected, Protection
+from amends.integrations.langchain.progress import NodePath
 from amends.integrations.langchain.tool_hook import hooked_node
 
 Graph = TypeVar("Graph", bound=Pregel[Any, Any, Any, Any])
+
+_LIMITS = frozenset({"ModelCallLimitMiddleware", "ToolCallLimitMiddleware"})
 
 
 def is_protected(graph: object) -> bool:
@@ -26,11 +30,14 @@ def is_protected(graph: object) -> bool:
 class GraphCopier:
     """Copies a graph with its `ToolNode`s hooked, and collects what it finds on the way."""
 
-    def __init__(self, current_run: Callable[[], Run]) -> None:
-        self._current_run = current_run
+    def __init__(self, protection: Callable[[], Protection]) -> None:
+        self._protection = protection
         self.tools: dict[str, BaseTool] = {}
         self.needs_approval: set[str] = set()
+        self.limits: set[NodePath] = set()
+        self.tools_by_graph: dict[NodePath, set[str]] = {}
         self.found_tool_node = False
+        self._path: NodePath = ()
 
     def copy_graph(self, graph: Graph) -> Graph:
         # `Pregel.copy` would drop attributes that `compile` sets afterwards, such as the output mapper.
@@ -40,8 +47,15 @@ class GraphCopier:
 
     def _copy_node(self, name: str, node: Any) -> Any:
         middleware = getattr(inspect.getattr_static(node.bound, "func", None), "__self__", None)
+        kinds = {kind.__name__ for kind in type(middleware).__mro__}
+        if "HumanInTheLoopMiddleware" in kinds:
+            require_names("langchain", "interrupt_on", on=middleware)
         self.needs_approval.update(getattr(middleware, "interrupt_on", ()))
+        self._path = (*self._path, name)
+        if kinds & _LIMITS:
+            self.limits.add(self._path)
         bound = self._copy_runnable(node.bound)
+        self._path = self._path[:-1]
         if bound is not node.bound:
             return node.copy({"bound": bound, "subgraphs": None})
         for subgraph in node.subgraphs:
@@ -55,7 +69,7 @@ class GraphCopier:
         return node
 
     def _has_tools(self, graph: Pregel[Any, Any, Any, Any]) -> bool:
-        copier = GraphCopier(self._current_run)
+        copier = GraphCopier(self._protection)
         copier.copy_graph(graph)
         return bool(copier.tools)
 
@@ -67,7 +81,9 @@ class GraphCopier:
         if isinstance(runnable, ToolNode):
             self.found_tool_node = True
             self.tools.update(runnable.tools_by_name)
-            return hooked_node(runnable, self._current_run)
+            for depth in range(1, len(self._path)):
+                self.tools_by_graph.setdefault(self._path[:depth], set()).update(runnable.tools_by_name)
+            return hooked_node(runnable, self._protection)
         if isinstance(runnable, Pregel):
             return self.copy_graph(runnable)
         if isinstance(runnable, RunnableBindingBase):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,23 +13,35 @@ from langgraph import errors
 from langgraph.types import Command
 
 from amends.integrations.agents import Adapter, Verdict
+from amends.schemas.contract import Contract
 from amends.tools.arguments.error_results import reported_error
+from amends.tools.arguments.expressions import paths_read
+
+# The key under which a record that has more than the content keeps what the model saw.
+_CONTENT = "amends_content"
+_PLAIN_PATH = re.compile(r"output(\.\w+(\[\d+\])*)+")
 
 
 @dataclass(frozen=True)
-class WithArtifact:
-    """The pair that a tool with `response_format="content_and_artifact"` returns."""
+class ToolResult:
+    """What a tool's body returned. With `has_artifact`, that should be a pair of the content and the artifact."""
 
-    content: Any
-    artifact: Any
+    value: Any
+    has_artifact: bool
+    contract: Contract
+
+    def split(self) -> tuple[Any, Any]:
+        """Return the content and the artifact."""
+        is_pair = self.has_artifact and isinstance(self.value, tuple) and len(self.value) == 2
+        return self.value if is_pair else (self.value, None)
 
 
 class LangChainAdapter(Adapter):
     name = "LangChain"
 
-    def judge_result(self, result: Any) -> Verdict:
-        message = _message_in(result)
-        is_error = (message is not None and message.status == "error") or reported_error(self.output(result))
+    def judge_result(self, result: ToolResult) -> Verdict:
+        message = _message_in(result.split()[0])
+        is_error = (message is not None and message.status == "error") or reported_error(_content(result))
         return Verdict.ERROR if is_error else Verdict.OK
 
     def judge_error(self, error: BaseException) -> Verdict:
@@ -35,19 +49,61 @@ class LangChainAdapter(Adapter):
         waits = isinstance(error, errors.UnknownInterruptError) or errors.is_invalid_resume(error)
         return Verdict.CONTROL if waits or isinstance(error, errors.GraphBubbleUp) else Verdict.ERROR
 
-    def output(self, result: Any) -> Any:
-        if isinstance(result, WithArtifact):
-            # LangChain's MCP tools put the server's structured result in the artifact.
-            structured = result.artifact.get("structured_content") if isinstance(result.artifact, dict) else None
-            return self.output(result.content) if structured is None else structured
-        if (message := _message_in(result)) is not None:
-            return _parsed(message.content)
-        return None if isinstance(result, Command) else _parsed(result)
+    def output(self, result: ToolResult) -> Any:
+        content = _content(result)
+        if not (extra := _fields_for_undo(result, content)):
+            return content
+        return {**(content if isinstance(content, dict) else {}), **extra, _CONTENT: content}
+
+
+def content_of_record(value: Any) -> Any:
+    """Return the part of a recorded output that is meant for the model."""
+    return value[_CONTENT] if isinstance(value, dict) and _CONTENT in value else value
+
+
+def _content(result: ToolResult) -> Any:
+    content, artifact = result.split()
+    # LangChain's MCP tools put the server's structured result in the artifact.
+    if isinstance(artifact, dict) and (structured := artifact.get("structured_content")) is not None:
+        return structured
+    if (message := _message_in(content)) is not None:
+        return _parsed(message.content)
+    return None if isinstance(content, Command) else _parsed(content)
+
+
+def _fields_for_undo(result: ToolResult, content: Any) -> dict[str, Any]:
+    """Return what the undo's expressions read from the artifact or the state update, because the content lacks it.
+
+    Nothing else of these is recorded, since they may be large. An expression that the content satisfies is unaffected.
+    """
+    undo, (value, artifact) = result.contract.undo, result.split()
+    if artifact is None and (message := _message_in(value)) is not None:
+        artifact = message.artifact
+    update = value.update if isinstance(value, Command) else None
+    is_object = not isinstance(content, str | dict | list | None)  # its fields would not be carried over
+    if undo is None or is_object or (artifact is None and update is None):
+        return {}
+    if isinstance(update, Mapping):
+        update = {key: part for key, part in update.items() if _message_in(part) is None}
+    found: dict[str, Any] = {}
+    for parameter, text in undo.arguments.items():
+        # An optional argument, or one with a fallback, already has a meaning without the field.
+        is_needed = _PLAIN_PATH.fullmatch(text) and parameter not in undo.optional_arguments
+        sources = [{"artifact": artifact, "update": update}, *([artifact, update] if is_needed else [])]
+        for path in paths_read(text):
+            if path in ((), ("output",)):
+                return {}
+            if path[0] == "output" and _field(content, path[1]) is None:
+                values = (_field(source, path[1]) for source in sources)
+                found[path[1]] = next((each for each in values if each is not None), None)
+    return {name: each for name, each in found.items() if each is not None}
+
+
+def _field(value: Any, name: str) -> Any:
+    return (value if isinstance(value, Mapping) else getattr(value, "__dict__", {})).get(name)
 
 
 def _message_in(result: Any) -> ToolMessage | None:
-    if isinstance(result, WithArtifact):
-        return _message_in(result.content)
     if isinstance(result, Command):
         return _message_in(list(result.update.values()) if isinstance(result.update, dict) else result.update)
     if isinstance(result, list):

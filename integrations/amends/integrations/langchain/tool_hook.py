@@ -12,21 +12,22 @@ import functools
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from langchain_core.messages import ToolMessage
 from langchain_core.tools import BaseTool
 from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
 
-from amends.integrations.agents import Answer, NotProtected, Run, ToolCall
-from amends.integrations.langchain.results import WithArtifact
+from amends.integrations.agents import Answer, NotProtected, Protection, Run, ToolCall
+from amends.integrations.langchain.results import ToolResult, content_of_record
 
 
 @dataclass
 class HookedCall:
     """A call that a hooked `ToolNode` is executing."""
 
+    protection: Protection
     run: Run
     call: ToolCall
     reached_body: bool = False
@@ -40,11 +41,8 @@ def function_of(tool: BaseTool) -> Callable[..., Any]:
     return getattr(tool, "func", None) or getattr(tool, "coroutine", None) or tool._run
 
 
-def hooked_node(original: ToolNode, current_run: Callable[[], Run]) -> ToolNode:
+def hooked_node(original: ToolNode, protection: Callable[[], Protection]) -> ToolNode:
     """Return a copy of a node that passes each call through the current run."""
-    for name in ("_func", "_afunc", "_execute_tool_sync", "_execute_tool_async"):
-        if not hasattr(original, name):
-            raise NotProtected(f"This release of LangGraph has no ToolNode.{name}. Upgrade amends, or pin LangGraph.")
     node: Any = copy.copy(original)
     node.func, node.afunc = node._func, node._afunc
     execute, execute_async = node._execute_tool_sync, node._execute_tool_async
@@ -57,11 +55,11 @@ def hooked_node(original: ToolNode, current_run: Callable[[], Run]) -> ToolNode:
         return request.override(tool=known.get(id(request.tool)) or _hooked_tool(request.tool))
 
     def execute_hooked(request: ToolCallRequest, *rest: Any, **options: Any) -> Any:
-        with _executing(current_run(), request) as hooked:
+        with _executing(protection(), request) as hooked:
             return _checked(hooked, execute(redirected(request), *rest, **options))
 
     async def execute_hooked_async(request: ToolCallRequest, *rest: Any, **options: Any) -> Any:
-        with _executing(current_run(), request) as hooked:
+        with _executing(protection(), request) as hooked:
             return _checked(hooked, await execute_async(redirected(request), *rest, **options))
 
     node._execute_tool_sync, node._execute_tool_async = execute_hooked, execute_hooked_async
@@ -69,7 +67,7 @@ def hooked_node(original: ToolNode, current_run: Callable[[], Run]) -> ToolNode:
 
 
 @contextmanager
-def _executing(run: Run, request: ToolCallRequest) -> Iterator[HookedCall]:
+def _executing(protection: Protection, request: ToolCallRequest) -> Iterator[HookedCall]:
     asked, tool = request.tool_call, request.tool
     # The calls of one model response run in the same step of the same graph.
     metadata = request.runtime.config.get("metadata") or {}
@@ -81,7 +79,7 @@ def _executing(run: Run, request: ToolCallRequest) -> Iterator[HookedCall]:
         function=None if tool is None else function_of(tool),
         turn=f"{graph}:{metadata.get('langgraph_step')}",
     )
-    hooked = HookedCall(run, call)
+    hooked = HookedCall(protection, protection.current(), call)
     token = HOOKED_CALL.set(hooked)
     try:
         yield hooked
@@ -100,16 +98,16 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
     """Return a copy of a tool whose body is that of the original, so that the original keeps any state."""
     has_artifact = tool.response_format == "content_and_artifact"
 
-    def for_core(result: Any) -> Any:
-        is_pair = has_artifact and isinstance(result, tuple) and len(result) == 2
-        return WithArtifact(*result) if is_pair else result
+    def for_core(hooked: HookedCall, result: Any) -> ToolResult:
+        return ToolResult(result, has_artifact, hooked.protection.find_contract(hooked.call))
 
     def for_tool(call: ToolCall, result: Any) -> Any:
         if isinstance(result, Answer):
             status = "error" if result.is_error else "success"
-            message = ToolMessage(result.text, tool_call_id=call.id or "", name=call.name, status=status)
+            text = replace(result, value=content_of_record(result.value)).text
+            message = ToolMessage(text, tool_call_id=call.id or "", name=call.name, status=status)
             return (message, None) if has_artifact else message
-        return (result.content, result.artifact) if isinstance(result, WithArtifact) else result
+        return result.value
 
     # LangChain reads the signatures of these two to decide whether to pass `config` and `run_manager`.
     @functools.wraps(tool._run)
@@ -117,7 +115,7 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
         hooked = _enter_body()
 
         def invoke(arguments: Mapping[str, Any]) -> Any:
-            return for_core(tool._run(*args, **validated | _filled_in(hooked.call, arguments)))
+            return for_core(hooked, tool._run(*args, **validated | _filled_in(hooked.call, arguments)))
 
         return for_tool(hooked.call, hooked.run.call(hooked.call, invoke))
 
@@ -126,7 +124,7 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
         hooked = _enter_body()
 
         async def invoke(arguments: Mapping[str, Any]) -> Any:
-            return for_core(await tool._arun(*args, **validated | _filled_in(hooked.call, arguments)))
+            return for_core(hooked, await tool._arun(*args, **validated | _filled_in(hooked.call, arguments)))
 
         return for_tool(hooked.call, await hooked.run.call_async(hooked.call, invoke))
 

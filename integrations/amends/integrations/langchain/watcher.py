@@ -8,26 +8,39 @@ from uuid import UUID
 
 from langgraph.callbacks import GraphCallbackHandler, GraphInterruptEvent
 
+from amends.integrations._unfinished import explain_model_error
 from amends.integrations.agents import NotProtected, Run
+from amends.integrations.langchain.progress import Layout, Node, Progress
+from amends.integrations.langchain.tasks import TASK_KEY
 from amends.integrations.langchain.tool_hook import HOOKED_CALL
 
 logger = logging.getLogger(__name__)
 
 
 class RunWatcher(GraphCallbackHandler):
-    """Reports the graph's result or interrupt to the run, and stops tools that would run unrecorded."""
+    """Reports the graph's result, interrupt or early end to the run, and stops tools that would run unrecorded."""
 
     raise_error = True
     run_inline = True
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, layout: Layout) -> None:
         self._run = run
+        self._progress = Progress(layout)
+        self._task: str | None = None
+        self._depth: int | None = None
+        self._nodes: dict[UUID, Node] = {}
+        self._model_calls: dict[UUID, Node] = {}
         self._graph_run_id: UUID | None = None
         self._refusal: NotProtected | None = None
         self.calls_started = 0  # of models and tools
 
     def on_chain_start(self, serialized: Any, inputs: Any, *, run_id: UUID, **details: Any) -> None:
-        self._graph_run_id = self._graph_run_id or run_id
+        metadata = details.get("metadata") or {}
+        if self._graph_run_id is None:
+            self._graph_run_id, self._task = run_id, metadata.get(TASK_KEY)
+        elif (node := self._find_node(metadata)) is not None and node not in list(self._nodes.values()):
+            self._nodes[run_id] = node  # the runnables inside a node start after it
+            self._progress.node_started(node, metadata["langgraph_step"])
         # The graph may have turned the error that stops the run into a tool message. No further node may start.
         self._run.check()
         if self._refusal is not None:
@@ -36,13 +49,46 @@ class RunWatcher(GraphCallbackHandler):
     def on_chain_end(self, outputs: Any, *, run_id: UUID, **details: Any) -> None:
         if run_id == self._graph_run_id:
             self._run.finish(outputs)
+            if reason := self._progress.find_reason(outputs):
+                self._run.give_up(reason)
+        elif (node := self._nodes.pop(run_id, None)) is not None:
+            self._progress.node_ended(node, outputs)
+
+    def on_chain_error(self, error: BaseException, *, run_id: UUID, **details: Any) -> None:
+        if (node := self._nodes.pop(run_id, None)) is not None:
+            self._progress.node_ended(node, None)
+
+    def _find_node(self, metadata: dict[str, Any]) -> Node | None:
+        """Return the node of an event, unless the event comes from inside a tool or from another protected graph."""
+        hooked = HOOKED_CALL.get()
+        if metadata.get(TASK_KEY) != self._task or (hooked is not None and hooked.run is self._run):
+            return None
+        parts = metadata.get("langgraph_checkpoint_ns", "").split("|")
+        if self._depth is None:  # the first node shows how deep this graph lies in others
+            self._depth = len(parts) - 1
+        return Node("|".join(parts[self._depth :]))
 
     def on_interrupt(self, event: GraphInterruptEvent) -> None:
         if event.run_id == self._graph_run_id:
             self._run.pause("interrupt")
 
-    def on_chat_model_start(self, serialized: Any, messages: Any, **details: Any) -> None:
+    def on_chat_model_start(self, serialized: Any, messages: Any, *, run_id: UUID, **details: Any) -> None:
         self.calls_started += 1
+        self.on_llm_start(serialized, messages, run_id=run_id, **details)
+
+    def on_llm_start(self, serialized: Any, prompts: Any, *, run_id: UUID, **details: Any) -> None:
+        if (node := self._find_node(details.get("metadata") or {})) is not None:
+            self._model_calls[run_id] = node
+            self._progress.model_called(node, "a model request did not finish")  # a timeout fires no callback
+
+    def on_llm_end(self, response: Any, *, run_id: UUID, **details: Any) -> None:
+        if (node := self._model_calls.pop(run_id, None)) is not None:
+            self._progress.model_called(node, "")
+
+    def on_llm_error(self, error: BaseException, *, run_id: UUID, **details: Any) -> None:
+        if (node := self._model_calls.pop(run_id, None)) is not None:
+            # GeneratorExit means that the node has stopped reading the model's stream.
+            self._progress.model_called(node, "" if isinstance(error, GeneratorExit) else explain_model_error(error))
 
     def on_tool_start(self, serialized: dict[str, Any], input_str: str, **details: Any) -> None:
         self.calls_started += 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypeVar, Unpack, cast
 
-from amends.integrations._extras import needs_extra
+from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import NotProtected, Options
 
 with needs_extra("openai-agents"):
@@ -17,6 +17,30 @@ __all__ = ["protect"]
 
 _Context = TypeVar("_Context")
 
+FRAGILE_NAMES = (
+    "agents:Agent.get_all_tools",
+    "agents:Agent.get_system_prompt",
+    "agents:FunctionTool.__wrapped__",
+    "agents:FunctionTool._agent_instance",
+    "agents:FunctionTool._is_agent_tool",
+    "agents:FunctionTool._mcp_server_ref",
+    "agents:Handoff._agent_ref",
+    "agents.lifecycle:RunHooksBase.on_tool_end",
+    "agents:RunResult._tool_use_tracker_snapshot",
+    "agents:RunResultStreaming._cancel_mode",
+    "agents:RunResultStreaming._check_errors",
+    "agents:RunResultStreaming._stored_exception",
+    "agents:RunResultStreaming._tool_use_tracker_snapshot",
+    "agents:RunResultStreaming.run_loop_task",
+    "agents:RunState.get_tool_use_tracker_snapshot",
+    "agents.run:get_default_agent_runner",
+    "agents.run:set_default_agent_runner",
+    "agents.run_config:RunOptions.error_handlers",
+    "agents.tool:_FailureHandlingFunctionToolInvoker.__agents_bind_function_tool__",
+    "agents.tool:_FailureHandlingFunctionToolInvoker._invoke_tool_impl",
+    "agents.tool_context:ToolContext._function_tool_arguments",
+)
+
 
 def protect(agent: Agent[_Context], **options: Unpack[Options]) -> Agent[_Context]:
     """Return a copy of `agent` whose runs are workflows. Run it with `Runner`, like any agent.
@@ -28,6 +52,7 @@ def protect(agent: Agent[_Context], **options: Unpack[Options]) -> Agent[_Contex
         raise TypeError(f"protect() needs an agents.Agent, not {type(agent).__name__}.")
     if guard_of(agent):
         raise NotProtected(f"The agent {agent.name!r} is already protected. Pass all options to one protect() call.")
+    require_names("openai-agents", *FRAGILE_NAMES)
     protected = Guard(agent, options).root
     install_runner()
     return cast("Agent[_Context]", protected)

@@ -27,9 +27,6 @@ class Guard:
     """The protection of one agent, shared by its handoff targets and sub-agents."""
 
     def __init__(self, agent: Agent[Any], options: Options) -> None:
-        for method in ("get_all_tools", "get_system_prompt"):
-            if not hasattr(agent, method):
-                raise NotProtected(f"This release of openai-agents has no Agent.{method}. Upgrade amends.")
         self._options = options
         self._classes: dict[type, Any] = {}
         self._copies: dict[int, tuple[Agent[Any], Agent[Any]]] = {}
@@ -78,8 +75,12 @@ class Guard:
         agent.tools = [self._tool(tool) for tool in original.tools]
         for tool in agent.tools:
             # RunState finds a paused sub-agent through this attribute.
-            if isinstance(sub_agent := getattr(tool, "_agent_instance", None), Agent) and not guard_of(sub_agent):
-                cast("FunctionTool", tool)._agent_instance = self._copy(sub_agent, copies)
+            if (
+                isinstance(tool, FunctionTool)
+                and isinstance(inner := tool._agent_instance, Agent)
+                and not guard_of(inner)
+            ):
+                tool._agent_instance = self._copy(inner, copies)
         agent.handoffs = [self._handoff(target, copies) for target in original.handoffs]
         return agent
 

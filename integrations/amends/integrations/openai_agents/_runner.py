@@ -8,13 +8,14 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Any
 
-from agents import Agent, FunctionTool, RunHooks, RunState
+from agents import Agent, FunctionTool, RunHooks, RunResultStreaming, RunState
 from agents import run as sdk
 from agents.run import AgentRunner
 
 from amends.integrations._tasks import swap_last_task
 from amends.integrations.agents import NotProtected
 from amends.integrations.openai_agents._agents import guard_of
+from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
 from amends.integrations.openai_agents._tools import INVOCATION, SCOPE, Invocation, Scope
 
 # RunState has no field for extensions. Its map of used tools survives to_json(), and unknown keys are ignored.
@@ -22,8 +23,6 @@ _STATE_KEY = "amends:workflow"
 
 
 def install_runner() -> None:
-    if not hasattr(sdk, "set_default_agent_runner"):
-        raise NotProtected("This release of openai-agents has no set_default_agent_runner. Upgrade amends.")
     if not isinstance(runner := sdk.get_default_agent_runner(), _ProtectingRunner):
         sdk.set_default_agent_runner(_ProtectingRunner(runner))
 
@@ -91,6 +90,8 @@ class _Execution:
         self.agent = guard.agent(agent)
         self.scope = Scope(run, guard)
         self.options = {**options, "hooks": self._witness(options.get("hooks"))}
+        if handlers := options.get("error_handlers"):
+            self.options["error_handlers"] = watch_error_handlers(handlers, run)
 
     def _witness(self, hooks: Any) -> RunHooks[Any]:
         """Return the user's hooks, extended to report each executed call, so that an unrecorded one is an error."""
@@ -126,12 +127,15 @@ class _Execution:
 
     def conclude(self, result: Any) -> None:
         run = self.scope.run
-        stopped_early = getattr(result, "_cancel_mode", None) == "after_turn" and result.final_output is None
+        is_stopped = isinstance(result, RunResultStreaming) and result._cancel_mode == "after_turn"
+        stopped_early = is_stopped and result.final_output is None
         if result.interruptions or stopped_early:
             run.pause("approval" if result.interruptions else "stopped after a turn")
             result._tool_use_tracker_snapshot = {**result._tool_use_tracker_snapshot, _STATE_KEY: [run.workflow_id]}
             if self._caller:
                 self._caller.paused = True
+        elif reason := explain_last_response(result):
+            run.give_up(reason)
         run.finish(result)
 
 

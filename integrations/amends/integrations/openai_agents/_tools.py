@@ -84,12 +84,12 @@ class OpenAIAgentsAdapter(Adapter):
 
 def _mcp_field(invocation: Invocation, name: str, name_before_mcp_2: str) -> Any:
     result = invocation.mcp_result
-    return getattr(result, name if hasattr(result, name) else name_before_mcp_2, None)
+    return None if result is None else getattr(result, name if hasattr(result, name) else name_before_mcp_2)
 
 
 def function_of(tool: FunctionTool) -> Callable[..., Any] | None:
     """Return the user's function below a tool."""
-    return _sub_agent if getattr(tool, "_is_agent_tool", False) else getattr(tool, "__wrapped__", None)
+    return _sub_agent if tool._is_agent_tool else getattr(tool, "__wrapped__", None)
 
 
 _SUB_AGENT = SimpleNamespace(protection=Protection(OpenAIAgentsAdapter(), {}, {}))
@@ -117,7 +117,7 @@ def guard_tool(original: FunctionTool) -> FunctionTool:
         raise NotProtected(f"This release of openai-agents hides the errors of {tool.name!r}. Upgrade amends.")
     setattr(holder, slot, _recording(invoke, tool))
     setattr(tool, GUARDED, True)
-    if (reference := getattr(tool, "_mcp_server_ref", None)) and (server := reference()):
+    if tool._mcp_server_ref and (server := tool._mcp_server_ref()):
         _observe_results(server)
     return tool
 

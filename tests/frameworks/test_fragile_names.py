@@ -1,0 +1,55 @@
+"""`protect` refuses a version of a framework that lacks a name that its adapter lists in `FRAGILE_NAMES`."""
+
+import inspect
+from importlib import import_module, metadata
+
+import pytest
+from tests.frameworks import travel
+from tests.frameworks.driver import Blueprint, Script, load_driver, selected_frameworks
+from tests.frameworks.environments import FRAMEWORKS
+
+from amends.integrations import NotProtected
+
+MODULES = {
+    "langchain": "langchain.graph",
+    "openai_agents": "openai_agents",
+    "pydantic_ai": "pydantic_ai",
+    "strands": "strands",
+}
+NAMES = [
+    (framework, name)
+    for framework in selected_frameworks()
+    if framework in MODULES and load_driver(framework)
+    for name in import_module(f"amends.integrations.{MODULES[framework]}").FRAGILE_NAMES
+]
+
+
+def remove(name, monkeypatch):
+    """Rename an attribute wherever it is defined, declared or initialized."""
+    module, _, path = name.partition(":")
+    owner, (*parents, last) = import_module(module), path.split(".")
+    for parent in parents:
+        owner = getattr(owner, parent)
+    for holder in getattr(owner, "__mro__", [owner]):
+        if last in vars(holder):
+            monkeypatch.setattr(holder, last, None, raising=False)  # this restores it afterwards
+            delattr(holder, last)
+        monkeypatch.delitem(vars(holder).get("__annotations__", {}), last, raising=False)
+        for method in ("__init__", "__post_init__"):
+            if inspect.isfunction(function := inspect.unwrap(vars(holder).get(method))):
+                names = tuple(f"{each}_2" if each == last else each for each in function.__code__.co_names)
+                monkeypatch.setattr(function, "__code__", function.__code__.replace(co_names=names))
+
+
+if NAMES:  # a framework's environment allows no skipped test
+
+    @pytest.mark.parametrize(("framework", "name"), NAMES)
+    def test_a_version_without_a_name_is_refused(framework, name, monkeypatch):
+        driver, distribution = load_driver(framework), FRAMEWORKS[framework][0]
+        agent = driver.build(Blueprint(Script(), travel.TOOLS))
+        agent = agent.new_agent(None) if framework == "strands" else agent
+        remove(name, monkeypatch)
+        with pytest.raises(NotProtected) as raised:
+            driver.protect(agent, contracts=travel.CONTRACTS)
+        assert name.replace(":", ".") in str(raised.value)
+        assert f"is {metadata.version(distribution)}, and the tested range is {distribution}>=" in str(raised.value)
