@@ -47,7 +47,7 @@ def test_the_work_is_undone_with_a_warning_and_the_true_reason(pipeline, caplog,
 def test_a_restarted_agent_can_still_resume(pipeline):
     interrupt(SystemExit(0))
     with workflow("w", on_existing="resume") as wf:
-        assert pipeline.partition.workflow("w").header.rollback_reason == ""
+        assert pipeline.partition.workflow("w").header.latest_reason == ""
         reserve("1A")
     pipeline.work(90)
     assert (wf.outcome, SEATS) == (Succeeded(), {"1A"})

@@ -95,9 +95,9 @@ def _lazy_records() -> SimpleNamespace:
         return _kept(b"[", IdleGaps(silences.last_at_ms, list(silences.gaps)), set(lanes_missing), layout)
 
     lazy = SimpleNamespace(**vars(changelog))
-    lazy.encode_header = lambda header: _kept(b"[", header)
+    lazy.encode_header = lambda header, layout=changelog.LAYOUT: _kept(b"[", header, layout)
     lazy.decode_header = _lazily(real.encode_header, real.decode_header)
-    lazy.encode_step = lambda step: _kept(b"[", step)
+    lazy.encode_step = lambda step, layout=changelog.LAYOUT: _kept(b"[", step, layout)
     lazy.is_live = lambda data: real.is_live(data.encoded(real.encode_step))
     lazy.decode_step = _lazily(real.encode_step, real.decode_step)
     lazy.encode_partition = encode_partition

@@ -18,7 +18,6 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.state import NOWHERE, CallStatus, Header, StoredRollback, UndoState
-from amends.processors.model.step_notes import UNDONE_ALONE, has_note
 from amends.processors.model.step_queries import call_status
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.commands import Phase
@@ -328,7 +327,7 @@ class Case:
     def is_undone_alone(self, workflow: Workflow, step_id: str) -> bool:
         """Whether the state machine chose to undo an abandoned step. `abandoned_calls` checks that choice."""
         step = workflow.find(step_id)
-        return step_id in self.abandoned and step is not None and has_note(step, UNDONE_ALONE)
+        return step_id in self.abandoned and step is not None and step.notes.undone_alone
 
     def was_condemned(self, instance: int, step_id: str, offset: int) -> bool:
         """Whether a turn that had been asked for by then condemns a step, or it was abandoned."""

@@ -17,7 +17,6 @@ from amends.console.views.decision_outcomes import RunState, is_operator_decisio
 from amends.console.views.replay import Gaps, StoredRecord, WorkflowReplay, parse_event
 from amends.console.views.run_detail import find_next_retry_ms
 from amends.kafka.records import Record
-from amends.processors.aggregate.status_shards import resuming_agents
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
@@ -196,14 +195,14 @@ class LedgerWriter:
         tools = list(dict.fromkeys(step.tool_name for step in workflow.steps if step.child is None))
         state = (header.phase.value, _is_open(workflow), header.is_vacant, header.agent_id, tenant)
         progress = (header.started_at_ms, change.at_ms, len(workflow.steps), json.dumps(tools[:TOOLS_LISTED]))
-        execute(sql, (sort, *position, *state, *progress, header.rollback_reason))
-        agents = [header.agent_id, *(agent for agent, _ in resuming_agents(header))]
+        execute(sql, (sort, *position, *state, *progress, header.latest_reason))
+        agents = [header.agent_id, *(agent for agent, _ in header.resumptions)]
         terms = {*change.terms, ("tenant", tenant), *(("agent", a) for a in agents), *(("tool", t) for t in tools)}
         self._connection.executemany(
             "INSERT OR IGNORE INTO terms VALUES (?, ?, ?)",
             [(kind, value, sort) for kind, value in terms if value],
         )
-        if workflow.marked or workflow.with_incidents or header.incidents:
+        if workflow.marked or workflow.with_incidents or workflow.with_notes or header.incidents:
             execute("DELETE FROM steps WHERE workflow_id = ? AND run = ?", (replay.workflow_id, run))
             sql = "INSERT INTO steps VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
             self._connection.executemany(sql, _build_step_rows(replay, workflow))

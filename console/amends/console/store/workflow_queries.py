@@ -213,7 +213,13 @@ def find_workflow(
     header, obstacles = workflow.header, _read_obstacles(db)
     by_importance = sorted(
         workflow.steps,
-        key=lambda s: (s.step_id != wanted_step, not s.incidents, s.number not in workflow.outstanding, s.number),
+        key=lambda step: (
+            step.step_id != wanted_step,
+            not step.incidents,
+            step.amount is None and step.number not in workflow.with_notes,
+            step.number not in workflow.outstanding,
+            step.number,
+        ),
     )
     steps = tuple(
         describe_step(workflow, step, recorder.values[step.step_id], replay.amount(workflow, step), obstacles)

@@ -219,8 +219,8 @@ def describe_workflow_wait(workflow: Workflow) -> str:
     if header.is_vacant:
         return "an agent to resume and finish it"
     due = _utc(header.armed_at_ms + header.lease_ms)
-    if header.is_paused:
-        return f"an agent to resume it by {due} ({header.rollback_reason})"
+    if header.pause is not None:
+        return f"an agent to resume it by {due} ({header.pause.text})"
     if header.phase is Phase.RUNNING:
         return f"the agent to report success or failure; its next heartbeat is due by {due}"
     return ""

@@ -15,7 +15,7 @@ from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, DataFlow, Step, truncate_text
-from amends.processors.model.step_notes import LEFT_IN_PLACE, UNDONE_ALONE, find_note, has_note, with_note, without_note
+from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.steps.call_attempts import with_incident, without_incident
 from amends.schemas.contract import COMPARE, Contract, Effect
@@ -29,19 +29,19 @@ _NOT_ANALYSED = DataFlow((UNKNOWN_ID,), ())
 
 
 def is_abandoned(step: Step) -> bool:
-    return has_note(step, UNDONE_ALONE) or has_note(step, LEFT_IN_PLACE)
+    return step.notes.undone_alone or step.notes.left_in_place is not None
 
 
 def is_given_up(step: Step) -> bool:
     """Whether a call is left in place and nothing more can be learnt about it, so that a success need not wait."""
-    return has_note(step, LEFT_IN_PLACE) and find_open_incident(step.incidents, "unknown") is not None
+    return step.notes.left_in_place is not None and find_open_incident(step.incidents, "unknown") is not None
 
 
 def review(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     """Return an abandoned step after an event about it. Its output may only now show that a later call uses it."""
-    if has_note(step, UNDONE_ALONE) and step.undo is None and (why := why_left_in_place(workflow, step, at_ms)):
-        step = with_note(without_note(step, UNDONE_ALONE), LEFT_IN_PLACE, offset, at_ms, truncate_text(why))
-    if not has_note(step, LEFT_IN_PLACE) or workflow.is_marked_step(step):
+    if step.notes.undone_alone and step.undo is None and (why := why_left_in_place(workflow, step, at_ms)):
+        step = with_notes(step, undone_alone=False, left_in_place=truncate_text(why))
+    if step.notes.left_in_place is None or workflow.is_marked_step(step):
         return step
     status = call_status(step)
     if status is ABSENT or (status is PRESENT and step.origin is Origin.EXISTED):
@@ -60,7 +60,7 @@ def reported(step: Step, offset: int, at_ms: int) -> Step:
         return step
     effect = "took effect" if call_status(step) is PRESENT else "may have taken effect"
     reason = f"the agent got no result from {step.tool_name} and went on without it, but the call {effect}"
-    why = "the program caught its error and may rely on it" if step.handled else find_note(step, LEFT_IN_PLACE)
+    why = "the program caught its error and may rely on it" if step.handled else step.notes.left_in_place
     reason += f". It was not undone, because {why}"
     return with_incident(step, ABANDONED_CALL, truncate_text(reason), offset, at_ms)
 

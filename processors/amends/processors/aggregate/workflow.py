@@ -28,6 +28,7 @@ from amends.processors.model.policy import policy_of
 from amends.processors.model.state import (
     ABSENT,
     CLOSED_UNDO,
+    NO_NOTES,
     OPEN,
     PRESENT,
     RUNNING,
@@ -42,7 +43,6 @@ from amends.processors.model.state import (
     StoredIncident,
     replace,
 )
-from amends.processors.model.step_notes import AT_STAKE, OUTCOME_WANTED, has_note
 from amends.processors.model.step_queries import (
     call_status,
     find_open_incident,
@@ -62,6 +62,7 @@ _SETS = (
     "unsure",
     "undoing",
     "with_incidents",
+    "with_notes",
     "asked",
     "marked",
     "outstanding",
@@ -74,6 +75,7 @@ _SETS = (
     _UNSURE,
     _UNDOING,
     _WITH_INCIDENTS,
+    _WITH_NOTES,
     _ASKED,
     _MARKED,
     _OUTSTANDING,
@@ -114,6 +116,7 @@ class Workflow(Struct):
     timer_driven: set[int] = field(default_factory=set)  # outstanding steps that a timer can advance
     spared: set[int] = field(default_factory=set)  # steps that only look marked: see `is_spared`
     with_incidents: set[int] = field(default_factory=set)  # steps that have or had an incident
+    with_notes: set[int] = field(default_factory=set)  # steps that have a note
     asked: set[int] = field(default_factory=set)  # steps for which approval was requested
     leases: Timetable = field(default_factory=Timetable)  # open calls and undos, by earliest lease expiry
     windows: Timetable = field(default_factory=Timetable)  # outstanding steps, by their next undo window Timeout
@@ -143,11 +146,13 @@ class Workflow(Struct):
 
     @property
     def is_healthy(self) -> bool:
-        """Whether it is running with no rollback, pause, parent, incident, approval or unknown outcome."""
+        """Whether it is running with no rollback, pause, parent, incident, note, approval or unknown outcome."""
         header = self.header
-        if header.phase is not RUNNING or header.rollbacks or header.rollback_reason or header.family is not None:
+        if header.phase is not RUNNING or header.rollbacks or header.stop is not None or header.family is not None:
             return False
-        return not (header.incidents or self.with_incidents or self.asked or self.reconciliations.known)
+        if header.incidents or self.with_incidents or self.with_notes:
+            return False
+        return not (self.asked or self.reconciliations.known)
 
     @property
     def is_rolled_back(self) -> bool:
@@ -173,7 +178,7 @@ class Workflow(Struct):
         That is so if success was reported, if the agent has asked, or if the agent that is to finish the workflow
         cannot safely send the call again. A handled request is reconciled after the success too, until it is reported.
         """
-        if step.incidents and self.is_probed_for_agent(step):
+        if step.notes.outcome_wanted and self.is_probed_for_agent(step):
             return True
         if step.handled and self.header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
             return step.awaits_review and all(each.kind != ABANDONED_CALL for each in step.incidents)
@@ -187,7 +192,7 @@ class Workflow(Struct):
         contract = self.contract_of(step)
         if contract is None or contract.probe is None or self.header.phase is not Phase.RUNNING:
             return False
-        return has_note(step, OUTCOME_WANTED) and step.probes - step.probes_before < contract.probe.attempts_max
+        return step.notes.outcome_wanted and step.probes - step.probes_before < contract.probe.attempts_max
 
     def contract_of(self, step: Step) -> Contract | None:
         return self.contracts.get(step.contract)
@@ -241,8 +246,10 @@ class Workflow(Struct):
             marks = _UNSURE if what is UNKNOWN else 0
         if undo is not None and undo.state is UNDO_OPEN:
             marks |= _UNDOING
-        if step.incidents and (len(step.incidents) > 1 or step.incidents[0].kind != AT_STAKE):
+        if step.incidents:
             marks |= _WITH_INCIDENTS
+        if step.notes != NO_NOTES:
+            marks |= _WITH_NOTES
         if step.approval is not None:
             marks |= _ASKED
         if rollbacks:
@@ -457,6 +464,10 @@ class Workflow(Struct):
     def steps_with_incidents(self) -> list[Step]:
         """Return the steps that have or had an incident, in order of first appearance."""
         return [self.steps[number] for number in sorted(self.with_incidents)]
+
+    def steps_with_notes(self) -> list[Step]:
+        """Return the steps that have a note, in order of first appearance."""
+        return [self.steps[number] for number in sorted(self.with_notes)]
 
     def with_incident(self, kind: str, reason: str, offset: int, at_ms: int) -> None:
         """Open an incident of the workflow itself, unless one of this kind is open."""

@@ -40,7 +40,7 @@ def policy_error(header: Header) -> str | None:
 
 def lease_due_ms(header: Header, silences: IdleGaps, as_of_ms: int | None = None) -> int:
     """Return when the agent's lease expires. Idle gaps do not extend a pause, during which no heartbeat is expected."""
-    if header.rollback_reason and header.is_paused:
+    if header.stop is not None and header.pause is not None:
         return header.armed_at_ms + header.lease_ms
     return silences.heartbeat_due_ms(header.armed_at_ms, header.lease_ms, as_of_ms)
 

@@ -19,6 +19,7 @@ from amends.schemas._record import replace as replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Origin
+from amends.schemas.rules.amounts import Money
 from amends.schemas.rules.approvals import Approval
 from amends.schemas.rules.shared_work import Verdict
 
@@ -62,6 +63,13 @@ class Danger(StrEnum):
     NOT_OURS = "not_ours"  # another caller may have made the effect
     SAME_UNDO = "same_undo"  # another step's undo may revert the same effect
     LAST_COPY = "last_copy"  # it may delete the last copy of some data
+
+
+class StopKind(StrEnum):
+    """How an agent stopped without ending its workflow."""
+
+    PAUSE = "pause"
+    INTERRUPTION = "interruption"
 
 
 # Aliases for the hot path. Each event looks up about a hundred enum members, and on CPython 3.11 a lookup through the
@@ -159,8 +167,20 @@ class StoredIncident(Record, array_like=True, gc=False):
     closed_by: str = ""  # while it is open, the operator who acknowledged its page
 
 
-DRAFT = 0
-"""The version of a closed, unpublished `StoredIncident` that only keeps a reason in case the incident is opened."""
+class Notes(NamedTuple):
+    """What was said about a call that matters only to a later decision. Most steps have `NO_NOTES`."""
+
+    undone_alone: bool = False  # the agent abandoned it, which marks it for compensation
+    left_in_place: str | None = None  # why it cannot be undone on its own, although the agent abandoned it
+    outcome_wanted: bool = False  # the agent has asked whether it took effect
+    probe_at_once: bool = False  # the agent has asked for a probe before the visibility delay, which has not answered
+    probe_refusal: str | None = None  # why a restricted compensator first refused to send its probe
+    resend_refusal: str | None = None  # why a compensator last refused to send it again
+    unresolved: str | None = None  # why the agent could not resolve its undo's arguments, until an incident quotes that
+    maybe_reverted_by: str | None = None  # an operator who may have reverted it by hand (`manual_reverts`)
+
+
+NO_NOTES: Final = Notes()
 
 
 class DataFlow(NamedTuple):
@@ -220,6 +240,8 @@ class Step(Record, array_like=True, gc=False):
     may_repeat: bool = False  # its client retried, so an earlier try may have left a second effect
     image_digest: str | None = None  # of its first before-image, or ""; None unless `retried_calls` may compare it
     output_ids: tuple[tuple[str, str], ...] = ()  # (field, digest); kept only where `retried_calls` may compare them
+    amount: Money | None = None  # what is at stake, as last reported
+    notes: Notes = NO_NOTES
 
     @property
     def awaits_review(self) -> bool:
@@ -295,6 +317,23 @@ class Sharing(NamedTuple):
     asked_at_ms: int = 0  # when its parent first requested a rollback
 
 
+class AgentStop(NamedTuple):
+    """Why the agent stopped, as its last heartbeat said. It is kept until an agent goes on or a rollback begins."""
+
+    kind: StopKind
+    detail: str  # the reason for the pause, or the error that interrupted the agent
+
+    @property
+    def text(self) -> str:
+        """Return the stop as a readable message."""
+        prefix = "paused: " if self.kind is StopKind.PAUSE else "the agent was interrupted by "
+        return prefix + self.detail
+
+    def truncated(self) -> AgentStop:
+        """Return the stop with its detail truncated so that `text` fits into `STORED_TEXT_MAX`."""
+        return self._replace(detail=truncate_text(self.text)[len(self.text) - len(self.detail) :])
+
+
 class Header(Record, array_like=True, gc=False):
     """The state of a workflow as a whole."""
 
@@ -339,20 +378,32 @@ class Header(Record, array_like=True, gc=False):
     destroyed_by: str = ""  # as its parent last said: a call outside it that destroyed data and is not undone
     is_reviewing: bool = False  # it has succeeded, and the outcome of a handled request is still being found out
     sharing: Sharing | None = None
+    shards: tuple[int, ...] = ()  # the status shards that get every status record, oldest first (`status_shards`)
+    stop: AgentStop | None = None
 
     @property
-    def is_interrupted(self) -> bool:
-        """Whether the agent said why it stopped. Until its lease expires, `rollback_reason` holds that reason."""
-        return self.phase is Phase.RUNNING and not self.is_vacant and self.rollback_reason.startswith(INTERRUPTED)
+    def current_stop(self) -> AgentStop | None:
+        """Return the pause or interruption that holds now, which needs a running workflow that has an owner."""
+        return self.stop if self.stop is not None and self.phase is RUNNING and not self.is_vacant else None
 
     @property
-    def is_paused(self) -> bool:
-        """Whether the agent paused the workflow. Until its lease expires, `rollback_reason` holds the reason."""
-        return self.rollback_reason.startswith(PAUSE) and self.phase is Phase.RUNNING and not self.is_vacant
+    def pause(self) -> AgentStop | None:
+        """Return the pause that holds now, if there is one."""
+        stop = self.current_stop
+        return stop if stop is not None and stop.kind is StopKind.PAUSE else None
 
+    @property
+    def latest_reason(self) -> str:
+        """Return why the agent stopped or, if it did not, why the last rollback began."""
+        return self.rollback_reason if self.stop is None else self.stop.text
 
-INTERRUPTED: Final = "the agent was interrupted by "
-PAUSE: Final = "paused: "
+    def with_stop(self, stop: AgentStop | None) -> Header:
+        """Return the header with another stop, or with none.
+
+        Layout 2 stores a stop in place of `rollback_reason`. The copy of that reason in `rollbacks`, which may be
+        shorter, therefore takes over, so that the header is the same whether or not it has been restored.
+        """
+        return replace(self, stop=stop, rollback_reason=self.rollbacks[-1].reason if self.rollbacks else "")
 
 
 BLANK_STEP: Final = Step(0, "", "", 0, NOWHERE)

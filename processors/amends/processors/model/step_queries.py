@@ -26,7 +26,6 @@ from amends.processors.model.state import (
     StoredRollback,
     Undo,
 )
-from amends.processors.model.step_notes import UNDONE_ALONE, has_note
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.facts import Origin
 
@@ -165,7 +164,7 @@ def is_marked(step: Step, rollbacks: tuple[StoredRollback, ...]) -> bool:
                 at = attempt.ended_offset
             if at > rollback.offset and not attempt.repeats and (rollback.final or attempt.epoch <= rollback.epoch):
                 return True
-    return bool(step.incidents) and has_note(step, UNDONE_ALONE)
+    return step.notes.undone_alone
 
 
 def is_spared(step: Step, rollbacks: tuple[StoredRollback, ...]) -> bool:

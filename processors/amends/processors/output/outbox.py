@@ -14,7 +14,6 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord, OutputRecord
 from amends.processors.model.state import (
     CLOSED_PHASES,
-    DRAFT,
     NOWHERE,
     ParentLink,
     ParentRequest,
@@ -519,5 +518,5 @@ def _waiting_children(workflow: Workflow) -> list[Step]:
 
 def _all_incidents(workflow: Workflow) -> list[tuple[Step | None, StoredIncident]]:
     found: list[tuple[Step | None, StoredIncident]] = [(None, t) for t in workflow.header.incidents]
-    found.extend((step, t) for step in workflow.steps_with_incidents() for t in step.incidents if t.version != DRAFT)
+    found.extend((step, t) for step in workflow.steps_with_incidents() for t in step.incidents)
     return found

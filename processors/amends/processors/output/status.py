@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from amends.processors.aggregate.status_shards import resuming_agents
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import NOWHERE, Step
 from amends.processors.output import summaries
@@ -84,7 +83,7 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
         owner="" if header.asked_offset == header.started_offset else header.instance,
         parent_workflow_id="" if header.family is None else header.family.parent_id,
         parent_workflow_offset=NOWHERE if header.family is None else header.family.parent_offset,
-        resumptions=tuple([Resumption(*each) for each in resuming_agents(header)]),
+        resumptions=tuple([Resumption(*each) for each in header.resumptions]),
     )
 
 

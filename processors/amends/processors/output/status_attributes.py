@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import ABSENT, OPEN, PAUSE, PRESENT, Step
-from amends.processors.model.step_notes import OUTCOME_WANTED, PROBE_AT_ONCE, UNDONE_ALONE, has_note
+from amends.processors.model.state import ABSENT, OPEN, PRESENT, Step
 from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
@@ -19,15 +18,15 @@ _TOOLS_MAX = 10
 def status_attributes(workflow: Workflow) -> dict[str, str]:
     """Return the attributes of the workflow's status record. Most workflows have none."""
     header, found = workflow.header, dict[str, str]()
-    if header.rollback_reason and header.is_paused:
+    if header.stop is not None and (pause := header.pause) is not None:
         until_ms = header.armed_at_ms + header.lease_ms
-        found = {PAUSED: header.rollback_reason.removeprefix(PAUSE), PAUSED_UNTIL: str(until_ms)}
+        found = {PAUSED: pause.detail, PAUSED_UNTIL: str(until_ms)}
         if tools := _outlasted_tools(workflow, until_ms):
             found[OUTLASTED] = ", ".join(tools[:_TOOLS_MAX])
-    if workflow.with_incidents and not workflow.is_rolled_back:
-        for step in workflow.steps_with_incidents():
+    if workflow.with_notes and not workflow.is_rolled_back:
+        for step in workflow.steps_with_notes():
             listed = _listed_under(workflow, step)
-            is_early = listed == Finding.PENDING and has_note(step, PROBE_AT_ONCE)
+            is_early = listed == Finding.PENDING and step.notes.probe_at_once
             for name in (listed, AT_ONCE) if is_early else filter(None, (listed,)):
                 found[name] = f"{found.get(name, '')} {step.step_id}".lstrip()
     if header.sharing is not None:
@@ -39,9 +38,9 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
 
 
 def _listed_under(workflow: Workflow, step: Step) -> str:
-    if has_note(step, UNDONE_ALONE):
+    if step.notes.undone_alone:
         return ABANDONED
-    if not has_note(step, OUTCOME_WANTED) or step.number in workflow.marked:
+    if not step.notes.outcome_wanted or step.number in workflow.marked:
         return ""
     status = call_status(step)
     if status in (PRESENT, ABSENT):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from amends.processors.aggregate.status_shards import subscribed_shards
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import OutputRecord
@@ -16,7 +15,7 @@ _AS_GUEST = (GUEST, b"true")
 def route_status(workflow: Workflow, record: OutputRecord, config: PartitionConfig) -> list[OutputRecord]:
     """Return the records to send for a status record that is addressed to `amends.workflows`."""
     topic, shards = config.topics.status, config.status_shards
-    subscribed = [shard for shard in subscribed_shards(workflow.header) if shard < shards]
+    subscribed = [shard for shard in workflow.header.shards if shard < shards]
     records = [replace(record, topic=topic, partition=shard) for shard in subscribed]
     for shard in sorted(workflow.guest_shards):
         if shard < shards and shard not in subscribed:
@@ -29,4 +28,4 @@ def _has_one_follower(workflow: Workflow) -> bool:
     """Whether only the scope that began the workflow has asked for its status, and no operator has been involved."""
     header = workflow.header
     is_asked_once = header.asked_offset == header.started_offset and header.fenced_offset == NOWHERE
-    return is_asked_once and not (workflow.with_incidents or header.incidents)
+    return is_asked_once and not (workflow.with_incidents or workflow.with_notes or header.incidents)

@@ -120,12 +120,12 @@ def _headline(workflow: Workflow) -> str:
     match header.phase:
         case Phase.NONE:
             return "no start of this workflow is known"
-        case Phase.RUNNING if header.is_paused:
-            return header.rollback_reason
-        case Phase.RUNNING if header.is_interrupted:
-            return f"running; {header.rollback_reason}"
+        case Phase.RUNNING if header.pause is not None:
+            return header.latest_reason
+        case Phase.RUNNING if header.current_stop is not None:
+            return f"running; {header.latest_reason}"
         case Phase.RUNNING:
-            return f"waits for an agent: {header.rollback_reason}" if header.is_vacant else f"running{back}"
+            return f"waits for an agent: {header.latest_reason}" if header.is_vacant else f"running{back}"
         case Phase.FINISHING:
             return f"success was reported; waiting for outcomes{back}"
         case Phase.SUCCEEDED:

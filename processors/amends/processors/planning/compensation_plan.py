@@ -26,7 +26,6 @@ from amends.processors.model.state import (
     Step,
     Undo,
 )
-from amends.processors.model.step_notes import PROBE_AT_ONCE, has_note
 from amends.processors.model.step_queries import (
     call_status,
     intent_offset,
@@ -209,7 +208,7 @@ def _name_of(step: Step) -> tuple[object, ...]:
 
 def _probed_attempts(step: Step) -> tuple[str, ...]:
     """Return the attempts that a probe's "absent" applies to. Before the visibility delay, that is none."""
-    return () if has_note(step, PROBE_AT_ONCE) else tuple(a.name for a in step.attempts)
+    return () if step.notes.probe_at_once else tuple(a.name for a in step.attempts)
 
 
 def probe_name(step_id: str, number: int, attempts: tuple[str, ...]) -> tuple[object, ...]:

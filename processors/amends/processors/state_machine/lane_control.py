@@ -10,7 +10,6 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord, OutputRecord
 from amends.processors.model.state import UNDO_DEAD, truncate_text
-from amends.processors.model.step_notes import amount_attributes
 from amends.processors.output.outbox import Outbox, open_incident_keys
 from amends.processors.store.shared_incidents import SharedIncidents
 from amends.processors.store.workflow_store import Slot, WorkflowStore
@@ -22,7 +21,7 @@ from amends.schemas.commands import Incident
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import CALLBACK, Carry, Fact, Party, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
 from amends.schemas.keys import breaker_reset_key
-from amends.schemas.rules.amounts import Money, money_attributes, money_of
+from amends.schemas.rules.amounts import Money, money_attributes
 from amends.schemas.rules.incident_decisions import BREAKER_RESET_TOOL
 from amends.schemas.rules.lane_reports import (
     NO_HANDLER,
@@ -149,12 +148,14 @@ class LaneControl:
         amounts: list[Money] = []
         for _, workflow in self._runs():
             for step in (workflow.steps[number] for number in workflow.outstanding):
-                contract = workflow.contract_of(step) if step.incidents else None
+                if step.amount is None:
+                    continue
+                contract = workflow.contract_of(step)
                 if contract is None or (step.tool_name != tool if tool else lane_of(contract) != lane):
                     continue
                 is_abandoned = step.undo is not None and step.undo.state is UNDO_DEAD  # it has its own incident
-                if not is_abandoned and (money := money_of(amount_attributes(step))) is not None:
-                    amounts.append(money)
+                if not is_abandoned:
+                    amounts.append(step.amount)
         if len({money.currency for money in amounts}) != 1:
             return {}
         return money_attributes(Money(sum((money.amount for money in amounts), Decimal()), amounts[0].currency))

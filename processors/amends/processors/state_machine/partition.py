@@ -274,7 +274,7 @@ class Partition:
     def _plan_commands(self, slot: Slot, workflow: Workflow, sent: SentRecords, now_ms: int) -> Plan | None:
         """Return the workflow's plan, with only the commands that the pauses and limits admit."""
         made, admission = None, self._admission
-        may_be_asked = workflow.probes.known and (workflow.with_incidents or workflow.header.is_reviewing)
+        may_be_asked = workflow.probes.known and (workflow.with_notes or workflow.header.is_reviewing)
         if workflow.outstanding or workflow.header.phase is _FINISHING or workflow.header.is_vacant or may_be_asked:
             made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands)
         admission.look(slot, workflow)
@@ -411,7 +411,7 @@ class Partition:
         ]
         made.extend((key, None) for key in self._dropped)
         for slot in self._dirty:
-            made.extend(_encode_changes(slot))
+            made.extend(_encode_changes(slot, self._layout))
         made.extend(self._admission.changes())
         made.extend(self._lanes.incidents.changes())
         if made or self._kept_to < self.folded_to or self._lanes_kept != self._outbox.lanes_missing:
@@ -463,7 +463,7 @@ def _is_running_child(workflow: Workflow) -> bool:
     return workflow.header.family is not None and workflow.header.phase is Phase.RUNNING
 
 
-def _encode_changes(slot: Slot) -> list[tuple[bytes, bytes | None]]:
+def _encode_changes(slot: Slot, layout: int) -> list[tuple[bytes, bytes | None]]:
     made: list[tuple[bytes, bytes | None]] = []
     if slot.parked is not None:
         return [(slot.key, changelog.encode_pending_replay(slot.parked))]
@@ -471,12 +471,12 @@ def _encode_changes(slot: Slot) -> list[tuple[bytes, bytes | None]]:
     assert workflow is not None
     for number in workflow.changed:
         if number is None:
-            slot.header = changelog.encode_header(workflow.header)
+            slot.header = changelog.encode_header(workflow.header, layout)
             made.append((slot.key, slot.header))
         else:
             while len(slot.steps) <= number:
                 slot.steps.append(None)
-            data = slot.steps[number] = changelog.encode_step(workflow.steps[number])
+            data = slot.steps[number] = changelog.encode_step(workflow.steps[number], layout)
             made.append((changelog.step_key(slot.key, number), data))
     workflow.changed.clear()
     return made

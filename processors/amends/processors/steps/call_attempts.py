@@ -30,7 +30,6 @@ from amends.processors.model.state import (
     ATTEMPT_UNKNOWN,
     CLOSED_UNDO,
     DEFAULT_STEP_LEASE_MS,
-    DRAFT,
     NOWHERE,
     PRESENT,
     WITHOUT_EFFECT,
@@ -44,6 +43,7 @@ from amends.processors.model.state import (
     replace,
     truncate_text,
 )
+from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status, find_open_incident, is_covered
 from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_refusal
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
@@ -82,7 +82,6 @@ _END: dict[StepStatus, AttemptState] = {
 }
 
 _MISSING, _REASON_MAX = "arguments_missing", 500
-_REFUSED = "resend_refused"  # only ever a `DRAFT`
 
 # (state, reported outcome) -> (new state, whether they contradict each other)
 _TABLE: dict[tuple[AttemptState | None, AttemptState], tuple[AttemptState, bool]] = {
@@ -249,7 +248,10 @@ def with_incident(step: Step, kind: str, reason: str, offset: int, at_ms: int, *
     if find_open_incident(step.incidents, kind) is not None:
         return step
     if kind in ("unknown", _MISSING):
-        reason = truncate_text(reason + next((t.reason for t in step.incidents if t.kind == _REFUSED), ""))
+        refusal = step.notes.resend_refusal
+        reason = truncate_text(reason if refusal is None else f"{reason}. The re-send was refused: {refusal}")
+    if kind == _MISSING:
+        step = with_notes(step, unresolved=None)
     version = max([version_min, *(t.version + 1 for t in step.incidents if t.kind == kind)])
     kept = tuple(t for t in step.incidents if t.kind != kind)
     return replace(step, incidents=(*kept, StoredIncident(kind, version, reason, offset, at_ms)))
@@ -314,9 +316,9 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         flow = _with_makes(step.flow, event)
         if flow is not step.flow:
             changes["flow"] = flow
-        if (why := event.attributes.get(UNDO_UNRESOLVED)) and all(t.kind != _MISSING for t in step.incidents):
-            draft = StoredIncident(_MISSING, DRAFT, why[:_REASON_MAX], offset, 0, at_ms)
-            changes["incidents"] = (*step.incidents, draft)
+        why = event.attributes.get(UNDO_UNRESOLVED)
+        if why and step.notes.unresolved is None and all(t.kind != _MISSING for t in step.incidents):
+            changes["notes"] = step.notes._replace(unresolved=why[:_REASON_MAX])
     elif event.error is not None and event.error.type == INTERRUPTED:
         changes["optional"] = True  # a success that lists the step as handled neither probes nor reports it
     if undo_arguments is None:
@@ -347,20 +349,6 @@ def _origin(step: Step, event: StepEvent) -> Origin:
         return event.origin
     was_known = step.present or any(a.state is ATTEMPT_SUCCEEDED for a in others)
     return Origin.OWN if was_known and step.origin is Origin.OWN else Origin.UNCLEAR
-
-
-def _with_refusal(
-    incidents: tuple[StoredIncident, ...], event: StepEvent, offset: int, at_ms: int
-) -> tuple[StoredIncident, ...]:
-    """Keep the reason why a re-send was refused, because the incident that quotes it may open much later."""
-    message = "" if event.error is None else event.error.message.removesuffix(".")
-    draft = StoredIncident(_REFUSED, DRAFT, truncate_text(f". The re-send was refused: {message}"), offset, 0, at_ms)
-    return (*(t for t in incidents if t.kind != _REFUSED), draft)
-
-
-def why_unresolved(step: Step) -> str:
-    """Return the agent's reason why the undo's arguments could not be resolved, or "" if it gave none."""
-    return next((t.reason for t in step.incidents if t.kind == _MISSING and t.version == DRAFT), "")
 
 
 def _has_sent_before(step: Step, event: StepEvent) -> bool:
@@ -496,7 +484,9 @@ def _apply_outcome(
         changes["resends"] = max(0, step.resends - 1)  # as with RELEASED, nothing was sent, so it does not count
         if is_permanent_refusal(event):  # added, so that another open re-send cannot give a try back when it ends
             changes["resends"] += RESENDS_MAX
-            changes["incidents"] = _with_refusal(changes.get("incidents", step.incidents), event, offset, at_ms)
+            # The incident that quotes the refusal may open much later.
+            refusal = "" if event.error is None else truncate_text(event.error.message.removesuffix("."))
+            changes["notes"] = changes.get("notes", step.notes)._replace(resend_refusal=refusal)
     step = _put(step, index, ended, changes)
     if contradiction:
         reason = f"attempt {event.attempt} ended twice: {attempt.state if attempt else ''} and {event.status.value}"

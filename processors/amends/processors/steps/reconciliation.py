@@ -32,7 +32,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from amends.processors.model.state import NOWHERE, AttemptState, CallStatus, Step
-from amends.processors.model.step_notes import PROBE_AT_ONCE, has_note
 from amends.processors.model.step_queries import (
     call_status,
     first_probe_at_ms,
@@ -77,7 +76,7 @@ def next_reconciliation_stage(
     if contract is None:
         return NextStage(ReconciliationStage.INCIDENT, settled_ms)
     if status is CallStatus.UNKNOWN and contract.probe is not None:
-        if has_note(step, PROBE_AT_ONCE):
+        if step.notes.probe_at_once:
             return NextStage(ReconciliationStage.PROBE, 0)
         ask_at_ms = max(first_probe_at_ms(step, contract), _probe_again_ms(step, contract))
         if step.probes - step.probes_before < contract.probe.attempts_max or max(ask_at_ms, now_ms) < settled_ms:

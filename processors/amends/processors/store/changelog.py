@@ -10,6 +10,7 @@ An older release would drop newer fields when it rewrote the state. To prevent t
 from __future__ import annotations
 
 from collections.abc import Callable
+from decimal import Decimal
 from itertools import starmap
 from typing import Any, TypeVar
 
@@ -21,16 +22,19 @@ from amends.processors.model.state import (
     NOWHERE,
     TURNED_PHASES,
     UNDO_OPEN,
+    AgentStop,
     Attempt,
     AttemptState,
     Child,
     DataFlow,
     Header,
+    Notes,
     ParentLink,
     ParentRequest,
     Savepoint,
     Sharing,
     Step,
+    StopKind,
     StoredIncident,
     StoredRollback,
     UnconfirmedDecision,
@@ -38,10 +42,12 @@ from amends.processors.model.state import (
     UndoState,
 )
 from amends.processors.model.step_queries import has_open_attempt
+from amends.processors.store import older_layouts
 from amends.processors.store.pending_replay import PendingReplay
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Origin
+from amends.schemas.rules.amounts import Money
 from amends.schemas.rules.approvals import Approval, ApprovalState
 
 LAYOUT = 3
@@ -53,8 +59,8 @@ A new kind of key that starts with `SEPARATOR` needs no increment, because every
 UPGRADE_LAYOUT = 2
 """The layout number that is written while `RECORDS_OF` is set, so that releases 0.2.0 and 0.3.0 can take over.
 
-Only record fields that those releases lack can set the state fields of layout 3, which therefore keep their defaults
-and are not written.
+`older_layouts` translates the state fields that those releases store in another way. Only record fields that they lack
+can set the other state fields of layout 3, which therefore keep their defaults and are not written.
 """
 
 SEPARATOR = b"\x00"
@@ -70,6 +76,8 @@ _decode = json.Decoder().decode
 
 _S = TypeVar("_S", bound=Struct)
 _INCIDENTS = Header.__struct_fields__.index("incidents")
+_SHARDS = Header.__struct_fields__.index("shards")
+_AMOUNT = Step.__struct_fields__.index("amount")
 _UNDO = Step.__struct_fields__.index("undo")
 _UNDO_ARGUMENTS = Step.__struct_fields__.index("undo_arguments")
 
@@ -118,8 +126,9 @@ def decode_pending_replay(data: bytes) -> PendingReplay | None:
     return PendingReplay(*_decode(data)["parked"])
 
 
-def encode_header(header: Header) -> bytes:
-    return _encode(_header_row(header))
+def encode_header(header: Header, layout: int = LAYOUT) -> bytes:
+    """Encode a header. A row that ends before `shards` is in an older layout."""
+    return _encode(astuple(header) if layout == LAYOUT else _header_row(older_layouts.downgrade_header(header)))
 
 
 def decode_header(data: bytes) -> Header:
@@ -129,11 +138,13 @@ def decode_header(data: bytes) -> Header:
     header = _read_header(row)
     if not header.rollbacks and header.phase in TURNED_PHASES:  # an old header implies one full rollback
         whole = StoredRollback(header.epoch - 1, NOWHERE, header.rollback_at_ms, header.rollback_reason)
-        return replace(header, rollbacks=(whole,))
-    return header
+        header = replace(header, rollbacks=(whole,))
+    return header if len(row) > _SHARDS else older_layouts.upgrade_header(header)
 
 
-def encode_step(step: Step) -> bytes:
+def encode_step(step: Step, layout: int = LAYOUT) -> bytes:
+    if layout < LAYOUT:
+        step = older_layouts.downgrade_step(step)
     undo = step.undo
     live = has_open_attempt(step) or (undo is not None and undo.state is UNDO_OPEN)
     row = [1 if live else 0, *_step_row(step)]
@@ -141,11 +152,13 @@ def encode_step(step: Step) -> bytes:
         row[1 + _UNDO] = _undo_row(undo)
     if step.undo_arguments is not None:
         row[1 + _UNDO_ARGUMENTS] = step.undo_arguments.decode()
+    if step.amount is not None:
+        row[1 + _AMOUNT] = (f"{step.amount.amount:f}", step.amount.currency)
     return _encode(row)
 
 
 def decode_step(data: bytes) -> Step:
-    return _read_step(_decode(data)[1:])
+    return older_layouts.upgrade_step(_read_step(_decode(data)[1:]))
 
 
 def is_live(data: bytes) -> bool:
@@ -184,16 +197,21 @@ def _encode(row: object) -> bytes:
 
 
 def _row_writer(kind: type[_S], first_new: str) -> Callable[[_S], tuple[Any, ...]]:
-    """Return a function that gives a record's row, without the fields from `first_new` on if all have their default.
+    """Return a function that gives a record's row, without its last fields if they are new and have their default.
 
-    Release 0.2.0 cannot read a row with more fields than it knows.
+    The new fields begin with `first_new`. Release 0.2.0 cannot read a row with more fields than it knows.
     """
     known = kind.__struct_fields__.index(first_new)
     unset = kind.__struct_defaults__[known - len(kind.__struct_fields__) :]
 
     def write(record: _S) -> tuple[Any, ...]:
         row = astuple(record)
-        return row[:known] if row[known:] == unset else row
+        if row[known:] == unset:
+            return row[:known]
+        length = len(row)
+        while row[length - 1] == unset[length - 1 - known]:
+            length -= 1
+        return row[:length]
 
     return write
 
@@ -250,6 +268,8 @@ _read_header = _row_reader(
     sharing=lambda row: Sharing(tuple(row[0]), *row[1:]),
     unconfirmed=_rows(UnconfirmedDecision),
     resumptions=_pairs,
+    shards=tuple,
+    stop=lambda row: AgentStop(StopKind(row[0]), *row[1:]),
 )
 _read_step = _row_reader(
     Step,
@@ -263,4 +283,6 @@ _read_step = _row_reader(
     output_ids=_pairs,
     approval=lambda row: Approval(ApprovalState(row[0]), *row[1:]),
     child=lambda row: Child(*row),
+    amount=lambda row: Money(Decimal(row[0]), row[1]),
+    notes=lambda row: Notes(*row),
 )

@@ -61,8 +61,8 @@ def build_snapshot_events(
     named = {step.contract for step in workflow.steps if step.contract}
     counting = IdleGaps(silences.last_at_ms, [gap for gap in silences.gaps if gap[0] > header.armed_at_ms])
     state = {
-        "header": changelog.encode_header(header).decode(),
-        "steps": [changelog.encode_step(step).decode() for step in workflow.steps],
+        "header": changelog.encode_header(header, layout).decode(),
+        "steps": [changelog.encode_step(step, layout).decode() for step in workflow.steps],
         "contracts": [base64.b64encode(data).decode() for data in contracts.data_of(named)],
         "silences": changelog.encode_partition(counting, set(), layout).decode(),
     }

@@ -30,7 +30,6 @@ from amends.processors.model.state import (
     replace,
     truncate_text,
 )
-from amends.processors.model.step_notes import PROBE_REFUSED, find_note
 from amends.processors.model.step_queries import (
     call_status,
     first_sent,
@@ -57,7 +56,7 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
         step.incidents and step.undo is None and call_status(step) in (PRESENT, ABSENT)
     ):  # the workflow was waiting for this
         step = call_attempts.without_incident(step, "unknown", at_ms, "the outcome became known")
-    if step.incidents and not workflow.is_rolled_back:
+    if abandoned_steps.is_abandoned(step) and not workflow.is_rolled_back:
         step = abandoned_steps.review(workflow, step, offset, at_ms)
     before = workflow.steps[number].undo if number < len(workflow.steps) else None
     workflow.put(step)
@@ -389,7 +388,7 @@ def _obstacle(workflow: Workflow, step: Step, at_ms: int) -> tuple[str, str] | N
         if stage in (ReconciliationStage.PROBE, ReconciliationStage.RESEND):
             return "resend", ""
         why = "needs an output that was never seen: its arguments can't be resolved"
-        if reason := call_attempts.why_unresolved(step):
+        if reason := step.notes.unresolved:
             why = f"can't be run: its arguments could not be resolved from the output or input: {reason}"
         elif step.outcome_offset != NOWHERE:
             why = "can't be run: its arguments could not be resolved from the output (missing there, null or too large)"
@@ -427,7 +426,7 @@ def end_reconciliation(workflow: Workflow, step: Step, offset: int, at_ms: int) 
     last = next_reconciliation_stage(step, what, contract, marked=marked, now_ms=at_ms)
     stage = last.stage if at_ms >= last.at_ms else None
     reason = f"it is unknown whether {step.tool_name} took effect, and no probe or re-send is left to try"
-    if (refusal := find_note(step, PROBE_REFUSED)) is not None:
+    if (refusal := step.notes.probe_refusal) is not None:
         reason = truncate_text(f"{reason}. The probe was refused: {refusal.removesuffix('.')}")
     if stage is ReconciliationStage.UNDO:
         put(workflow, undo_attempts.with_undo_due(step, at_ms), offset, at_ms)

@@ -20,7 +20,7 @@ from enum import StrEnum
 
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.policy import finish_due_ms, is_being_finished, lease_due_ms
-from amends.processors.model.state import PAUSE, TURNED_PHASES, Header, truncate_text
+from amends.processors.model.state import TURNED_PHASES, Header, truncate_text
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, Timeout, TimeoutKind, WorkflowEvent, WorkflowStatus
 
@@ -111,11 +111,10 @@ def timeout_reason(header: Header, event: Timeout, silences: IdleGaps, at_ms: in
             return _finish_overdue_reason(header, at_ms)
         due_ms = lease_due_ms(header, silences, at_ms)
         silent_s = (at_ms - header.armed_at_ms) / 1000
-        if at_ms >= due_ms and header.is_paused:
-            why = header.rollback_reason.removeprefix(PAUSE)
-            return truncate_text(f"the pause ({why}) expired after {header.lease_ms / 1000:.10g} s")
-        if at_ms >= due_ms and header.is_interrupted:
-            return truncate_text(f"{header.rollback_reason}, and was not resumed within {header.lease_ms / 1000:g} s")
+        if at_ms >= due_ms and (pause := header.pause) is not None:
+            return truncate_text(f"the pause ({pause.detail}) expired after {header.lease_ms / 1000:.10g} s")
+        if at_ms >= due_ms and header.stop is not None:
+            return truncate_text(f"{header.stop.text}, and was not resumed within {header.lease_ms / 1000:g} s")
         return (
             f"the agent went silent for {silent_s:.1f} s (lease {header.lease_ms / 1000:g} s)"
             if at_ms >= due_ms

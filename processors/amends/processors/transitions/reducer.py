@@ -29,7 +29,7 @@ from amends.processors.model.state import (
     replace,
     truncate_text,
 )
-from amends.processors.model.step_notes import PROBE_REFUSED, with_amount, with_note
+from amends.processors.model.step_notes import with_amount, with_notes
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.steps import call_attempts, operator_decisions, undo_attempts, undo_edits
 from amends.processors.steps.reconciliation import is_permanent_refusal
@@ -234,7 +234,7 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         step = replace(step, contract=contract)
     after = call_attempts.apply_step_event(step, event, workflow.contract_of(step), offset, at_ms)
     if AMOUNT in event.attributes:
-        after = with_amount(after, event.attributes, offset, at_ms)
+        after = with_amount(after, event.attributes)
     if workflow.header.phase is _SUCCEEDED and not workflow.is_marked_step(after):
         after = _after_success(step, after, offset, at_ms)
     if status is not _HEARTBEAT:
@@ -315,8 +315,8 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         else:
             after = call_attempts.apply_evidence(step, event, offset, at_ms)
         after = unanswered_calls.after_probe(_unless_absent(after, at_ms), event)
-        if event.error is not None and event.error.type == REQUEST_NOT_ALLOWED:
-            after = with_note(after, PROBE_REFUSED, offset, at_ms, truncate_text(event.error.message))
+        if event.error is not None and event.error.type == REQUEST_NOT_ALLOWED and after.notes.probe_refusal is None:
+            after = with_notes(after, probe_refusal=truncate_text(event.error.message))
         if step.number not in workflow.marked:  # a marked step is simply undone
             after = call_attempts.unless_known_absent(step, after, event, offset, at_ms)
     elif event.decision in (Decision.APPROVE, Decision.REJECT):

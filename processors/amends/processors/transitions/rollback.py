@@ -58,6 +58,7 @@ def start_rollback(
         epoch=header.epoch + 1,
         rollback_at_ms=at_ms,
         rollback_reason=reason,
+        stop=None,
         rollbacks=(*kept, made),
         savepoints=tuple(s for s in header.savepoints if s.offset <= at),
         failed_calls=(),

@@ -4,15 +4,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import NOWHERE, Step, StoredRollback, replace
-from amends.processors.model.step_notes import (
-    LEFT_IN_PLACE,
-    OUTCOME_WANTED,
-    PROBE_AT_ONCE,
-    UNDONE_ALONE,
-    has_note,
-    with_note,
-    without_note,
-)
+from amends.processors.model.step_notes import with_notes
 from amends.processors.transitions.compensation import put
 from amends.schemas.facts import Resolution, WorkflowEvent
 from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, RESOLVE, steps_in
@@ -20,19 +12,19 @@ from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, RESOLVE, st
 _REASON = "the agent abandoned calls from which it got no result"
 
 
-def want_outcomes(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
+def want_outcomes(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
     """Probe the listed steps although the workflow is still running. The agent waits for a status as of this event."""
     for step in _listed(workflow, event, RESOLVE):
-        step = with_note(replace(step, probes_before=step.probes), OUTCOME_WANTED, offset, at_ms)
-        workflow.put(with_note(step, PROBE_AT_ONCE, offset, at_ms) if AT_ONCE in event.attributes else step)
+        step = with_notes(replace(step, probes_before=step.probes), outcome_wanted=True)
+        workflow.put(with_notes(step, probe_at_once=True) if AT_ONCE in event.attributes else step)
     workflow.put_header(replace(workflow.header, fenced_offset=offset))
 
 
 def after_probe(step: Step, answer: Resolution) -> Step:
     """Return a step after a probe's answer. An early probe names no attempts, and does not count against the limit."""
-    if answer.probe_number is None or not has_note(step, PROBE_AT_ONCE):
+    if answer.probe_number is None or not step.notes.probe_at_once:
         return step
-    step = without_note(step, PROBE_AT_ONCE)
+    step = with_notes(step, probe_at_once=False)
     return step if answer.attempts else replace(step, probes_before=step.probes)
 
 
@@ -41,8 +33,8 @@ def abandon(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -
 
     See `aggregate.abandoned_steps` and `aggregate.handled_requests`.
     """
-    for step in workflow.steps_with_incidents():  # an earlier report, from which the workflow went on, no longer counts
-        workflow.put(without_note(step, LEFT_IN_PLACE))
+    for step in workflow.steps_with_notes():  # an earlier report, from which the workflow went on, no longer counts
+        workflow.put(with_notes(step, left_in_place=None))
     handled = set(event.handled)
     for step in [each for each in workflow.steps if each.handled or (handled and each.step_id in handled)]:
         workflow.put(replace(step, handled=step.step_id in handled and step.child is None))
@@ -52,9 +44,9 @@ def abandon(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -
     # A rollback that ends no epoch marks no step by itself, but turns on everything that compensation needs.
     header = workflow.header
     rollbacks = (*header.rollbacks, StoredRollback(NOWHERE, offset, at_ms, _REASON, final=False))
-    workflow.put_header(replace(header, rollbacks=rollbacks, rollback_reason=_REASON, rollback_at_ms=at_ms))
+    workflow.put_header(replace(header, rollbacks=rollbacks, rollback_reason=_REASON, rollback_at_ms=at_ms, stop=None))
     for step in steps:
-        workflow.put(with_note(step, UNDONE_ALONE, offset, at_ms))
+        workflow.put(with_notes(step, undone_alone=True))
     workflow.reindex()
     for step in sorted(steps, key=lambda each: -each.first_offset):  # a step left in place may keep an earlier one
         put(workflow, workflow.steps[step.number], offset, at_ms)

@@ -10,11 +10,11 @@ from amends.processors.model.policy import policy_error, policy_text_to_store
 from amends.processors.model.state import (
     CLOSED_PHASES,
     DEFAULT_WORKFLOW_LEASE_MS,
-    INTERRUPTED,
-    PAUSE,
+    AgentStop,
     Header,
     ParentLink,
     Sharing,
+    StopKind,
     replace,
     truncate_text,
 )
@@ -86,7 +86,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             family=child_side.parent_link_from(event),
             destroyed_by=truncate_text(event.destroyed_by),
             sharing=Sharing() if SHARED in event.attributes and child_side.parent_link_from(event) else None,
-            resumptions=status_shards.first_subscription(event),
+            shards=status_shards.first_subscription(event),
         )
     )
     if (unread := policy_error(workflow.header)) is not None:
@@ -97,26 +97,25 @@ def _note_resumption(workflow: Workflow, event: WorkflowEvent, at_ms: int) -> No
     """Record which agent resumed the workflow, so that containing that agent finds it. Ignore a duplicate start."""
     header, agent_id = workflow.header, truncate_text(event.agent_id)
     if agent_id != header.agent_id or failure_detection.is_from_other_scope(header, event):
-        others = (each for each in status_shards.resuming_agents(header) if each[0] != agent_id)
-        agents = (*others, (agent_id, at_ms))[-RESUMPTIONS_MAX:]
-        entries = status_shards.resumption_entries(agents, status_shards.subscribed_shards(header))
-        workflow.put_header(replace(header, resumptions=entries))
+        others = (each for each in header.resumptions if each[0] != agent_id)
+        workflow.put_header(replace(header, resumptions=(*others, (agent_id, at_ms))[-RESUMPTIONS_MAX:]))
 
 
 def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
     """Keep the error or pause in the owner's last heartbeat for when its lease expires. Drop it if an agent goes on."""
     header, paused = workflow.header, event.attributes.get(PAUSED)
-    if event.error is None and paused is None and not (header.is_interrupted or header.is_paused):
+    if event.error is None and paused is None and header.stop is None:
         return
     if header.phase is not Phase.RUNNING or header.is_vacant or failure_detection.is_from_other_scope(header, event):
         return
+    stop = None
     if paused is not None:
-        reason, header = PAUSE + paused, replace(header, fenced_offset=header.folded_to)  # the agent awaits a status
-    elif event.error is None:
-        reason = header.rollbacks[-1].reason if header.rollbacks else ""
-    else:
-        reason = INTERRUPTED + event.error.type + (f" ({event.error.message})" if event.error.message else "")
-    workflow.put_header(replace(header, rollback_reason=truncate_text(reason)))
+        stop = AgentStop(StopKind.PAUSE, paused).truncated()
+        header = replace(header, fenced_offset=header.folded_to)  # the agent awaits a status
+    elif event.error is not None:
+        error = event.error.type + (f" ({event.error.message})" if event.error.message else "")
+        stop = AgentStop(StopKind.INTERRUPTION, error).truncated()
+    workflow.put_header(header.with_stop(stop))
 
 
 def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
@@ -129,7 +128,7 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
     if event.status is WorkflowStatus.HEARTBEAT and event.attributes:
         shared_children.apply_heartbeat(workflow, event, offset, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:
-        unanswered_calls.want_outcomes(workflow, event, offset, at_ms)
+        unanswered_calls.want_outcomes(workflow, event, offset)
         status_shards.invite(workflow, event)
     if event.status is WorkflowStatus.SAVEPOINT:
         rollback.take_savepoint(workflow, event.savepoint or "", event.epoch, offset, int_attribute(event, BEHIND))

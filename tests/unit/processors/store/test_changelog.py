@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -19,6 +20,7 @@ from amends.processors.settings import ProcessorSettings
 from amends.processors.store import changelog as records
 from amends.schemas.keys import digest
 from amends.schemas.rules import approvals
+from amends.schemas.rules.amounts import Money
 from amends.schemas.serialization.released_schemas import released_versions
 
 STORED = {
@@ -33,6 +35,8 @@ STORED = {
     "Ask": state.ParentRequest,
     "Child": state.Child,
     "Sharing": state.Sharing,
+    "AgentStop": state.AgentStop,
+    "Notes": state.Notes,
     "DataFlow": state.DataFlow,
     "Unconfirmed": state.UnconfirmedDecision,
     "Approval": approvals.Approval,
@@ -48,7 +52,7 @@ RELEASED_NAMES = {
 }
 """The names that renamed fields had in layout 2. Renaming a field does not change the stored rows."""
 
-LAYOUTS = {2: "00df6b51720db515", 3: "e421ddaa49cf01e5"}
+LAYOUTS = {2: "00df6b51720db515", 3: "9f4aadf685de9b3f"}
 """A digest of the names of all fields, for each layout. Layout 2 was released with 0.2.0: never change its line."""
 
 RELEASED_STATE = [
@@ -109,12 +113,22 @@ def test_rows_of_a_release_lose_nothing_when_they_are_written_again(sample: dict
         if key.startswith(records.SEPARATOR):
             continue
         if not records.is_header_key(key):
-            again = records.encode_step(records.decode_step(value))
-        elif (parked := records.decode_pending_replay(value)) is not None:
+            again = records.encode_step(records.decode_step(value), records.UPGRADE_LAYOUT)
+            assert extends(with_plain_drafts(again), with_plain_drafts(value)), key
+            continue
+        if (parked := records.decode_pending_replay(value)) is not None:
             again = records.encode_pending_replay(parked)
         else:
-            again = records.encode_header(records.decode_header(value))
+            again = records.encode_header(records.decode_header(value), records.UPGRADE_LAYOUT)
         assert extends(json.loads(again), json.loads(value)), key
+
+
+def with_plain_drafts(step: bytes) -> list[Any]:
+    """Return a step's row without the position, offset and time of its draft incidents, which no release reads."""
+    row, at = json.loads(step), 1 + state.Step.__struct_fields__.index("incidents")
+    drafts = sorted([*each[:3], each[4], bool(each[5]), *each[6:]] for each in row[at] if each[1] == 0)
+    row[at] = [*(each for each in row[at] if each[1] != 0), *drafts]
+    return row
 
 
 def extends(new: Any, old: Any) -> bool:
@@ -132,6 +146,23 @@ def test_extreme_values_are_stored_as_the_standard_library_reads_them():
     assert records.decode_step(records.encode_step(step)) == step
     assert json.loads(records.encode_header(header))[:2] == [text, 2**63 - 1]
     assert json.loads(records.encode_step(step)).count(text) == 2
+
+
+@pytest.mark.parametrize("layout", [records.UPGRADE_LAYOUT, records.LAYOUT])
+@pytest.mark.parametrize("text", ["", "é. 1"])
+@pytest.mark.parametrize("amount", [None, Money(Decimal("-0.000000010"), ""), Money(Decimal(5), "JPY")])
+def test_every_note_and_amount_is_stored_in_both_layouts(layout, text, amount):
+    incident = state.StoredIncident("unknown", 1, "why", 4, 5)
+    for name, default in state.Notes._field_defaults.items():
+        notes = state.Notes(**{name: text if default is None else True})
+        step = state.Step(0, "s", "t", 0, 1, incidents=(incident,), amount=amount, notes=notes)
+        restored = records.decode_step(records.encode_step(step, layout))
+        assert (restored, str(restored.amount)) == (step, str(amount))
+
+
+def test_the_new_layout_reserves_no_agent_name_and_no_prefix():
+    header = state.Header("w", rollback_reason="paused: no", resumptions=(("(status shard)", 7),))
+    assert records.decode_header(records.encode_header(header)) == header
 
 
 def test_a_header_without_a_phase_is_rejected():

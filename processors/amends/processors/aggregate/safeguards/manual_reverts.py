@@ -12,13 +12,10 @@ from __future__ import annotations
 from amends.processors.aggregate import covered_steps
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import ABSENT, CLOSED_UNDO, UNDO_DUE, UNDONE, Step, Undo, replace, truncate_text
-from amends.processors.model.step_notes import find_note, with_note, without_note
+from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status
 from amends.schemas.keys import retried_step
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
-
-MAYBE_REVERTED = "note_maybe_reverted"
-"""An operator may have reverted the call. The note's text is the operator's name."""
 
 
 def find_reverted(workflow: WorkflowView, step: Step, kind: str, by: str, offset: int, at_ms: int) -> list[Step]:
@@ -29,17 +26,22 @@ def find_reverted(workflow: WorkflowView, step: Step, kind: str, by: str, offset
         # Open incidents show the undo's version from now on, and a version never falls.
         return [replace(step, undo=replace(undo, version=max(each.version for each in step.incidents)))]
     meant = _find_tries(workflow, step) if kind == "duplicate_effect" else [step]
-    return [with_note(each, MAYBE_REVERTED, offset, at_ms, by) for each in meant if _may_be_undone_later(each)]
+    return [_maybe_reverted(each, by) for each in meant if _may_be_undone_later(each)]
 
 
 def guard_reverted(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
     """Return a step with its due undo in doubt, if an operator may have reverted the call."""
-    if not step.incidents or step.undo is None or step.undo.state is not UNDO_DUE:
-        return step
-    if (by := find_note(step, MAYBE_REVERTED)) is None:
+    by = step.notes.maybe_reverted_by
+    if by is None or step.undo is None or step.undo.state is not UNDO_DUE:
         return step
     why = f"{by[:100]} marked an incident about {step.tool_name} as undone, so this call may have been reverted by hand"
-    return covered_steps.doubted(without_note(step, MAYBE_REVERTED), workflow.contract_of(step), why, offset, at_ms)
+    step = with_notes(step, maybe_reverted_by=None)
+    return covered_steps.doubted(step, workflow.contract_of(step), why, offset, at_ms)
+
+
+def _maybe_reverted(step: Step, by: str) -> Step:
+    """Note the operator who may have reverted a call, unless another did so first."""
+    return with_notes(step, maybe_reverted_by=by) if step.notes.maybe_reverted_by is None else step
 
 
 def _find_tries(workflow: WorkflowView, step: Step) -> list[Step]:

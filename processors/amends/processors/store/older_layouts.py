@@ -1,0 +1,113 @@
+"""Translate state from and to layouts 1 and 2, which releases 0.1.0 to 0.3.0 use. Only `changelog` needs this module.
+
+Release 0.3.0 kept the layout of 0.2.0, so it stores some state inside fields that have another purpose:
+
+| State | In layout 2 |
+|---|---|
+| `Step.amount` and each of `Step.notes` | A closed incident of the step with version 0, which is never published |
+| `Header.shards` | Entries of `resumptions` with a reserved agent name |
+| `Header.stop` | `rollback_reason`, with a reserved prefix |
+
+The strings below are part of that layout and must not change.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from amends.processors.model.state import (
+    NO_NOTES,
+    RUNNING,
+    AgentStop,
+    Header,
+    Step,
+    StopKind,
+    StoredIncident,
+    replace,
+    truncate_text,
+)
+from amends.schemas.rules.amounts import AMOUNT, CURRENCY, money_attributes, money_of
+
+_DRAFT = 0
+_AMOUNT_KIND = "note_amount"
+_NOTE_KINDS = {
+    "undone_alone": "note_undone_alone",
+    "left_in_place": "note_left_in_place",
+    "outcome_wanted": "note_outcome_wanted",
+    "probe_at_once": "note_probe_at_once",
+    "probe_refusal": "note_probe_refused",
+    "resend_refusal": "resend_refused",
+    "unresolved": "arguments_missing",
+    "maybe_reverted_by": "note_maybe_reverted",
+}
+"""The incident kind for each field of `Notes`. An older release keeps the kinds that it does not know."""
+_NOTE_PREFIXES = {"resend_refusal": ". The re-send was refused: "}
+_SHARD_AGENT = "(status shard)"
+_STOP_PREFIXES = {StopKind.PAUSE: "paused: ", StopKind.INTERRUPTION: "the agent was interrupted by "}
+
+
+def upgrade_step(step: Step) -> Step:
+    """Return a stored step with its draft incidents, if it has any, moved into `amount` and `notes`."""
+    drafts = {each.kind: each.reason for each in step.incidents if each.version == _DRAFT} if step.incidents else None
+    if not drafts:
+        return step
+    notes: dict[str, Any] = {}
+    for name, kind in _NOTE_KINDS.items():
+        if kind in drafts:
+            is_flag = isinstance(getattr(NO_NOTES, name), bool)
+            notes[name] = True if is_flag else drafts[kind].removeprefix(_NOTE_PREFIXES.get(name, ""))
+    amount, _, currency = drafts.get(_AMOUNT_KIND, "").partition(" ")
+    return replace(
+        step,
+        incidents=tuple(each for each in step.incidents if each.version != _DRAFT),
+        amount=money_of({AMOUNT: amount, CURRENCY: currency}),
+        notes=NO_NOTES._replace(**notes),
+    )
+
+
+def downgrade_step(step: Step) -> Step:
+    """Return a step with its amount and notes stored as draft incidents."""
+    if step.amount is None and step.notes == NO_NOTES:
+        return step
+    texts = {} if step.amount is None else {_AMOUNT_KIND: " ".join(money_attributes(step.amount).values())}
+    for name, value in step.notes._asdict().items():
+        if value is True:
+            texts[_NOTE_KINDS[name]] = ""
+        elif isinstance(value, str):
+            texts[_NOTE_KINDS[name]] = truncate_text(_NOTE_PREFIXES.get(name, "") + value)
+    closed_at_ms = step.first_at_ms or 1  # the older releases read only whether it is non-zero
+    drafts = (StoredIncident(kind, _DRAFT, text, step.first_offset, 0, closed_at_ms) for kind, text in texts.items())
+    return replace(step, incidents=(*step.incidents, *drafts), amount=None, notes=NO_NOTES)
+
+
+def upgrade_header(header: Header) -> Header:
+    """Return a header of an older layout with its shards and its pause or interruption in their own fields."""
+    if shards := tuple(shard for name, shard in header.resumptions if name == _SHARD_AGENT):
+        agents = tuple(each for each in header.resumptions if each[0] != _SHARD_AGENT)
+        header = replace(header, resumptions=agents, shards=shards)
+    reason = header.rollback_reason
+    for kind, prefix in _STOP_PREFIXES.items():
+        if reason.startswith(prefix) and not _is_reason_of_rollback(header):
+            return header.with_stop(AgentStop(kind, reason.removeprefix(prefix)))
+    return header
+
+
+def downgrade_header(header: Header) -> Header:
+    """Return a header with its shards stored in `resumptions`, and its stop in `rollback_reason`."""
+    stop = header.stop
+    return replace(
+        header,
+        resumptions=(*header.resumptions, *((_SHARD_AGENT, shard) for shard in header.shards)),
+        rollback_reason=header.rollback_reason if stop is None else _STOP_PREFIXES[stop.kind] + stop.detail,
+        shards=(),
+        stop=None,
+    )
+
+
+def _is_reason_of_rollback(header: Header) -> bool:
+    """Whether `rollback_reason` is that of the last rollback, which has a prefix too if an interruption caused it."""
+    if not header.rollbacks:
+        return False
+    reason, stored = header.rollback_reason, header.rollbacks[-1].reason
+    may_have_stopped = header.phase is RUNNING and not header.is_vacant
+    return reason == stored if may_have_stopped else reason.startswith(stored)

@@ -1,0 +1,37 @@
+"""A pause or an interruption is kept apart from the reason for a rollback."""
+
+from dataclasses import replace
+
+import pytest
+from tests.support.partition_ledger import Ledger, contract_of
+
+from amends.processors.model.state import STORED_TEXT_MAX
+from amends.schemas.commands import WorkflowEcho
+from amends.schemas.facts import PAUSED, Failure, WorkflowEvent, WorkflowStatus
+from amends.schemas.policy import PastPivot, Policy, encode_policy
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_the_silence_of_an_agent_is_not_blamed_on_the_interruption_of_the_one_before(fails_over):
+    ledger, policy = Ledger(), encode_policy(Policy(past_pivot=PastPivot.FINISH))
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=1_000, policy=policy))
+    ledger.did("s", replace(contract_of("pay"), pivot=True))
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.HEARTBEAT, error=Failure("SystemExit", "0")))
+    ledger.wait(20_000, until=lambda: ledger.workflow.header.is_vacant)
+    assert "interrupted by SystemExit" in ledger.of(WorkflowEcho)[-1].story
+
+    ledger.append(WorkflowEvent("w", 1, WorkflowStatus.STARTED, instance="next", attributes={"on_existing": "resume"}))
+    assert not ledger.workflow.header.is_vacant
+    if fails_over:
+        ledger.crash()
+    ledger.wait(20_000, until=lambda: ledger.workflow.header.is_vacant)
+    assert ledger.of(WorkflowEcho)[-1].story.startswith("waits for an agent: the agent went silent")
+
+
+def test_a_long_reason_for_a_pause_is_truncated():
+    ledger = Ledger()
+    ledger.start()
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.HEARTBEAT, attributes={PAUSED: "x" * 9_000}))
+    status = ledger.of(WorkflowEcho)[-1]
+    assert (status.story, len(status.story)) == (f"paused: {status.attributes[PAUSED]}", STORED_TEXT_MAX)
+    assert status.story.endswith("x…")
