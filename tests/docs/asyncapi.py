@@ -62,7 +62,8 @@ CHANNELS = {
     "workflows": (
         TOPICS.workflows,
         ["WorkflowEcho", "Eviction"],
-        "The status of each workflow, on the same partition number as its events.",
+        "The status of each workflow, on the same partition number as its events. A key that starts with a NUL byte "
+        "holds the archived last status of a rolled-back workflow that has been evicted.",
     ),
     "status": (
         TOPICS.status,

@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import TopicPartition as ClientPartition
 from confluent_kafka.admin import AdminClient
 from tests.contract.engine_kafka import until
-from tests.support.partition_ledger import contract_of
+from tests.support.partition_ledger import Ledger, contract_of
 from tests.support.shop_tools import WORLD, charge
 
 from amends.kafka.admin.topics import create_topics
@@ -26,7 +26,7 @@ from amends.processors.service.startup_checks import RefoldLosesError, check_sta
 from amends.processors.settings import ProcessorSettings
 from amends.processors.state_machine.partition import Partition
 from amends.processors.store import changelog as records
-from amends.producers import Succeeded, workflow
+from amends.producers import Succeeded, look_up, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.commands import Phase, UndoCommand
 from amends.schemas.facts import Fact, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
@@ -155,6 +155,32 @@ def test_nobody_resumes_a_workflow_whose_beginning_the_ledger_has_forgotten(
     with pytest.raises(LedgerUnavailable, match="amends workflows undo w"):
         runtime.ledger.history("w", 0, 2)
     runtime.close()
+
+
+def test_a_rolled_back_workflow_is_looked_up_after_its_eviction_and_compaction(
+    settings: KafkaSettings, publisher: Publisher
+) -> None:
+    ledger = Ledger(PartitionConfig(settings.topics, grace_ms=1_000))
+    ledger.start()
+    ledger.did("pay", PAY)
+    ledger.said(WorkflowStatus.FAILED)
+    ledger.undone("pay")
+    ledger.now_ms += 2_000
+    ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED))
+    compacted = {record.key: record.value for record in ledger.raw if record.topic == settings.topics.workflows}
+    assert compacted[b"w"] is None
+    for key, value in compacted.items():
+        publisher.publish_sync(settings.topics.workflows, key=key, value=value)
+    runtime = kafka_runtime(settings)
+    try:
+        found = look_up("w", runtime=runtime)
+    finally:
+        runtime.close()
+    assert found is not None
+    assert (found.phase, [(step.tool_name, step.is_open) for step in found.story.steps]) == (
+        Phase.COMPENSATED,
+        [("pay", False)],
+    )
 
 
 def test_a_resumed_parent_meets_a_child_that_was_forgotten(settings: KafkaSettings, publisher: Publisher) -> None:

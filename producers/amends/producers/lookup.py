@@ -17,8 +17,9 @@ def look_up(id: str, *, within: Duration | None = None, runtime: Runtime | None 
     """Return the state of the latest run of a workflow, from any process. Nothing is written.
 
     The result is None if no processor has reported on the workflow, and in `off` mode. It can also be None for a
-    workflow that closed longer ago than the processor's `grace_ms` (one hour by default). Each lookup reads one
-    partition of the status topic.
+    workflow that succeeded longer ago than the processor's `grace_ms` (one hour by default). A rolled-back workflow is
+    found for 30 days, as long as it is among the last 10,000 of its partition, unless `RECORDS_OF` is set. Each lookup
+    reads one partition of the status topic.
 
     Args:
         id: The workflow's id.

@@ -39,6 +39,19 @@ def record_key(workflow_id: str) -> bytes:
     return workflow_id.encode()
 
 
+_ARCHIVED = b"\x00archived\x00"  # no workflow id starts with a NUL
+
+
+def archive_key(workflow_id: str) -> bytes:
+    """Return the key in `amends.workflows` for the last status record of a rolled-back workflow that was evicted."""
+    return _ARCHIVED + record_key(workflow_id)
+
+
+def is_archive_key(key: bytes | None) -> bool:
+    """Whether a status record is an archived copy, which readers that list current workflows must skip."""
+    return key is not None and key.startswith(_ARCHIVED)
+
+
 def _digest(*parts: str) -> str:
     # Prefix each part with its length, so that different lists of parts never give the same input.
     data = b""

@@ -21,7 +21,7 @@ from amends.kafka.signing.keyring import Keyring
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.state import truncate_text
 from amends.schemas.commands import Incident, WorkflowEcho
-from amends.schemas.keys import incident_id
+from amends.schemas.keys import incident_id, is_archive_key
 from amends.schemas.rules.incident_decisions import UNCONFIRMED, UNCONFIRMED_BY, UNREADABLE_COMMAND
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as, encode
 from amends.schemas.topics import Topics
@@ -92,6 +92,8 @@ class Writer:
             counts.totals["dead_letters", lane] += 1
 
     def _write_status(self, record: Record) -> None:
+        if is_archive_key(record.key):
+            return
         if record.value is None:
             self._execute("DELETE FROM statuses WHERE workflow_id = ?", (_key_text(record),))
             return

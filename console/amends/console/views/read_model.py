@@ -14,6 +14,7 @@ from typing import Generic, Protocol, TypeVar
 
 from amends.console.views.incident_versions import combine_partition_records, newer_incident_record
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.keys import is_archive_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as
 
 CLOSED_PHASES = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
@@ -65,6 +66,8 @@ class LatestByKey(Generic[Row]):
     def apply_record(self, record: ConsumedRecord) -> None:
         """Apply the next record of the topic."""
         key = record.key or b""
+        if is_archive_key(key):
+            return
         if record.value is None:
             self._rows.pop(key, None)
             self._incidents.pop(key, None)

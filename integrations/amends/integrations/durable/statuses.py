@@ -13,7 +13,7 @@ from amends.kafka.settings import KafkaSettings
 from amends.producers import Runtime
 from amends.producers.extension.kafka import HISTORY_FETCH_WAIT_MS, find_kafka_settings
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.keys import record_key
+from amends.schemas.keys import is_archive_key, record_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 logger = logging.getLogger(__name__)
@@ -67,7 +67,11 @@ class Statuses:
         starts = {place: self._next.get(place, HEAD) for place in ends}
         for batch in self._reader.read(starts, ends, idle_max_ms=IDLE_MAX_MS):
             for record in batch:
-                if record.key is not None and record.key.startswith(self._key_prefix):
+                if (
+                    record.key is not None
+                    and record.key.startswith(self._key_prefix)
+                    and not is_archive_key(record.key)
+                ):
                     self._apply(record.key, record)
         self._next.update(ends)
 

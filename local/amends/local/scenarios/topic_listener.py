@@ -10,6 +10,7 @@ from amends.kafka.consume.group_consumer import TAIL, PartitionConsumer
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.local.scenarios.event_text import Line, Narrator
+from amends.schemas.keys import is_archive_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 
 POLL_MS = 50
@@ -71,7 +72,7 @@ class TopicListener:
             self._reading.set()
 
     def _take(self, record: Record) -> None:
-        if record.value is None:
+        if record.value is None or is_archive_key(record.key):
             return
         try:
             decoded = decode(record.value, record)

@@ -42,7 +42,7 @@ from amends.schemas.commands import (
 )
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Carry, Resolution, Timeout
-from amends.schemas.keys import digest, incident_id
+from amends.schemas.keys import archive_key, digest, incident_id
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import OWED
 from amends.schemas.rules.operator_actions import (
@@ -386,6 +386,14 @@ class Outbox:
         )
         key = header.workflow_id.encode()
         self.add(OutputRecord(self.config.topics.workflows, key, None, self.partition, headers))
+
+    def archive_status(self, workflow: Workflow, now_ms: int) -> None:
+        """Write a copy of the workflow's status record that its tombstone does not delete."""
+        key, status = archive_key(workflow.header.workflow_id).decode(), build_status_record(workflow, now_ms)
+        self.add(self._build(self.config.topics.workflows, status, key, now_ms, self.partition))
+
+    def delete_archived_status(self, workflow_id: str) -> None:
+        self.add(OutputRecord(self.config.topics.workflows, archive_key(workflow_id), None, self.partition, ()))
 
     def start_carried(self, workflow: Workflow, now_ms: int) -> None:
         """Close a workflow's `start_gone` incident, because a snapshot of it was found."""

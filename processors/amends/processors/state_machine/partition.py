@@ -18,7 +18,7 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import LedgerRecord, OutputRecord
 from amends.processors.model.policy import lease_due_ms
-from amends.processors.model.state import CLOSED_PHASES, NOWHERE, Header
+from amends.processors.model.state import CLOSED_PHASES, NOWHERE, TURNED_PHASES, Header
 from amends.processors.output.outbox import Outbox, SentRecords, dead_record
 from amends.processors.output.status import status_signature
 from amends.processors.planning.compensation_plan import Plan, plan
@@ -31,6 +31,7 @@ from amends.processors.state_machine.routing import Unrouted, closed_at_ms, has_
 from amends.processors.store import changelog
 from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.snapshots import SnapshotScan, build_snapshot_events
+from amends.processors.store.status_archive import StatusArchive
 from amends.processors.store.timer_queue import TimerQueue
 from amends.processors.store.workflow_store import Slot, WorkflowStore, is_settled, may_unwind
 from amends.processors.throttling.admission import Admission
@@ -67,6 +68,7 @@ class Partition:
         self._graces = TimerQueue()  # when to evict a run
         self._snapshot_timers = TimerQueue()  # when to write a snapshot
         self._is_evicting = False  # more runs may be due than the last outputs() call evicted
+        self._archive = StatusArchive()
         self._recalled = SnapshotScan()
         self._appended_at_ms = 0  # append time of the last record applied
         self._looked_at_ms = 0  # wall time of the last outputs() call
@@ -94,6 +96,8 @@ class Partition:
             self._admission.restore(key[len(changelog.BREAKER_PREFIX) :].decode(), value)
         elif key.startswith(changelog.INCIDENT_PREFIX):
             self._lanes.incidents.restore(key, value)
+        elif key.startswith(changelog.ARCHIVE_PREFIX):
+            self._archive.restore(key, value)
         elif key.startswith(changelog.CONTRACT_PREFIX) and value is not None:
             self._contracts.learn(key[len(changelog.CONTRACT_PREFIX) :].decode(), value)
 
@@ -116,6 +120,7 @@ class Partition:
             self._schedule_snapshot(slot, header)
         self._load_snapshots()
         self._lanes.restored(folded_to)
+        self._archive.restored()
 
     # --- applying records -------------------------------------------------------------------------------------------
 
@@ -302,6 +307,8 @@ class Partition:
             self._evict(slot)
             evicted += 1
         self._is_evicting = evicted == EVICTIONS_MAX
+        for workflow_id in self._archive.take_expired(self._appended_at_ms):
+            self._outbox.delete_archived_status(workflow_id)
 
     def _evict(self, slot: Slot) -> None:
         """Evict a run whose grace period is over. Its state can be rebuilt from the ledger.
@@ -313,8 +320,24 @@ class Partition:
         workflow = self._slots.outline(slot)
         is_orphan = workflow.header.phase is Phase.NONE and closed_at_ms(workflow) is not None
         if is_orphan or is_past_grace(workflow, self._appended_at_ms, self._terms.grace_ms):
+            self._update_archive(slot, workflow.header)
             self._outbox.forget(workflow, self.folded_to, self._appended_at_ms)
             self._drop(slot)
+
+    def _update_archive(self, slot: Slot, header: Header) -> None:
+        """Archive the status record of a run that is being evicted, if it was rolled back (see `StatusArchive`).
+
+        Any other run deletes the copy that an earlier run of its id left, which would outlive its own status record.
+        Nothing is archived during an upgrade, because an older release would neither skip nor delete the copy.
+        """
+        if header.phase is Phase.NONE or header.superseded:
+            return
+        if header.phase in TURNED_PHASES and not self._terms.is_upgrading:
+            self._outbox.archive_status(self._slots.hot(slot), self._appended_at_ms)
+            self._archive.add(header.workflow_id, self._appended_at_ms)
+        elif header.workflow_id in self._archive:
+            self._outbox.delete_archived_status(header.workflow_id)
+            self._archive.remove(header.workflow_id)
 
     def _drop(self, slot: Slot) -> None:
         self._dropped.append(slot.key)
@@ -414,6 +437,7 @@ class Partition:
             made.extend(_encode_changes(slot, self._layout))
         made.extend(self._admission.changes())
         made.extend(self._lanes.incidents.changes())
+        made.extend(self._archive.changes())
         if made or self._kept_to < self.folded_to or self._lanes_kept != self._outbox.lanes_missing:
             self._kept_to = self.folded_to
             self._lanes_kept = set(self._outbox.lanes_missing)

@@ -69,6 +69,7 @@ CONTRACT_PREFIX = b"\x00contract\x00"
 PARTITION_KEY = b"\x00partition"
 BREAKER_PREFIX = b"\x00breaker\x00"
 INCIDENT_PREFIX = b"\x00incident\x00"
+ARCHIVE_PREFIX = b"\x00archive\x00"
 _LIVE = b"[1,"
 
 _ENCODER = json.Encoder()

@@ -26,7 +26,7 @@ from amends.producers.settings import ProducerSettings
 from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import Carry, Fact, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent, WorkflowStatus
-from amends.schemas.keys import partition_for, record_key
+from amends.schemas.keys import archive_key, partition_for, record_key
 from amends.schemas.rules.abandoned_calls import RESOLVE
 from amends.schemas.rules.status_shards import STATUS_SHARD
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as, encode_value
@@ -152,11 +152,12 @@ class KafkaLedger:
 
     def last_status(self, workflow_id: str) -> WorkflowEcho | None:
         key = record_key(workflow_id)
+        keys = key, archive_key(workflow_id)
         self._status_reader.give_up_waiting(key)
         try:
             with RecentReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:
                 # A tombstone only says that the workflow was evicted. The record before it is still true.
-                stored = (r for batch in self._status_batches(reader, key) for r in batch if r.key == key)
+                stored = (r for batch in self._status_batches(reader, key) for r in batch if r.key in keys)
                 found = [decode_as(WorkflowEcho, record.value, record) for record in stored if record.value]
         except (KafkaFault, UnreadableRecord) as error:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read ({error}).") from error

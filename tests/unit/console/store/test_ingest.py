@@ -13,6 +13,7 @@ from tests.support.signing import Keys
 from amends.console.store import IncidentQuery, StoreError, WorkflowQuery
 from amends.kafka.records import Record, TopicPartition
 from amends.schemas.facts import Decision, Party, Resolution, StepStatus, UndoEvent, UndoStatus, WorkflowStatus
+from amends.schemas.keys import is_archive_key
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import Topics
 
@@ -50,6 +51,15 @@ def test_a_heartbeat_timeout_applies_exactly_when_it_does_in_the_processor(ledge
         ledger.wait(5_000)
         assert read().workflows().rows[0].phase == read().workflow("w").status.phase == ledger.phase
     assert sum(line.times for line in read().workflow("w").timeline if line.kind == "timeout") > 1
+
+
+def test_the_archived_status_of_an_evicted_workflow_is_not_listed(ledger, read):
+    ledger.order("w", end="FAILED")
+    ledger.undone("s")
+    ledger.now_ms += ledger.terms.grace_ms + 1
+    ledger.order("other")
+    assert any(is_archive_key(record.key) for record in ledger.records())
+    assert [row.workflow_id for row in read().statuses().rows] == ["other"]
 
 
 def test_a_failed_transaction_leaves_neither_rows_nor_offsets(ledger, open_store):

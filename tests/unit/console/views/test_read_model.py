@@ -21,6 +21,7 @@ from amends.console.views.read_model import (
     with_open_incidents,
 )
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.keys import archive_key
 from amends.schemas.serialization.codec import Record, encode
 from amends.schemas.text import escape_lines
 
@@ -96,6 +97,12 @@ def test_a_tombstone_takes_the_row_away() -> None:
     table = LatestByKey(WorkflowEcho)
     table.apply_record(said(echo("a", 1), "a"))
     table.apply_record(OnTopic(b"a", None))
+    assert table.rows() == []
+
+
+def test_an_archived_status_is_not_a_row() -> None:
+    table = LatestByKey(WorkflowEcho)
+    table.apply_record(said(echo("a", 1), archive_key("a").decode()))
     assert table.rows() == []
 
 

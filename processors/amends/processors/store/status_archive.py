@@ -1,0 +1,67 @@
+"""Track the archived status records of a partition, so that each is deleted in time.
+
+An eviction deletes a workflow's status record. If the workflow was rolled back, its agent may return days later and
+must learn what was undone, so the processor first copies the record to `archive_key`, where `look_up` finds it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+
+from amends.processors.store.changelog import ARCHIVE_PREFIX
+from amends.schemas.topics import DAY_MS
+
+KEPT_MS = 30 * DAY_MS
+RECORDS_MAX = 10_000
+"""The limit for one partition. Every lookup reads all of them."""
+
+
+class StatusArchive:
+    """The ids of the workflows that have an archived status record, each with the append time of its eviction."""
+
+    def __init__(self) -> None:
+        self._since_ms = OrderedDict[str, int]()  # oldest first; a dict would scan the deleted entries at its start
+        self._changed: dict[str, None] = {}
+
+    def __contains__(self, workflow_id: str) -> bool:
+        return workflow_id in self._since_ms
+
+    def restore(self, key: bytes, value: bytes | None) -> None:
+        """Load one changelog record."""
+        workflow_id = key.removeprefix(ARCHIVE_PREFIX).decode()
+        if value is None:
+            self._since_ms.pop(workflow_id, None)
+        else:
+            self._since_ms[workflow_id] = int(value)
+
+    def restored(self) -> None:
+        """Finish the restore. An engine may load the records in any order."""
+        self._since_ms = OrderedDict(sorted(self._since_ms.items(), key=lambda each: each[1]))
+
+    def add(self, workflow_id: str, at_ms: int) -> None:
+        """Note a record as the newest, in place of any earlier one of this id."""
+        self.remove(workflow_id)
+        self._since_ms[workflow_id] = at_ms
+
+    def remove(self, workflow_id: str) -> None:
+        self._since_ms.pop(workflow_id, None)
+        self._changed[workflow_id] = None
+
+    def take_expired(self, now_ms: int) -> list[str]:
+        """Remove and return the ids whose records are too old or exceed the limit."""
+        expired, excess = list[str](), len(self._since_ms) - RECORDS_MAX
+        for workflow_id, since_ms in self._since_ms.items():
+            if len(expired) >= excess and now_ms < since_ms + KEPT_MS:
+                break
+            expired.append(workflow_id)
+        for workflow_id in expired:
+            self.remove(workflow_id)
+        return expired
+
+    def changes(self) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield the changelog records of the ids that changed since the last call."""
+        changed, self._changed = self._changed, {}
+        for workflow_id in changed:
+            since_ms = self._since_ms.get(workflow_id)
+            yield ARCHIVE_PREFIX + workflow_id.encode(), None if since_ms is None else b"%d" % since_ms
