@@ -10,6 +10,8 @@ pytest.importorskip("agents")
 from agents import (
     Agent,
     ApplyPatchTool,
+    Computer,
+    ComputerProvider,
     ComputerTool,
     CustomTool,
     LocalShellTool,
@@ -25,7 +27,12 @@ from agents import run as sdk
 from agents.mcp import MCPServer
 from agents.testing import ScriptedModel, assistant_message
 from mcp.types import CallToolResult, TextContent, Tool
-from openai.types.responses import ResponseApplyPatchToolCall, ResponseCustomToolCall, ResponseFunctionShellToolCall
+from openai.types.responses import (
+    ResponseApplyPatchToolCall,
+    ResponseComputerToolCall,
+    ResponseCustomToolCall,
+    ResponseFunctionShellToolCall,
+)
 from openai.types.responses.response_output_item import LocalShellCall
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
@@ -257,8 +264,69 @@ def test_shells_patches_and_custom_tools_are_recorded(backend, world):
     assert (backend.undone(coder.last_run.workflow_id), world.itinerary.read_text()) == (["apply_patch"], "empty")
 
 
-def test_a_computer_tool_is_refused_unless_allowed(backend):
-    operator = Agent(name="operator", tools=[ComputerTool(computer=lambda run_context: None)])
-    with pytest.raises(NotProtected, match="ComputerTool"):
-        protected(operator)
-    protected(operator, unclassified="allow")
+class Screen(Computer):
+    def __init__(self):
+        self.actions = []
+
+    def screenshot(self):
+        return "AAAA"
+
+    def click(self, x, y, button):
+        self.actions.append((x, y))
+
+    def type(self, text):
+        self.actions.append(text)
+
+    double_click = scroll = wait = move = keypress = drag = None
+
+
+def operator_of(computer):
+    click = {"type": "click", "x": 1, "y": 2, "button": "left"}
+    actions = [{"type": "screenshot"}, click, click, {"type": "type", "text": "Rome"}]
+    fields = {"type": "computer_call", "status": "completed", "pending_safety_checks": []}
+    turns = [[ResponseComputerToolCall(id=f"i{n}", call_id=f"c{n}", action=a, **fields)] for n, a in enumerate(actions)]
+    model = ScriptedModel([*turns, [assistant_message("Done.")]])
+    return Agent(name="operator", model=model, tools=[ComputerTool(computer)])
+
+
+@pytest.mark.parametrize("source", ["instance", "function", "provider"])
+def test_the_clicks_and_keys_of_a_computer_tool_are_recorded(backend, source):
+    screen, disposed = Screen(), []
+    provider = ComputerProvider(lambda run_context: screen, lambda run_context, computer: disposed.append(computer))
+    computer = {"instance": screen, "function": provider.create, "provider": provider}[source]
+    asyncio.run(Runner.run(protected(operator_of(computer)), "Book."))
+    assert screen.actions == [(1, 2), (1, 2), "Rome"]
+    assert disposed == ([screen] if source == "provider" else [])
+    steps = [event for event in backend.events() if isinstance(event, StepEvent) and event.status == "STARTED"]
+    assert [json.loads(step.input_payload)["type"] for step in steps] == ["click", "click", "type"]
+
+
+def test_a_computer_tool_can_be_blocked_or_allowed(backend):
+    screen = Screen()
+    with pytest.raises(Exception, match="is blocked"):
+        asyncio.run(Runner.run(protected(operator_of(screen), unclassified="block"), "Book."))
+    assert screen.actions == []
+    asyncio.run(Runner.run(protected(operator_of(screen), unclassified="allow"), "Book."))
+    assert len(screen.actions) == 3
+    assert not any(isinstance(event, StepEvent) for event in backend.events())
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_a_decorated_function_that_a_hook_calls_is_recorded(backend, world, is_streamed):
+    class Hooks(RunHooks):
+        async def on_agent_start(self, context, agent):
+            travel.book_hotel("Rome")
+
+    agent = protected(
+        Agent(name="travel", model=ScriptedModel([[assistant_message("Sorry.")]])), succeeded=lambda _: False
+    )
+
+    async def run():
+        if not is_streamed:
+            await Runner.run(agent, "Book.", hooks=Hooks())
+        async for _ in Runner.run_streamed(agent, "Book.", hooks=Hooks()).stream_events():
+            pass
+
+    with pytest.raises(RolledBack):
+        asyncio.run(run())
+    assert (world.booked(), world.cancelled()) == ([], ["hotel Rome"])

@@ -13,7 +13,14 @@ from agents import Agent, ComputerTool, FunctionTool, Handoff, RunContextWrapper
 
 from amends.integrations.agents import NotProtected, Options, Protection
 from amends.integrations.openai_agents._built_in import guard_built_in, is_local
-from amends.integrations.openai_agents._tools import OpenAIAgentsAdapter, current_scope, function_of, guard_tool
+from amends.integrations.openai_agents._computer import guard_computer
+from amends.integrations.openai_agents._tools import (
+    GUARDED,
+    OpenAIAgentsAdapter,
+    current_scope,
+    function_of,
+    guard_tool,
+)
 
 # These options describe the whole task, so a sub-agent does not inherit them.
 _ROOT_ONLY = {"requires", "succeeded", "workflow_id", "on_end", "on_rollback", "agent_name", "parent", "detached"}
@@ -50,7 +57,12 @@ class Guard:
             for tool in agent.tools
             if isinstance(tool, FunctionTool)
         }
-        built_in = [tool.name for _, agent in self._copies.values() for tool in agent.tools if is_local(tool)]
+        built_in = [
+            tool.name
+            for _, agent in self._copies.values()
+            for tool in agent.tools
+            if is_local(tool) or (isinstance(tool, ComputerTool) and getattr(tool, GUARDED, False))
+        ]
         return Protection(
             OpenAIAgentsAdapter(),
             {**dict.fromkeys(built_in), **{name: function_of(tool) for name, tool in tools.items()}},
@@ -88,9 +100,7 @@ class Guard:
         if isinstance(tool, FunctionTool):
             return guard_tool(tool)
         if isinstance(tool, ComputerTool) and self._options.get("unclassified") != "allow":
-            raise NotProtected(
-                'amends cannot record the actions of a ComputerTool. Pass unclassified="allow" to run it unrecorded.'
-            )
+            return guard_computer(tool)
         return guard_built_in(tool)
 
     def _handoff(self, target: Any, copies: dict[int, tuple[Agent[Any], Agent[Any]]]) -> Any:
