@@ -790,7 +790,7 @@ def in_artifact(booking, call_id):
 
 
 def in_artifact_beside_an_object(booking, call_id):
-    return '{"seat": "4A"}', {"id": booking}
+    return '{"seat": "4A"}', {"id": booking, "passport": "X123"}
 
 
 def in_message(booking, call_id):

@@ -85,17 +85,24 @@ def _fields_for_undo(result: ToolResult, content: Any) -> dict[str, Any]:
         return {}
     if isinstance(update, Mapping):
         update = {key: part for key, part in update.items() if _message_in(part) is None}
+    named = {"artifact": artifact, "update": update}
     found: dict[str, Any] = {}
     for parameter, text in undo.arguments.items():
-        # An optional argument, or one with a fallback, already has a meaning without the field.
-        is_needed = _PLAIN_PATH.fullmatch(text) and parameter not in undo.optional_arguments
-        sources = [{"artifact": artifact, "update": update}, *([artifact, update] if is_needed else [])]
         for path in paths_read(text):
             if path in ((), ("output",)):
                 return {}
-            if path[0] == "output" and _field(content, path[1]) is None:
-                values = (_field(source, path[1]) for source in sources)
-                found[path[1]] = next((each for each in values if each is not None), None)
+            if path[0] != "output" or _field(content, name := path[1]) is not None:
+                continue
+            if name in named and len(path) > 2:
+                if (part := _field(named[name], path[2])) is not None:
+                    found[name] = (
+                        {**found[name], path[2]: part} if isinstance(found.get(name), dict) else {path[2]: part}
+                    )
+            elif name in named:
+                found[name] = named[name]
+            # An optional argument, or one with a fallback, already has a meaning without the field.
+            elif _PLAIN_PATH.fullmatch(text) and parameter not in undo.optional_arguments:
+                found[name] = _field(update, name) if _field(artifact, name) is None else _field(artifact, name)
     return {name: each for name, each in found.items() if each is not None}
 
 
