@@ -6,15 +6,28 @@ import pytest
 
 pytest.importorskip("agent_framework")
 
-from agent_framework import Agent, AgentExecutor, Message, WorkflowBuilder, function_middleware, tool
+from agent_framework import (
+    Agent,
+    AgentExecutor,
+    AgentLoopMiddleware,
+    ChatResponseUpdate,
+    Content,
+    Message,
+    MiddlewareTermination,
+    WorkflowBuilder,
+    chat_middleware,
+    function_middleware,
+    tool,
+)
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
-from tests.frameworks.drivers.agent_framework import ScriptedClient
+from tests.frameworks.drivers.agent_framework import ScriptedClient, answer, on_model_error
 from tests.frameworks.guide_pages import check_example
-from tests.frameworks.trips import call, car, flight, hotel
+from tests.frameworks.renaming import remove_name
+from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
-from amends.integrations.agent_framework import protect
+from amends.integrations.agent_framework import _REQUIRED, protect
 from amends.tools import ContractError, contract
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -106,3 +119,96 @@ def test_an_approval_resumes_its_workflow_without_a_session(world, stream):
 def test_a_contract_that_names_a_missing_argument_is_refused():
     with pytest.raises(ContractError, match="request_id"):
         protect(new_agent(), contracts=[contract("book_flight", effect="irreversible", key_argument="request_id")])
+
+
+@pytest.mark.parametrize("name", _REQUIRED)
+def test_a_release_without_a_name_that_the_adapter_needs_is_refused(name, monkeypatch):
+    target = new_agent()
+    remove_name(name, monkeypatch)
+    with pytest.raises(NotProtected, match="tested range is agent-framework-core") as raised:
+        protect(target)
+    assert name.replace(":", ".") in str(raised.value)
+
+
+def test_a_release_whose_agent_tools_hide_their_agent_is_refused(monkeypatch):
+    monkeypatch.setattr(Agent, "as_tool", lambda self, name: tool(travel.search, name=name))
+    with pytest.raises(NotProtected, match="_wrapped_agent"):
+        protect(new_agent())
+
+
+async def run_to_end(agent, stream, messages="Go.", **kwargs):
+    running = agent.run(messages, stream=stream, **kwargs)
+    return await (running.get_final_response() if stream else running)
+
+
+@function_middleware
+async def return_directly(context, call_next):
+    await call_next()
+    raise MiddlewareTermination
+
+
+@chat_middleware
+async def forbid_further_tools(context, call_next):
+    if len(context.messages) > 1:
+        context.options["tool_choice"] = "none"
+    await call_next()
+
+
+@chat_middleware
+async def answer_from_a_cache(context, call_next):
+    if len(context.messages) > 1:
+        answer(context, "Booked.", model="scripted")
+        raise MiddlewareTermination
+    await call_next()
+
+
+@pytest.mark.parametrize("stream", [False, True])
+@pytest.mark.parametrize(
+    ("turns", "middleware"),
+    [
+        ([], return_directly),
+        (["Booked."], forbid_further_tools),
+        ([], answer_from_a_cache),
+        (["Booked."], on_model_error("Try again later.")),
+        ([ModelDown()], on_model_error("Booked.", model="fallback")),
+        ([("I will", "length"), "Booked."], AgentLoopMiddleware(lambda **_: True, max_iterations=2)),
+    ],
+    ids=["direct_result", "tools_forbidden", "cache", "unused_error_handler", "fallback_model", "fixed_rounds"],
+)
+def test_middleware_that_ends_a_run_normally_does_not_fail_it(world, turns, middleware, stream):
+    asyncio.run(run_to_end(protected(flight(), *turns, middleware=[middleware]), stream))
+    assert world.booked() == ["flight Rome"]
+
+
+def test_a_run_without_tools_is_not_taken_for_one_at_its_limit():
+    assert asyncio.run(run_to_end(protected("Hello."), False, options={"tool_choice": "none"})).text == "Hello."
+
+
+def test_a_limit_that_an_approved_call_reaches_fails_the_resumed_run(world):
+    agent = protected(flight(), hotel(), tools=[tool(travel.book_flight, approval_mode="always_require")])
+    agent.client.function_invocation_configuration["max_function_calls"] = 1
+    agent.middleware = []  # amends adds its own again.
+    session = agent.create_session()
+    paused = asyncio.run(run_to_end(agent, False, session=session))
+    answers = [request.to_function_approval_response(True) for request in paused.user_input_requests]
+    with pytest.raises(RolledBack, match="limit"):
+        asyncio.run(run_to_end(agent, False, Message("user", answers), session=session))
+    assert world.cancelled() == ["flight Rome"]
+
+
+def test_an_error_that_middleware_hides_in_the_middle_of_a_stream_fails_the_run(world):
+    class Client(ScriptedClient):
+        def _inner_get_response(self, **kwargs):
+            async def updates():
+                yield ChatResponseUpdate(role="assistant", contents=[Content.from_text("I will")], model="scripted")
+                raise ModelDown
+
+            return (
+                super()._inner_get_response(**kwargs) if self.script.turns else self._build_response_stream(updates())
+            )
+
+    agent = protected(middleware=[on_model_error("Try again later.")])
+    agent.client = Client(Script(flight()))
+    with pytest.raises(RolledBack, match="a model request failed"):
+        asyncio.run(run_to_end(agent, True))
+    assert world.cancelled() == ["flight Rome"]

@@ -1,6 +1,7 @@
 """What is particular to CrewAI: its kickoff methods, text tool calls, delegation, hooks and cache."""
 
 import asyncio
+import contextlib
 import importlib.util
 import re
 import subprocess
@@ -13,12 +14,13 @@ if not importlib.util.find_spec("crewai"):  # The driver must switch telemetry o
 
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
-from tests.frameworks.drivers.crewai import build_agent, build_crew
+from tests.frameworks.drivers.crewai import as_coworker, build_agent, build_crew
 from tests.frameworks.environments import CHECKOUT
+from tests.frameworks.renaming import remove_name
 from tests.frameworks.trips import call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
-from amends.integrations.crewai import protect
+from amends.integrations.crewai import _REQUIRED, protect
 from amends.producers import workflow
 
 INPUTS = {"prompt": "Book."}
@@ -175,3 +177,95 @@ def test_the_example_in_the_guide_runs():
     page = (CHECKOUT / "docs/guide/frameworks/crewai.md").read_text()
     assert re.findall(r"```python framework\n(.*?)```", page, re.DOTALL) == [example.read_text()]
     subprocess.run([sys.executable, example], check=True)
+
+
+@pytest.mark.parametrize("name", _REQUIRED)
+def test_a_release_without_a_name_that_the_adapter_needs_is_refused(name, monkeypatch):
+    target = build_crew(agent())
+    remove_name(name, monkeypatch)
+    with pytest.raises(NotProtected, match="tested range is crewai") as raised:
+        protect(target)
+    assert name.replace(":", ".") in str(raised.value)
+
+
+def test_a_release_that_does_not_report_how_agents_end_stops_the_run(backend, world, monkeypatch):
+    from crewai.events import event_bus
+
+    monkeypatch.setattr(importlib.import_module(event_bus.__name__), "publish_stream_event", lambda source, event: None)
+    with pytest.raises(NotProtected, match="cannot be judged"):
+        protected(build_crew(agent(flight(), "Booked."))).kickoff(INPUTS)
+    assert world.booked() == []
+
+
+def test_a_coworker_that_only_read_may_stop_at_its_limit(backend):
+    runs = []
+    reader = agent(call("search", city="Rome"), "Rome is.", max_iter=1)
+    as_coworker(reader, lambda crew: protect(crew, contracts=travel.CONTRACTS, on_end=runs.append))
+    assert [run.report for run in runs] == [None]
+
+
+def test_a_coworker_that_finishes_when_asked_again_has_not_given_up(backend, world):
+    worker = agent(flight(), hotel(), "Out of steps.", car("Avis"), "Booked.", max_iter=2)
+    as_coworker(worker, protected, times=2)
+    assert world.booked() == ["car Avis", "flight Rome", "hotel Rome"]
+
+
+@pytest.mark.parametrize("native", [True, False])
+def test_a_result_that_is_the_answer_finishes_the_task_in_its_last_iteration(backend, world, native):
+    member = agent(flight(), max_iter=1, native=native)
+    for tool in member.tools:
+        tool.result_as_answer = True
+    protected(build_crew(member)).kickoff(INPUTS)
+    assert world.booked() == ["flight Rome"]
+
+
+def test_a_task_that_finishes_after_its_guardrail_rejected_a_forced_answer_succeeds(backend, world):
+    crew = build_crew(agent(flight(), hotel(), "Out of steps.", "Booked.", max_iter=2))
+    task = crew.tasks[0]
+    crew.tasks = [
+        type(task)(
+            description="Go.",
+            expected_output="A trip.",
+            agent=task.agent,
+            guardrail=lambda output: (output.raw == "Booked.", output.raw),
+        )
+    ]
+    protected(crew).kickoff()
+    assert world.booked() == ["flight Rome", "hotel Rome"]
+
+
+def adapted_agent(*calls):
+    """Return an agent that calls its tools as CrewAI's adapter for LangGraph does, without hooks."""
+    from crewai.agents.agent_adapters.base_agent_adapter import BaseAgentAdapter
+    from crewai.events import crewai_event_bus
+    from crewai.events.types.agent_events import AgentExecutionCompletedEvent, AgentExecutionStartedEvent
+
+    class Adapted(BaseAgentAdapter):
+        function_calling_llm: object = None
+        step_callback: object = None
+
+        def execute_task(self, task, context=None, tools=None):
+            started = AgentExecutionStartedEvent(agent=self, tools=self.tools, task_prompt="", task=task)
+            crewai_event_bus.emit(self, started)
+            for name, argument in calls:
+                with contextlib.suppress(Exception):
+                    next(tool for tool in tools if tool.name == name).run(argument)
+            crewai_event_bus.emit(self, AgentExecutionCompletedEvent(agent=self, task=task, output="Done."))
+            return "Done."
+
+        def unused(self, *args, **kwargs):
+            return []
+
+        aexecute_task = create_agent_executor = configure_tools = configure_structured_output = unused
+        get_delegation_tools = get_platform_tools = get_mcp_tools = unused
+        last_messages = property(unused)
+
+    return Adapted(role="travel", goal="Book trips.", backstory="An agent.", tools=agent().tools)
+
+
+def test_the_calls_of_an_agent_adapted_from_another_framework_are_recorded(backend, world):
+    protected(build_crew(adapted_agent(("book_flight", "Oslo")))).kickoff(INPUTS)
+    calls = ("book_flight", "Rome"), ("book_hotel", "Rome"), ("book_car", "Full")
+    with pytest.raises(RolledBack):
+        protected(build_crew(adapted_agent(*calls))).kickoff(INPUTS)
+    assert (world.booked(), world.cancelled()) == (["flight Oslo"], ["flight Rome", "hotel Rome"])

@@ -6,21 +6,26 @@ import pytest
 
 pytest.importorskip("google.adk")
 
-from google.adk.agents import LlmAgent
+from google.adk.agents import LlmAgent, LoopAgent
+from google.adk.apps import App
+from google.adk.models.llm_response import LlmResponse
+from google.adk.plugins import ReflectAndRetryModelPlugin
+from google.adk.runners import InMemoryRunner
 from google.adk.tools.agent_tool import AgentTool
 from google.adk.tools.base_toolset import BaseToolset
 from google.adk.tools.function_tool import FunctionTool
 from google.adk.tools.long_running_tool import LongRunningFunctionTool
-from google.adk.workflow import Workflow
+from google.adk.workflow import FunctionNode, RetryConfig, Workflow
 from google.genai import types
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
-from tests.frameworks.drivers.google_adk import ScriptedModel, new_runner, request, show_error
+from tests.frameworks.drivers.google_adk import ScriptedModel, new_runner, request, response, show_error
 from tests.frameworks.guide_pages import check_example
-from tests.frameworks.trips import call, car, flight, hotel
+from tests.frameworks.renaming import remove_name
+from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
-from amends.integrations.google_adk import protect
+from amends.integrations.google_adk import _REQUIRED, protect
 from amends.tools import ContractError, contract
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -147,3 +152,65 @@ def test_a_contract_that_names_a_missing_argument_is_refused():
             new_runner(new_agent()),
             contracts=[contract("book_flight", effect="irreversible", key_argument="request_id")],
         )
+
+
+@pytest.mark.parametrize("name", _REQUIRED)
+def test_a_release_without_a_name_that_the_adapter_needs_is_refused(name, monkeypatch):
+    target = new_runner(new_agent())
+    remove_name(name, monkeypatch)
+    with pytest.raises(NotProtected, match="tested range is google-adk") as raised:
+        protect(target)
+    assert name.replace(":", ".") in str(raised.value)
+
+
+@pytest.mark.parametrize("combine", [lambda agent: agent, in_a_graph], ids=["alone", "in_a_graph"])
+def test_a_last_response_with_only_an_error_code_raises_runtime_error(world, combine):
+    with pytest.raises(RuntimeError, match="stopped before it finished its task: BUSY"):
+        run(protected(combine(new_agent(hotel(), LlmResponse(error_code="BUSY"), name="hotels"))))
+    assert (world.booked(), "hotel Rome" in world.cancelled()) == ([], True)
+
+
+def with_fixed_rounds():
+    worker = new_agent(flight(), response("I will", finish_reason="MAX_TOKENS"), "Booked.")
+    return LoopAgent(name="rounds", sub_agents=[worker], max_iterations=2)
+
+
+def with_a_fallback_model():
+    def ask_another_model(callback_context, llm_request, error):
+        return response("Booked.", model_version="fallback")
+
+    return new_agent(flight(), ModelDown(), on_model_error_callback=ask_another_model)
+
+
+def with_a_reader_that_is_cut_off():
+    reader = new_agent(call("search", city="Rome"), response("Rome is", finish_reason="MAX_TOKENS"), name="guide")
+    return as_a_tool(reader)
+
+
+def with_a_node_that_is_retried():
+    errors = [ConnectionError()]
+
+    def notify():
+        if errors:
+            raise errors.pop()
+
+    node = FunctionNode(func=notify, retry_config=RetryConfig(max_attempts=2, initial_delay=0.01))
+    return in_a_graph(node)
+
+
+@pytest.mark.parametrize(
+    "build", [with_fixed_rounds, with_a_fallback_model, with_a_reader_that_is_cut_off, with_a_node_that_is_retried]
+)
+def test_a_run_that_gets_past_an_early_ending_succeeds(world, build):
+    run(protected(build()))
+    assert world.booked() == ["flight Rome"]
+
+
+def test_a_malformed_response_that_a_plugin_has_repeated_needs_no_contract(world):
+    agent = new_agent(
+        flight(), LlmResponse(finish_reason="MALFORMED_FUNCTION_CALL", error_code="MALFORMED_FUNCTION_CALL"), "Booked."
+    )
+    runner = InMemoryRunner(app=App(name="travel", root_agent=agent, plugins=[ReflectAndRetryModelPlugin()]))
+    asyncio.run(protect(runner, contracts=travel.CONTRACTS, unclassified="block").run_debug("Go.", quiet=True))
+    assert world.booked() == ["flight Rome"]
+    assert "contract" not in agent.model.script.requests[-1]

@@ -7,15 +7,17 @@ import pytest
 pytest.importorskip("llama_index.core")
 
 from llama_index.core.agent.workflow import AgentWorkflow, FunctionAgent, ReActAgent
+from llama_index.core.tools import FunctionTool
 from llama_index.core.workflow import HumanResponseEvent, InputRequiredEvent
 from tests.frameworks import travel
-from tests.frameworks.driver import Script
-from tests.frameworks.drivers.llama_index import scripted_model, with_approval
+from tests.frameworks.driver import Blueprint, Script
+from tests.frameworks.drivers.llama_index import end_with_chunks, scripted_model, with_approval
 from tests.frameworks.guide_pages import check_example
+from tests.frameworks.renaming import remove_name
 from tests.frameworks.trips import call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
-from amends.integrations.llama_index import protect
+from amends.integrations.llama_index import _REQUIRED, protect
 from amends.tools import ContractError, contract
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -128,3 +130,31 @@ def test_a_pause_waits_for_the_other_calls_of_its_turn(backend, world):
 def test_a_contract_that_names_a_missing_argument_is_refused():
     with pytest.raises(ContractError, match="request_id"):
         protect(new_agent(), contracts=[contract("book_flight", effect="irreversible", key_argument="request_id")])
+
+
+@pytest.mark.parametrize("name", _REQUIRED)
+def test_a_release_without_a_name_that_the_adapter_needs_is_refused(name, monkeypatch):
+    target = new_agent()
+    remove_name(name, monkeypatch)
+    with pytest.raises(NotProtected, match="tested range is llama-index-core") as raised:
+        protect(target)
+    assert name.replace(":", ".") in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [{"choices": [{"finish_reason": "stop"}]}, {"delta": {"stop_reason": "end_turn"}}, {"response": "length"}, None],
+)
+def test_a_response_that_ends_normally_finishes_the_task(world, raw):
+    asyncio.run(end_with_chunks([raw], True, Blueprint(Script(flight()), travel.TOOLS), protected))
+    assert world.booked() == ["flight Rome"]
+
+
+def test_a_direct_result_finishes_the_task_whatever_it_holds(world):
+    def search(city: str) -> dict:
+        """Describe a city."""
+        return {"reason": "safety"}
+
+    tools = [travel.book_flight, FunctionTool.from_defaults(search, return_direct=True)]
+    asyncio.run(run(protected(new_agent(flight(), call("search", city="Rome"), tools=tools))))
+    assert world.booked() == ["flight Rome"]

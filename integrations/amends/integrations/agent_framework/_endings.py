@@ -26,7 +26,7 @@ class Endings:
     def __init__(self, *, may_be_at_limit: bool) -> None:
         """`may_be_at_limit` is for a resumed run with tools enabled, whose first request can already be forced."""
         self._had_tools = may_be_at_limit
-        self._has_called = self._has_asked = False
+        self._has_called = self._has_asked = self._has_streamed = False
         self._stop = ""
         self._error = ""
         self._reached: set[int] = set()
@@ -47,22 +47,26 @@ class Endings:
         has_tools = not forbids_tools(context.options)
         is_forced, self._had_tools = self._had_tools and not has_tools, self._had_tools or has_tools
         self._stop = f"the tool loop reached its limit ({_LIMITS})" if is_forced else ""
-        self._error, self._has_asked = "", False
+        self._error, self._has_asked, self._has_streamed = "", False, False
+        terminated_with = None
         try:
             await call_next()
         except MiddlewareTermination as termination:
             # Before the first call, this is an answer from a cache or a refused input, and nothing is half done.
-            if self._has_called and not self._has_asked and not _is_from_model(context.result or termination.result):
-                self._stop = "middleware terminated the run before a model request"
+            if self._has_called and not self._has_asked:
+                self._error = "middleware terminated the run before a model request"
+            terminated_with = termination.result
             raise
         finally:
-            if isinstance(context.result, ResponseStream):
-                context.result.with_result_hook(self._accept_replacement)
+            result = terminated_with if context.result is None else context.result
+            if isinstance(result, ResponseStream):
+                result.with_result_hook(self._accept_replacement)
             else:
-                self._accept_replacement(context.result)
+                self._accept_replacement(result)
 
     def _accept_replacement(self, response: Any) -> Any:
-        if _is_from_model(response):  # Middleware may ask another model when the first has failed.
+        # Middleware may answer from a cache or another model. The start of a failed stream also names a model.
+        if _is_from_model(response) and not self._has_streamed:
             self._error = ""
         return response
 
@@ -76,7 +80,11 @@ class Endings:
             raise
         if isinstance(context.result, ResponseStream):
             self._error = "a model request failed, or its response was not read to the end"
-            context.result.with_result_hook(self._complete)
+            context.result.with_transform_hook(self._receive).with_result_hook(self._complete)
+
+    def _receive(self, update: Any) -> Any:
+        self._has_streamed = True
+        return update
 
     def _complete(self, response: Any) -> Any:
         self._error = ""

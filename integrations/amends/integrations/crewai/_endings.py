@@ -35,6 +35,7 @@ class _Execution:
     outer: _Execution | None
     executor: Any = None
     finish_reason: str | None = None
+    is_answered_by_tool: bool = False
     has_model_events: bool = False  # A custom model may emit none.
     unanswered_steps: set[int] = field(default_factory=set)  # The model has not seen their last tool result.
     plan_start: int = 0  # The position of the latest plan in the executor's log.
@@ -66,9 +67,22 @@ class Endings:
         """Return why the kickoff is unfinished, or "" if it is not."""
         return self._team.find_reason()
 
+    def current_agent(self) -> Any:
+        """Return the agent that the caller works for, or None."""
+        return None if (execution := _EXECUTION.get()) is None else execution.agent
+
     def on_executor(self, executor: Any) -> None:
         if (execution := _EXECUTION.get()) is not None and execution.agent is getattr(executor, "agent", None):
             execution.executor = executor
+
+    def on_request(self, executor: Any) -> None:
+        self.on_executor(executor)
+        self.on_direct_answer(False)
+
+    def on_direct_answer(self, is_given: bool = True) -> None:
+        """Note that a tool's result is the agent's answer. CrewAI counts one more iteration all the same."""
+        if (execution := _EXECUTION.get()) is not None:
+            execution.is_answered_by_tool = is_given
 
     def on_effect(self) -> None:
         execution = _EXECUTION.get()
@@ -99,7 +113,7 @@ class Endings:
         if execution.agent is not agent:
             return
         _EXECUTION.set(execution.outer)
-        self.has_judged = True
+        self.has_judged |= execution.executor is not None
         reason = "it raised an exception" if isinstance(event, _FAILED) else _explain(execution)
         self._team.report(
             execution.job, reason and f"{agent.role.strip()} stopped: {reason}", is_delegated=execution.is_delegated
@@ -125,6 +139,8 @@ def _follow(execution: _Execution, event: Any) -> None:
 
 def _explain(execution: _Execution) -> str:
     executor = execution.executor
+    if execution.is_answered_by_tool and not (isinstance(executor, AgentExecutor) and executor.state.execution_log):
+        return ""
     if isinstance(executor, AgentExecutor):  # An agent that is adapted from another framework has none.
         if executor.iterations >= executor.max_iter:
             return f"it reached max_iter ({executor.max_iter}) and was forced to answer"

@@ -1,7 +1,8 @@
 """Records the tool calls of one kickoff.
 
 CrewAI's hooks only observe a call, and their exceptions are ignored. So the hook before a call wraps the tool's body,
-and the hook before a model request stops the run.
+and the hook before a model request stops the run. An agent that is adapted from another framework calls no hooks, so
+the bodies of its tools are wrapped when it starts.
 """
 
 from __future__ import annotations
@@ -19,12 +20,15 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
+from crewai.agents.agent_adapters.base_agent_adapter import BaseAgentAdapter
 from crewai.events.stream_context import add_stream_sink, reset_stream_sinks
+from crewai.events.types.agent_events import AgentExecutionStartedEvent
 from crewai.hooks.dispatch import HookAborted, InterceptionPoint, get_scoped_hooks, scoped_hooks
 from crewai.tools.agent_tools.base_agent_tools import BaseAgentTool
-from crewai.tools.base_tool import Tool
+from crewai.tools.base_tool import BaseTool, Tool
 from crewai.tools.tool_failure import ToolFailure
 from crewai.utilities.agent_utils import extract_tool_call_info
+from crewai.utilities.string_utils import sanitize_tool_name
 
 from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
 from amends.integrations.crewai._endings import Endings
@@ -82,12 +86,14 @@ class _Request:
     id: str | None
     turn: str | None
     entered: bool = False
+    has_result: bool = False
     # For a model without native tool calls, CrewAI repeats a call that raised up to six times. It is made once.
     replay: Callable[[], Any] | None = None
 
 
 _KICKOFF: ContextVar[_Kickoff | None] = ContextVar("amends_crewai_kickoff", default=None)
 _REQUEST: ContextVar[_Request | None] = ContextVar("amends_crewai_request", default=None)
+_INSIDE_TOOL: ContextVar[Run | None] = ContextVar("amends_crewai_inside_tool", default=None)
 _wrapping = threading.Lock()
 
 
@@ -106,6 +112,11 @@ def recording(run: Run, target: Any) -> Iterator[None]:
     def observe(source: Any, event: Any) -> None:
         if _KICKOFF.get() is kickoff:  # A protected crew inside a tool is judged on its own.
             kickoff.endings.on_event(source, event)
+            if isinstance(event, AgentExecutionStartedEvent) and isinstance(source, BaseAgentAdapter):
+                kickoff.hook_called = True
+                for tool in (*(source.tools or ()), *(event.task.tools or ())):
+                    if isinstance(tool, BaseTool) and not isinstance(tool, BaseAgentTool):
+                        _wrap_body(tool)
 
     token = _KICKOFF.set(kickoff)
     sinks = add_stream_sink(observe)  # Unlike a listener of the event bus, a sink is called at once.
@@ -154,7 +165,7 @@ def _before_model(kickoff: _Kickoff, context: Any) -> None:
     kickoff.run.check()
     if context.executor is None:
         return
-    kickoff.endings.on_executor(context.executor)
+    kickoff.endings.on_request(context.executor)
     key = (id(context.agent), id(context.task))
     if (last := kickoff.turns.get(key)) and not last.hooked:
         for message in context.messages[last.messages_before :]:
@@ -171,9 +182,9 @@ def _before_tool(kickoff: _Kickoff, context: Any) -> None:
     if structured is None or isinstance(original, BaseAgentTool):
         return  # The tool is unknown, or it delegates to a coworker, whose calls belong to this workflow.
     with _wrapping:
-        structured.func = _recorded(structured.func)
-        if original is not None:
-            vars(original)[_body_of(original)] = _recorded(getattr(original, _body_of(original)))
+        structured.func = _recorded(structured.func, context.tool_name)
+    if original is not None:
+        _wrap_body(original)
     function = structured.func._amends_body
     if kickoff.protection.may_have_effects(ToolCall(context.tool_name, context.tool_input, None, function)):
         kickoff.endings.on_effect()
@@ -200,6 +211,9 @@ def _after_tool(kickoff: _Kickoff, context: Any) -> None:
     refused = isinstance(result, ToolFailure) or (
         isinstance(result, str) and re.search(r"error|blocked by hook|usage limit|reusing the same", result, re.I)
     )
+    has_result = request.has_result if request and request.entered else not refused
+    if has_result and context.tool is not None and context.tool.result_as_answer:
+        kickoff.endings.on_direct_answer()
     delegated = isinstance(getattr(context.tool, "_original_tool", None), BaseAgentTool)
     if not ((request and request.entered) or refused or delegated or cache is not None or context.tool is None):
         kickoff.run.saw(uuid.uuid4().hex, context.tool_name)
@@ -226,8 +240,30 @@ def function_of(tool: Any) -> Callable[..., Any]:
     return getattr(body, "_amends_body", body)  # type: ignore[no-any-return]
 
 
-def _recorded(body: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a tool's body. The wrapper only calls it, unless the hook has just announced a request."""
+def _wrap_body(tool: Any) -> None:
+    with _wrapping:
+        vars(tool)[_body_of(tool)] = _recorded(getattr(tool, _body_of(tool)), sanitize_tool_name(tool.name))
+
+
+def _find_request(name: str, function: Callable[..., Any]) -> _Request | None:
+    """Return the request that the hook has just announced, or a new one for the call of an adapted agent."""
+    kickoff = _KICKOFF.get()
+    if kickoff is None or not isinstance(kickoff.endings.current_agent(), BaseAgentAdapter):
+        return _REQUEST.get()
+    if _INSIDE_TOOL.get() is kickoff.run:
+        return None
+    if kickoff.protection.may_have_effects(ToolCall(name, {}, None, function)):
+        kickoff.endings.on_effect()
+    return _Request(kickoff.run, name, None, None)
+
+
+def _by_name(function: Callable[..., Any], args: tuple[Any, ...], arguments: dict[str, Any]) -> dict[str, Any]:
+    """Name the positional argument with which CrewAI's adapter for LangGraph may call a tool."""
+    return {**inspect.signature(function).bind_partial(*args).arguments, **arguments} if args else arguments
+
+
+def _recorded(body: Callable[..., Any], name: str) -> Callable[..., Any]:
+    """Wrap a tool's body. The wrapper only calls it, unless the call is a model's request in a protected kickoff."""
     if hasattr(body, "_amends_body"):
         return body
     owner = getattr(body, "__self__", None)
@@ -239,22 +275,22 @@ def _recorded(body: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(body)
     def record(*args: Any, **arguments: Any) -> Any:
-        if (request := _REQUEST.get()) is None:
+        if (request := _find_request(name, function)) is None:
             return body(*args, **arguments)
         if request.replay:
             return request.replay()
         with _making(request):
-            call = ToolCall(request.name, arguments, request.id, function, request.turn)
+            call = ToolCall(request.name, _by_name(function, args, arguments), request.id, function, request.turn)
             return _result(request, request.run.call(call, execute))
 
     @functools.wraps(body)
     async def record_async(*args: Any, **arguments: Any) -> Any:
-        if (request := _REQUEST.get()) is None:
+        if (request := _find_request(name, function)) is None:
             return await body(*args, **arguments)
         if request.replay:
             return request.replay()
         with _making(request), _cancellable():
-            call = ToolCall(request.name, arguments, request.id, function, request.turn)
+            call = ToolCall(request.name, _by_name(function, args, arguments), request.id, function, request.turn)
             return _result(request, await request.run.call_async(call, lambda given: body(**given)))
 
     wrapper: Any = record_async if inspect.iscoroutinefunction(function) else record
@@ -265,13 +301,14 @@ def _recorded(body: Callable[..., Any]) -> Callable[..., Any]:
 @contextmanager
 def _making(request: _Request) -> Iterator[None]:
     request.entered = True
-    token = _REQUEST.set(None)
+    token, inside = _REQUEST.set(None), _INSIDE_TOOL.set(request.run)
     try:
         yield
     except Exception as error:
         request.replay = functools.partial(_raise, error)
         raise
     finally:
+        _INSIDE_TOOL.reset(inside)
         _REQUEST.reset(token)
 
 
@@ -296,5 +333,6 @@ def _result(request: _Request, reply: Any) -> Any:
         reply = ToolFailure(message=reply.text)
     elif isinstance(reply, Answer):
         reply = reply.text if reply.note else reply.value
+    request.has_result = not isinstance(reply, ToolFailure)
     request.replay = lambda: reply
     return reply
