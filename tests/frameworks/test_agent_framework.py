@@ -23,11 +23,10 @@ from tests.frameworks import travel
 from tests.frameworks.driver import Script
 from tests.frameworks.drivers.agent_framework import ScriptedClient, answer, on_model_error
 from tests.frameworks.guide_pages import check_example
-from tests.frameworks.renaming import remove_name
 from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
-from amends.integrations.agent_framework import _REQUIRED, protect
+from amends.integrations.agent_framework import protect
 from amends.tools import ContractError, contract
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -119,15 +118,6 @@ def test_an_approval_resumes_its_workflow_without_a_session(world, stream):
 def test_a_contract_that_names_a_missing_argument_is_refused():
     with pytest.raises(ContractError, match="request_id"):
         protect(new_agent(), contracts=[contract("book_flight", effect="irreversible", key_argument="request_id")])
-
-
-@pytest.mark.parametrize("name", _REQUIRED)
-def test_a_release_without_a_name_that_the_adapter_needs_is_refused(name, monkeypatch):
-    target = new_agent()
-    remove_name(name, monkeypatch)
-    with pytest.raises(NotProtected, match="tested range is agent-framework-core") as raised:
-        protect(target)
-    assert name.replace(":", ".") in str(raised.value)
 
 
 def test_a_release_whose_agent_tools_hide_their_agent_is_refused(monkeypatch):

@@ -16,11 +16,10 @@ from tests.frameworks import travel
 from tests.frameworks.driver import Script
 from tests.frameworks.drivers.crewai import as_coworker, build_agent, build_crew
 from tests.frameworks.environments import CHECKOUT
-from tests.frameworks.renaming import remove_name
 from tests.frameworks.trips import call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
-from amends.integrations.crewai import _REQUIRED, protect
+from amends.integrations.crewai import protect
 from amends.producers import workflow
 
 INPUTS = {"prompt": "Book."}
@@ -177,15 +176,6 @@ def test_the_example_in_the_guide_runs():
     page = (CHECKOUT / "docs/guide/frameworks/crewai.md").read_text()
     assert re.findall(r"```python framework\n(.*?)```", page, re.DOTALL) == [example.read_text()]
     subprocess.run([sys.executable, example], check=True)
-
-
-@pytest.mark.parametrize("name", _REQUIRED)
-def test_a_release_without_a_name_that_the_adapter_needs_is_refused(name, monkeypatch):
-    target = build_crew(agent())
-    remove_name(name, monkeypatch)
-    with pytest.raises(NotProtected, match="tested range is crewai") as raised:
-        protect(target)
-    assert name.replace(":", ".") in str(raised.value)
 
 
 def test_a_release_that_does_not_report_how_agents_end_stops_the_run(backend, world, monkeypatch):

@@ -15,6 +15,8 @@ MODULES = {
     "openai_agents": "openai_agents",
     "pydantic_ai": "pydantic_ai",
     "strands": "strands",
+    "crewai": "crewai",
+    "google_adk": "google_adk",
 }
 NAMES = [
     (framework, name)
@@ -25,16 +27,21 @@ NAMES = [
 
 
 def remove(name, monkeypatch):
-    """Rename an attribute wherever it is defined, declared or initialized."""
+    """Rename an attribute wherever it is defined, declared or initialized, or the parameters that `name` lists."""
+    name, _, parameters = name.partition("(")
     module, _, path = name.partition(":")
     owner, (*parents, last) = import_module(module), path.split(".")
     for parent in parents:
         owner = getattr(owner, parent)
+    if parameters:
+        monkeypatch.setattr(owner, last, lambda self: None)
+        return
     for holder in getattr(owner, "__mro__", [owner]):
         if last in vars(holder):
             monkeypatch.setattr(holder, last, None, raising=False)  # this restores it afterwards
             delattr(holder, last)
         monkeypatch.delitem(vars(holder).get("__annotations__", {}), last, raising=False)
+        monkeypatch.delitem(vars(holder).get("__private_attributes__", {}), last, raising=False)
         for method in ("__init__", "__post_init__"):
             if inspect.isfunction(function := inspect.unwrap(vars(holder).get(method))):
                 names = tuple(f"{each}_2" if each == last else each for each in function.__code__.co_names)

@@ -19,13 +19,20 @@ from google.adk.workflow import FunctionNode, RetryConfig, Workflow
 from google.genai import types
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
-from tests.frameworks.drivers.google_adk import ScriptedModel, new_runner, request, response, show_error
+from tests.frameworks.drivers.google_adk import (
+    Calculator,
+    ScriptedModel,
+    code,
+    new_runner,
+    request,
+    response,
+    show_error,
+)
 from tests.frameworks.guide_pages import check_example
-from tests.frameworks.renaming import remove_name
 from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
-from amends.integrations.google_adk import _REQUIRED, protect
+from amends.integrations.google_adk import protect
 from amends.tools import ContractError, contract
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -154,15 +161,6 @@ def test_a_contract_that_names_a_missing_argument_is_refused():
         )
 
 
-@pytest.mark.parametrize("name", _REQUIRED)
-def test_a_release_without_a_name_that_the_adapter_needs_is_refused(name, monkeypatch):
-    target = new_runner(new_agent())
-    remove_name(name, monkeypatch)
-    with pytest.raises(NotProtected, match="tested range is google-adk") as raised:
-        protect(target)
-    assert name.replace(":", ".") in str(raised.value)
-
-
 @pytest.mark.parametrize("combine", [lambda agent: agent, in_a_graph], ids=["alone", "in_a_graph"])
 def test_a_last_response_with_only_an_error_code_raises_runtime_error(world, combine):
     with pytest.raises(RuntimeError, match="stopped before it finished its task: BUSY"):
@@ -214,3 +212,32 @@ def test_a_malformed_response_that_a_plugin_has_repeated_needs_no_contract(world
     asyncio.run(protect(runner, contracts=travel.CONTRACTS, unclassified="block").run_debug("Go.", quiet=True))
     assert world.booked() == ["flight Rome"]
     assert "contract" not in agent.model.script.requests[-1]
+
+
+@pytest.mark.parametrize(
+    ("options", "incidents"),
+    [
+        ({}, 1),
+        ({"unclassified": "block"}, 1),
+        ({"contracts": [*travel.CONTRACTS, contract("code_executor", effect="none")]}, 0),
+    ],
+    ids=["record", "block", "declared"],
+)
+def test_the_code_that_an_executor_runs_is_recorded(backend, world, options, incidents):
+    agent = new_agent(code("1200 + 34"), car("Full"), "Sorry.", code_executor=Calculator())
+    with pytest.raises(RolledBack) as raised:
+        run(protect(new_runner(agent), **{"contracts": travel.CONTRACTS, **options}))
+    assert "1234" in agent.model.script.requests[1]
+    assert (len(backend.incidents()), len(raised.value.report.open)) == (incidents, incidents)
+
+    other = new_agent(code("1200 + 35"), "Done.", code_executor=agent.code_executor)
+    run(new_runner(other))
+    assert "1235" in other.model.script.requests[1]
+
+
+def test_a_call_that_only_waited_for_its_confirmation_needs_no_operator(backend, world):
+    tools = [travel.book_flight, FunctionTool(travel.book_taxi, require_confirmation=True)]
+    run(protected(new_agent(flight(), call("book_taxi", company="Roma"), tools=tools)))
+    backend.advance("25h")
+    backend.settle()
+    assert (world.cancelled(), backend.incidents()) == (["flight Rome"], [])

@@ -13,11 +13,10 @@ from tests.frameworks import travel
 from tests.frameworks.driver import Blueprint, Script
 from tests.frameworks.drivers.llama_index import end_with_chunks, scripted_model, with_approval
 from tests.frameworks.guide_pages import check_example
-from tests.frameworks.renaming import remove_name
 from tests.frameworks.trips import call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
-from amends.integrations.llama_index import _REQUIRED, protect
+from amends.integrations.llama_index import protect
 from amends.tools import ContractError, contract
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -130,15 +129,6 @@ def test_a_pause_waits_for_the_other_calls_of_its_turn(backend, world):
 def test_a_contract_that_names_a_missing_argument_is_refused():
     with pytest.raises(ContractError, match="request_id"):
         protect(new_agent(), contracts=[contract("book_flight", effect="irreversible", key_argument="request_id")])
-
-
-@pytest.mark.parametrize("name", _REQUIRED)
-def test_a_release_without_a_name_that_the_adapter_needs_is_refused(name, monkeypatch):
-    target = new_agent()
-    remove_name(name, monkeypatch)
-    with pytest.raises(NotProtected, match="tested range is llama-index-core") as raised:
-        protect(target)
-    assert name.replace(":", ".") in str(raised.value)
 
 
 @pytest.mark.parametrize(

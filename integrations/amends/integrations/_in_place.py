@@ -14,17 +14,6 @@ from amends.integrations.agents import NotProtected, Options
 _INHERITED = ("contracts", "unclassified", "pause", "resolve_within", "report_within", "runtime")
 
 
-def require_extension_points(target: object, framework: str, *names: str) -> None:
-    """Raise NotProtected unless `target` has all these attributes and is not protected yet."""
-    if is_protected(target):
-        raise NotProtected(f"This {type(target).__name__} is already protected. Call protect() once for each agent.")
-    if missing := [name for name in names if not hasattr(target, name)]:
-        raise NotProtected(
-            f"This {type(target).__name__} has no {', '.join(missing)}, so amends cannot see its tool calls. "
-            f"Install a release of {framework} that amends supports."
-        )
-
-
 def require_unprotected(target: object) -> None:
     """Raise NotProtected if `protect` has already changed `target`."""
     if is_protected(target):

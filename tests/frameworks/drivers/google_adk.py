@@ -8,6 +8,8 @@ from typing import Any
 os.environ.update(OTEL_SDK_DISABLED="true", NO_GCE_CHECK="true", AWS_EC2_METADATA_DISABLED="true")
 
 from google.adk.agents import LlmAgent, SequentialAgent
+from google.adk.code_executors import BaseCodeExecutor
+from google.adk.code_executors.code_execution_utils import CodeExecutionResult
 from google.adk.models.base_llm import BaseLlm
 from google.adk.models.llm_response import LlmResponse
 from google.adk.runners import Runner
@@ -114,7 +116,29 @@ class GoogleAdkDriver(Driver):
             "hidden_error_of_an_earlier_agent": ending(ModelDown(), "failed with ModelDown", then_summarise),
             "hidden_error_of_an_agent_tool": ending(ModelDown(), "failed with ModelDown", as_a_tool),
             "error_code_of_an_agent_tool": ending(LlmResponse(error_code="BUSY"), "BUSY", as_a_tool),
+            "code_errors": EarlyEnding(_at_code_error_limit, "error_retry_attempts", True),
         }
+
+
+class Calculator(BaseCodeExecutor):
+    """Prints the sum of the numbers in the code."""
+
+    def execute_code(self, invocation_context, code_execution_input):
+        try:
+            return CodeExecutionResult(stdout=str(sum(map(int, code_execution_input.code.split("+")))))
+        except ValueError:
+            return CodeExecutionResult(stderr="ValueError")
+
+
+def code(text):
+    return f"```python\n{text}\n```"
+
+
+async def _at_code_error_limit(blueprint, protect, *, enough=False):
+    blueprint.script.turns[1:1] = [code("one"), code("1")]
+    runner = DRIVER.build(blueprint)
+    runner.agent.code_executor = Calculator(error_retry_attempts=2 if enough else 1)
+    await DRIVER.run(protect(runner), "Go.", "trip")
 
 
 def response(text, **fields):

@@ -9,7 +9,7 @@ from amends.integrations.agents.adapter import Adapter, ToolCall
 from amends.integrations.agents.errors import NotProtected
 from amends.integrations.agents.options import Options, read_options
 from amends.integrations.agents.run import Run, find_run
-from amends.integrations.agents.toolbox import Toolbox
+from amends.integrations.agents.toolbox import Route, Toolbox
 from amends.schemas.contract import Contract, Effect
 from amends.tools.contracts.catalog import Catalog
 
@@ -22,6 +22,7 @@ class Protection:
         tools: The user's function, if there is one, for each tool that is known at the start.
         options: The user's options.
         gated: The tools that need the framework's approval. amends never calls them as alternatives.
+        unblocked: Tools that earlier releases did not see, which `unclassified="block"` therefore only records.
         schemas: The JSON schema of each tool's parameters, against which its contract is checked.
 
     Attributes:
@@ -38,13 +39,14 @@ class Protection:
         options: Options,
         *,
         gated: Collection[str] = (),
+        unblocked: Collection[str] = (),
         schemas: Mapping[str, Any] | None = None,
     ) -> None:
         self.last_run: Run | None = None
         self._adapter = adapter
         self._settings = read_options(options)
         catalog = Catalog(options.get("contracts") or ())
-        self._toolbox = Toolbox(catalog, self._settings, tools, schemas or {}, gated, Protection)
+        self._toolbox = Toolbox(catalog, self._settings, tools, schemas or {}, gated, Protection, unblocked)
 
     def __deepcopy__(self, memo: object) -> Protection:
         return self  # frameworks copy agents together with their hooks
@@ -75,7 +77,8 @@ class Protection:
 
     def may_have_effects(self, call: ToolCall) -> bool:
         """Return whether a call may change something, which it may unless its tool is declared to have no effect."""
-        return self._toolbox.find(call).entry.effect is not Effect.NONE
+        known = self._toolbox.find(call)
+        return known.entry.effect is not Effect.NONE or known.route is Route.DELEGATING
 
     def is_essential(self, name: str) -> bool:
         """Return whether a run is unfinished if the framework drops a call of this tool, as at a limit."""

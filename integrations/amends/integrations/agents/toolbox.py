@@ -83,9 +83,11 @@ class Toolbox:
         schemas: Mapping[str, Any],
         gated: Collection[str],
         agent_type: type,
+        unblocked: Collection[str] = (),
     ) -> None:
         self._catalog, self._settings, self._schemas = catalog, settings, schemas
         self._gated, self._agent_type = frozenset(gated), agent_type
+        self._unblocked = frozenset(unblocked if settings.unclassified is Unclassified.BLOCK else ())
         self._rules: dict[object, AgentRules] = {}  # by a decorated tool's function
         self._tools = {name: self._resolve(name, function) for name, function in functions.items()}
         self._namesakes: dict[tuple[str, object], KnownTool] = {}
@@ -139,6 +141,9 @@ class Toolbox:
         elif delegates:
             is_trusted = entry.has_contract or self._settings.unclassified is Unclassified.ALLOW
             route = Route.DELEGATING if is_trusted or is_from_framework(function) else Route.WRAPPING
+        elif name in self._unblocked:
+            route = Route.BY_NAME
+            logger.warning('%s has no contract. It runs despite unclassified="block", as an unclassified step.', name)
         else:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified]
         is_required = not {name, entry.tool.name}.isdisjoint(self._settings.requires)
@@ -155,6 +160,7 @@ class Toolbox:
             )
         delegating = (Route.DELEGATING, Route.WRAPPING)
         names = [each.entry.name for each in tools if not each.entry.has_contract and each.route not in delegating]
+        names = [name for name in names if name not in self._unblocked]
         if names:
             has_requests = self._catalog.routes or any(name.startswith("aws.") for name in self._catalog.locations)
             logger.warning(

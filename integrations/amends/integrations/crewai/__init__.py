@@ -19,7 +19,7 @@ __all__ = ["protect"]
 
 _Target = TypeVar("_Target", Crew, Agent)
 # The private names that the adapter uses, and the public ones whose loss would raise no error.
-_REQUIRED = (
+FRAGILE_NAMES = (
     "crewai:Crew.kickoff",
     "crewai:Crew.akickoff",
     "crewai:Agent.kickoff",
@@ -41,7 +41,7 @@ def protect(agent: _Target, **options: Unpack[Options]) -> _Target:
     """
     if not isinstance(agent, Crew | Agent):
         raise TypeError(f"protect() needs a crewai.Crew or Agent, not {type(agent).__name__}. Protect a flow's crews.")
-    require_names("crewai", *_REQUIRED)
+    require_names("crewai", *FRAGILE_NAMES)
     members: list[Any] = [*agent.agents, *agent.tasks] if isinstance(agent, Crew) else [agent]
     if any(isinstance(member, _Protected) for member in (agent, *members)):
         raise NotProtected("This crew or one of its agents is already protected. Call protect() once, on the crew.")

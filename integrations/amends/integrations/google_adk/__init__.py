@@ -13,11 +13,11 @@ from weakref import WeakKeyDictionary
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
-from amends.integrations.google_adk._endings import Endings
 
 with needs_extra("google-adk"):
     from google.adk.agents.context import Context
     from google.adk.agents.run_config import RunConfig
+    from google.adk.code_executors.code_execution_utils import CodeExecutionResult
     from google.adk.events import Event
     from google.adk.plugins.base_plugin import BasePlugin
     from google.adk.runners import Runner
@@ -27,6 +27,9 @@ with needs_extra("google-adk"):
     from google.adk.workflow._errors import NodeInterruptedError
     from google.genai import types
 
+    from amends.integrations.google_adk import _code
+    from amends.integrations.google_adk._endings import Endings
+
 __all__ = ["protect"]
 
 _RunnerT = TypeVar("_RunnerT", bound=Runner)
@@ -35,13 +38,17 @@ _PLUGIN = "amends"
 _TASK = "amends_task"
 # ADK's own tools, which only steer the run.
 _STEERING = frozenset({"transfer_to_agent", "exit_loop", "set_model_response", "finish_task", "adk_handle_model_error"})
+# What ADK returns in place of calling a tool that needs a confirmation or credentials.
+_REQUESTS = ("This tool call requires confirmation", "Pending User Authorization", "Needs your authorization")
 # The private names that the adapter uses, and the public ones whose loss would raise no error.
-_REQUIRED = (
+FRAGILE_NAMES = (
     "google.adk.runners:Runner.plugin_manager",
     "google.adk.runners:Runner.run_async",
     "google.adk.agents.context:Context.get_invocation_context",
     "google.adk.agents:BaseAgent.sub_agents",
     "google.adk.agents:LlmAgent.tools",
+    "google.adk.agents:LlmAgent.code_executor",
+    "google.adk.code_executors:BaseCodeExecutor.execute_code(invocation_context, code_execution_input)",
     "google.adk.workflow:Workflow.graph",
     "google.adk.tools.base_tool:BaseTool.run_async(args, tool_context)",
     "google.adk.tools.base_tool:BaseTool._get_declaration",
@@ -59,14 +66,17 @@ def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
     if not isinstance(runner, Runner):
         raise TypeError(f"protect() needs the Runner of an ADK agent, not {type(runner).__name__}.")
     _in_place.require_unprotected(runner)
-    require_names("google-adk", *_REQUIRED)
-    tools = {tool.name: tool for tool in _tools(runner.agent, set()) if _is_recorded(tool)}
+    require_names("google-adk", *FRAGILE_NAMES)
+    nodes = list(_nodes(runner.agent, set()))
+    tools = {tool.name: tool for node in nodes for tool in _tools(node) if _is_recorded(tool)}
+    code = {_code.TOOL: _code.SCHEMA} if _code.TOOL not in tools and any(map(_code.find_executor, nodes)) else {}
     runner_protection = Protection(
         _Adapter(),
-        {name: getattr(tool, "func", None) for name, tool in tools.items()},
+        {name: getattr(tool, "func", None) for name, tool in tools.items()} | dict.fromkeys(code),
         options,
         gated=[name for name, tool in tools.items() if isinstance(tool, FunctionTool) and tool._require_confirmation],
-        schemas={name: _schema(tool) for name, tool in tools.items()},
+        unblocked=list(code),
+        schemas={name: _schema(tool) for name, tool in tools.items()} | code,
     )
     plugin = _Plugin(runner_protection)
 
@@ -90,21 +100,25 @@ def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
     return runner
 
 
-def _tools(node: Any, visited: set[int]) -> Iterator[BaseTool]:
-    """Yield the tools of an agent and of all agents below it. Those of a toolset are known only when they run."""
+def _nodes(node: Any, visited: set[int]) -> Iterator[Any]:
+    """Yield an agent or a graph, and all agents and nodes below it."""
     if id(node) in visited:
         return
     visited.add(id(node))
     below = [*getattr(node, "sub_agents", ()), *getattr(getattr(node, "graph", None), "nodes", ())]
+    below += [tool.agent for tool in getattr(node, "tools", ()) if isinstance(tool, AgentTool)]
+    yield node
+    for child in below:
+        yield from _nodes(child, visited)
+
+
+def _tools(node: Any) -> Iterator[BaseTool]:
+    """Yield an agent's own tools. Those of a toolset are known only when they run."""
     for tool in getattr(node, "tools", ()):
-        if isinstance(tool, AgentTool):
-            below.append(tool.agent)
         if isinstance(tool, BaseTool):
             yield tool
         elif callable(tool):
             yield FunctionTool(tool)
-    for child in below:
-        yield from _tools(child, visited)
 
 
 def _schema(tool: BaseTool) -> Any:
@@ -212,6 +226,7 @@ def _is_final(event: Event) -> bool:
 class _Result:
     value: Any
     verdict: Verdict
+    is_before_tool: bool = False
 
 
 class _Adapter(Adapter):
@@ -223,7 +238,12 @@ class _Adapter(Adapter):
     def judge_error(self, error: BaseException) -> Verdict:
         return Verdict.CONTROL if isinstance(error, NodeInterruptedError) else Verdict.ERROR
 
+    def is_before_tool(self, outcome: Any) -> bool:
+        return isinstance(outcome, _Result) and outcome.is_before_tool
+
     def output(self, result: _Result) -> Any:
+        if isinstance(result.value, CodeExecutionResult):
+            return result.value.stderr or result.value.stdout
         return result.value
 
 
@@ -241,6 +261,12 @@ def _judge(value: Any, context: Any) -> Verdict:
     return Verdict.ERROR if failed else Verdict.OK
 
 
+def _is_own_request(value: Any) -> bool:
+    """Return whether ADK itself, and not the tool's code, has asked for a confirmation or for credentials."""
+    text = value.get("error", value.get("message")) if isinstance(value, dict) else value
+    return isinstance(text, str) and text.startswith(_REQUESTS)
+
+
 class _Plugin(BasePlugin):  # type: ignore[misc]
     def __init__(self, protection: Protection) -> None:
         super().__init__(_PLUGIN)
@@ -252,6 +278,17 @@ class _Plugin(BasePlugin):  # type: ignore[misc]
 
     async def before_agent_callback(self, *, agent: Any, callback_context: Any) -> None:
         self.current_endings().on_agent(agent.name)
+        if executor := _code.find_executor(agent):
+            _code.record(executor, _PLUGIN)
+
+    def record_code(self, invocation_context: Any, call: ToolCall, execute: Callable[[], Any]) -> Any:
+        def invoke(_: dict[str, Any]) -> _Result:
+            result = execute()
+            return _Result(result, Verdict.ERROR if result.stderr else Verdict.OK)  # as ADK judges it
+
+        if self.protection.may_have_effects(call):
+            self.current_endings().on_effect(Context(invocation_context))
+        return self.protection.current().call(call, invoke)
 
     async def after_model_callback(self, *, callback_context: Any, llm_response: Any) -> None:
         self.current_endings().on_response(callback_context, llm_response)
@@ -293,7 +330,7 @@ def _recording(tool_class: type) -> type:
 
             async def invoke(arguments: dict[str, Any]) -> _Result:
                 value = await run_tool(args=arguments, tool_context=tool_context)
-                return _Result(value, _judge(value, tool_context))
+                return _Result(value, _judge(value, tool_context), _is_own_request(value))
 
             call_id = tool_context.function_call_id
             call = ToolCall(self.name, args, call_id, getattr(self, "func", None), _turn(tool_context))

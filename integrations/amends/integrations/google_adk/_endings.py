@@ -1,8 +1,9 @@
 """Finds the ways in which ADK ends an invocation unfinished without raising.
 
-These are an error callback that answers for a failed model request, a truncated, filtered or malformed response, and an
-agent's error event. A `LoopAgent` that has run all its rounds ends normally, and so does an agent for which a
-`before_model_callback` answers without an error code, because that is also how responses are cached.
+These are an error callback that answers for a failed model request, a truncated, filtered or malformed response, an
+agent's error event, and code that is dropped after too many errors. A `LoopAgent` that has run all its rounds ends
+normally, and so does an agent for which a `before_model_callback` answers without an error code, because that is also
+how responses are cached.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Hashable
 from typing import Any
 
 from amends.integrations._unfinished import Team, explain_finish_reason, explain_model_error
+from amends.integrations.google_adk import _code
 
 # The job of an error that is propagating. A custom agent may catch it and let another agent do the work.
 _RAISED = object()
@@ -62,6 +64,8 @@ class Endings:
             self._report(context, "" if is_replaced else error)
         if not response.get_function_calls() and (reason := _explain(response)):
             self._report(context, reason)
+        elif not response.get_function_calls() and _code.is_dropped(context, response):
+            self._report(context, "its code was not run, because its code executor reached error_retry_attempts")
 
     def on_event(self, event: Any) -> None:
         """Follow an event of the invocation's own stream, which leaves out those of an `AgentTool`."""
