@@ -549,7 +549,8 @@ def parent_by_function(child, **options):
 
 @pytest.mark.parametrize("parent", [parent_by_tool, parent_by_node, parent_by_function])
 def test_a_sub_agent_pauses_and_is_rolled_back_with_its_parent(backend, outcome, parent):
-    agent = protected(parent(child_that_pauses(), checkpointer=InMemorySaver()))
+    contracts = [*travel.CONTRACTS, {"tools": {"delegate": {"effect": "none"}}}]
+    agent = protected(parent(child_that_pauses(), checkpointer=InMemorySaver()), contracts=contracts)
     assert agent.invoke(ASK, THREAD)["__interrupt__"]
     assert outcome() == (["flight Rome"], [])
     with pytest.raises(RolledBack):

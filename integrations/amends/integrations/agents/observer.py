@@ -137,7 +137,9 @@ class StepObserver:
 
     def _check_value(self, value: Any) -> Any:
         """Record a value that reports an error like an exception. The caller still gets the value."""
-        error = None if self._is_by_name or self._call.own_key is not None else error_in_text(value, self._rules)
+        error: Exception | None = None
+        if not self._is_by_name and self._call.own_key is None:  # a request's response has its own rules
+            error = error_in_text(value, self._rules)
         if error is None and isinstance(value, Mapping) and reported_error(value, Source.AGENT_RESULT):
             error = ToolError(value)
         if error is not None:
