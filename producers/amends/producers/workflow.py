@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
+import logging
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -24,6 +25,7 @@ from amends.producers.flows.savepoints import NOT_UNDONE
 from amends.producers.flows.verdict import FailFlow
 from amends.producers.gating import Gate, WorkflowGate, gated_reference_flow
 from amends.producers.model.call_results import CallResult
+from amends.producers.model.clean_exit import is_clean_exit
 from amends.producers.model.rollback_report import Story
 from amends.schemas.commands import Phase
 from amends.schemas.policy import Policy
@@ -32,6 +34,8 @@ from amends.tools.calling.blocks import Block
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.errors import GateRejected
 from amends.tools.runner import Runner
+
+logger = logging.getLogger(__name__)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -495,11 +499,25 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
 
     def _end(self, cause: BaseException | None, rejection: GateRejected | None) -> EndFlow | None:
         session = self._session
+        if cause is not None:
+            self._warn_of_clean_exit(cause)
         if rejection is None or self._gate is None:
             return session.end(cause)
         session.leave_lease_ms = session.pause_reason = None  # there is nothing to resume
         flow = session.end(cause)
         return flow and _ending_as(Failed(f"GateRejected: {rejection.message}"[:500]), self._gate.after_rollback(flow))
+
+    def _warn_of_clean_exit(self, error: BaseException) -> None:
+        """Warn if the block fails by an exception that the program's user will see as a success."""
+        session = self._session
+        fails = session.leave_lease_ms is None and session.joining is None
+        if fails and session.live is not None and not session.live.observe and is_clean_exit(error):
+            logger.warning(
+                "workflow %r was left by %s and has failed, although the program may exit with status 0. Unless its "
+                "policy says otherwise, its work is undone. To keep the work, let the `with` block end normally.",
+                self.id,
+                type(error).__name__,
+            )
 
     def _activate(self) -> None:
         runner = self._session.runner()
