@@ -642,12 +642,12 @@ def test_a_write_that_sets_a_value_back_is_made(backend, world, fails):
     assert len(backend.undone(backend.workflows()[0])) == (3 if fails else 0)
 
 
-def test_the_task_after_a_killed_one_is_told_that_its_work_will_be_undone(backend, outcome):
+def test_the_task_after_a_killed_one_is_told_that_its_work_was_undone(backend, outcome):
     agent = protected(agent_of(flight(), car("Avis"), "Hello.", checkpointer=InMemorySaver()))
     backend.kill_in("book_car")
     with pytest.raises(AgentKilled):
         agent.invoke(ASK, THREAD)
-    assert any("will be undone" in message.text for message in agent.invoke(ASK, THREAD)["messages"])
+    assert any("book_flight: undone" in message.text for message in agent.invoke(ASK, THREAD)["messages"])
     assert outcome() == ([], ["car Avis", "flight Rome"])
 
 

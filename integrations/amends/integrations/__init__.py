@@ -10,10 +10,19 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from amends.integrations.agents import CallRecord, Ending, NotProtected, Options, RolledBack
+    from amends.integrations.agents import CallRecord, EarlierTaskOpen, Ending, NotProtected, Options, RolledBack
     from amends.integrations.outgoing import Interception, intercept
 
-__all__ = ["CallRecord", "Ending", "Interception", "NotProtected", "Options", "RolledBack", "intercept"]
+__all__ = [
+    "CallRecord",
+    "EarlierTaskOpen",
+    "Ending",
+    "Interception",
+    "NotProtected",
+    "Options",
+    "RolledBack",
+    "intercept",
+]
 
 if not TYPE_CHECKING:
 

@@ -7,7 +7,7 @@ import functools
 import inspect
 import itertools
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -23,6 +23,7 @@ with needs_extra("llama-index"):
     from llama_index.core.agent.workflow import AgentStream, AgentWorkflow, BaseWorkflowAgent
     from llama_index.core.llms import ChatMessage
     from llama_index.core.tools import FunctionTool, ToolOutput
+    from workflows import Context
     from workflows.errors import WorkflowCancelledByUser
     from workflows.events import StopEvent
     from workflows.runtime.types.results import WaitingForEvent
@@ -79,7 +80,8 @@ def _protected_class(base: Any, agent_protection: Protection) -> type:
             return self.protection.last_run
 
         def run(self, *args: Any, **kwargs: Any) -> Any:
-            invocation = _Invocation(self.protection)
+            ctx = next((each for each in (*args, kwargs.get("ctx")) if isinstance(each, Context)), None)
+            invocation = _Invocation(self.protection, is_new=ctx is None or not ctx.is_running)
             token = _invocation.set(invocation)  # The tasks that run the steps copy this context.
             try:
                 return invocation.supervise(super().run(*args, **kwargs))
@@ -89,6 +91,7 @@ def _protected_class(base: Any, agent_protection: Protection) -> type:
         @functools.wraps(base.init_run)
         async def init_run(self, ctx: Any, ev: Any) -> Any:
             run = await _current().open(ctx, new_task=True)
+            _current().inherit(await ctx.store.get("current_tool_calls", default=()))
             started = await super().init_run(ctx, ev)
             if run.note:
                 memory = await ctx.store.get("memory")
@@ -98,6 +101,8 @@ def _protected_class(base: Any, agent_protection: Protection) -> type:
 
         @functools.wraps(base.run_agent_step)
         async def run_agent_step(self, ctx: Any, ev: Any) -> Any:
+            if _current().is_left_over():
+                return None
             (await _current().open(ctx)).check()
             return await _current().ask_model(ctx, ev, super().run_agent_step)
 
@@ -118,7 +123,7 @@ def _protected_class(base: Any, agent_protection: Protection) -> type:
 
         @functools.wraps(base.call_tool)
         async def call_tool(self, ctx: Any, ev: Any) -> Any:
-            return await _current().step(ctx, ev, super().call_tool)
+            return None if _current().is_left_over() else await _current().step(ctx, ev, super().call_tool)
 
         async def _call_tool(self, ctx: Any, tool: Any, tool_input: dict[str, Any]) -> ToolOutput:
             return await _current().record(ctx, tool, tool_input, super()._call_tool)
@@ -199,8 +204,8 @@ def _judge(tool: Any, arguments: dict[str, Any], output: ToolOutput) -> Verdict:
 class _Invocation:
     """One call of `run`. It stays alive while a tool waits for an event, so it can pause and resume its workflow."""
 
-    def __init__(self, protection: Protection) -> None:
-        self._protection = protection
+    def __init__(self, protection: Protection, *, is_new: bool) -> None:
+        self._protection, self._is_new = protection, is_new
         self._run: Run | None = None
         self._lock = asyncio.Lock()
         self._is_open = False
@@ -209,6 +214,14 @@ class _Invocation:
         self._began_task = False
         self._called: set[str] = set()
         self.bad_response = ""  # why the model's latest response cannot finish the task
+
+    def is_left_over(self) -> bool:
+        """Return whether the calling step is a cancelled task's, which its Context runs again beside a new task."""
+        return self._is_new and not self._began_task
+
+    def inherit(self, calls: Iterable[Any]) -> None:
+        """Note the calls that an unfinished task has left in the Context. The next task's result lists them too."""
+        self._called.update(call.tool_id for call in calls)
 
     async def open(self, ctx: Any, *, new_task: bool = False) -> Run:
         """Return the open run, after starting or resuming the workflow if necessary."""
@@ -220,7 +233,7 @@ class _Invocation:
                 raise NotProtected("This Context was saved by a run that amends did not protect.")
             task = uuid.uuid4().hex if new_task else last_task
             if new_task:
-                run = self._protection.run(thread=thread, task=task, previous=last_task)
+                run = self._protection.run(thread=thread, task=task, previous=last_task, is_first=last_task is None)
             else:
                 run = self._protection.run(workflow_id=last_id, resuming=True)
             await run.start_async()

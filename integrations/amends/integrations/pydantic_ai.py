@@ -130,7 +130,8 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         try:
             async with super().iter(user_prompt, **options) as agent_run:
                 continuing = options.get("deferred_tool_results") is not None
-                await self._start(recorder, agent_run, user_prompt, continuing)
+                is_named = any(options.get(name) is not None for name in ("conversation_id", "conversation"))
+                await self._start(recorder, agent_run, user_prompt, continuing, is_named)
                 try:
                     yield agent_run
                 except GeneratorExit as error:  # The caller is a generator whose reader has stopped.
@@ -173,7 +174,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             return "the model's response was cut off (incomplete)"
         return explain_finish_reason(response.finish_reason)
 
-    async def _start(self, recorder: _Recorder, agent_run: Any, prompt: Any, continuing: bool) -> None:
+    async def _start(self, recorder: _Recorder, agent_run: Any, prompt: Any, continuing: bool, is_named: bool) -> None:
         messages = agent_run.all_messages()
         earlier = _last_marker(messages)
         if continuing or (prompt is None and earlier and _is_unfinished(messages[-1])):
@@ -188,7 +189,10 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             thread, recorder.task = agent_run.conversation_id, agent_run.run_id
             previous = swap_last_task(thread, recorder.task)
             recorder.run = self.protection.run(
-                thread=thread, task=recorder.task, previous=earlier.get("task", previous)
+                thread=thread,
+                task=recorder.task,
+                previous=earlier.get("task", previous),
+                is_first=not (is_named or messages),
             )
         await recorder.run.start_async()
         recorder.started = True
@@ -212,6 +216,12 @@ def _add_recorder(options: dict[str, Any]) -> _Recorder:
     options["capabilities"] = capabilities
     recorder: _Recorder = capabilities[-1]
     return recorder
+
+
+def _turn(ctx: RunContext[Any]) -> str | None:
+    """Return the id of the latest response. A resumed run has a new `run_id`, so the response's marker comes first."""
+    marker = _last_marker([message for message in ctx.messages if isinstance(message, ModelResponse)][-1:])
+    return marker.get("turn") if marker else f"{ctx.run_id}/{ctx.run_step}"
 
 
 def _last_marker(messages: Sequence[ModelMessage]) -> dict[str, str]:
@@ -254,7 +264,7 @@ class _Recorder(AbstractCapability[Any]):
     async def after_model_request(self, ctx: RunContext[Any], *, request_context: Any, response: ModelResponse) -> Any:
         if response.model_name is not None:  # A hook's substitute for a response names no model.
             self.swallowed = ""
-        marker = {"workflow_id": self.run.workflow_id, "task": self.task}
+        marker = {"workflow_id": self.run.workflow_id, "task": self.task, "turn": f"{ctx.run_id}/{ctx.run_step}"}
         response.metadata = {**(response.metadata or {}), _METADATA_KEY: marker}
         return response
 
@@ -305,7 +315,7 @@ class _RecordingToolset(WrapperToolset[Any]):
             return await self.wrapped.call_tool(name, arguments, ctx, tool)
 
         function = schema and schema.function
-        call = ToolCall(name, requested, ctx.tool_call_id, function, f"{ctx.run_id}/{ctx.run_step}")
+        call = ToolCall(name, requested, ctx.tool_call_id, function, _turn(ctx))
         reply = await self.recorder.run.call_async(call, execute)
         if not isinstance(reply, Answer):
             return reply

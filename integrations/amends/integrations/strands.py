@@ -279,6 +279,7 @@ class _Hooks:
 
 
 def _turn(agent: Any) -> str | None:
-    """Return the id of the first call in the model's latest message."""
-    blocks = agent.messages[-1]["content"] if agent.messages else ()
-    return next((block["toolUse"]["toolUseId"] for block in blocks if "toolUse" in block), None)
+    """Return the id of the model's latest message, which a session stores with it."""
+    latest: Any = next((message for message in reversed(agent.messages) if message["role"] == "assistant"), {})
+    calls = (block["toolUse"]["toolUseId"] for block in latest.get("content", ()) if "toolUse" in block)
+    return latest.get("tracking_id") or next(calls, None)

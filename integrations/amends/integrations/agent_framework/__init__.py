@@ -35,6 +35,7 @@ _AgentT = TypeVar("_AgentT", bound=Agent)
 # The key of the task's id in a session's state, and in the properties of an approval request.
 _TASK = "amends_task"
 _PAUSED = "amends_paused"
+_TURN = "amends_turn"
 _REQUIRED = (
     "agent_framework:Agent.default_options",
     "agent_framework:Agent.run(middleware)",
@@ -133,6 +134,8 @@ class _Invocation:
             previous=None if resumed else self._state.get(_TASK),
             resuming=resumed is not None,
         )
+        labels = (answer.additional_properties.get(_TURN) for answer in self._answers)
+        self._turns = _Turns(self._run, next(filter(None, labels), self._state.get(_TURN)) if resumed else None)
         self._response: Any = None
         self._endings = Endings(may_be_at_limit=resumed is not None and not forbids_tools(options))
         _ENDINGS[self._run] = self._endings
@@ -177,7 +180,7 @@ class _Invocation:
     def _start(self, *, stream: bool) -> Any:
         self._state.update({_TASK: self._task, _PAUSED: False})
         note = [Message("user", [self._run.note])] if self._run.note else []
-        turns = _Turns(self._run)
+        turns = self._turns
         given = self._kwargs.get("middleware") or ()
         # The last middleware is the innermost, so it sees the arguments that the tool gets.
         kwargs = {**self._kwargs, "middleware": [*given, turns, _Recorder(self._run, turns)]}
@@ -195,7 +198,7 @@ class _Invocation:
                 self._run.saw(content.call_id, local[content.call_id])
         if response.user_input_requests or response.continuation_token is not None:
             self._label(response.user_input_requests)
-            self._state[_PAUSED] = True
+            self._state.update({_PAUSED: True, _TURN: self._turns.current})
             self._run.pause("waiting for input" if response.user_input_requests else "background response")
         elif reason := self._endings.find_reason(response):
             self._run.give_up(reason)
@@ -203,7 +206,7 @@ class _Invocation:
 
     def _label(self, requests: list[Content]) -> None:
         for request in requests:
-            request.additional_properties[_TASK] = self._task
+            request.additional_properties.update({_TASK: self._task, _TURN: self._turns.current})
 
 
 def _answers(messages: list[Message]) -> list[Content]:
@@ -250,11 +253,11 @@ class _OutermostChat(ChatMiddleware):  # type: ignore[misc]
 
 
 class _Turns(ChatMiddleware):  # type: ignore[misc]
-    """Gives each model request an id."""
+    """Gives each model request an id. A resumed run begins with that of the paused response."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, paused: str | None) -> None:
         self._run = run
-        self.current: str | None = None
+        self.current = paused
 
     async def process(self, context: Any, call_next: Next) -> None:
         self._run.check()

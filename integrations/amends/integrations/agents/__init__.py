@@ -6,7 +6,7 @@ through `Run.call`, and reports how the invocation ended.
 
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord, Ending
-from amends.integrations.agents.errors import NotProtected, RolledBack
+from amends.integrations.agents.errors import EarlierTaskOpen, NotProtected, RolledBack
 from amends.integrations.agents.options import Options
 from amends.integrations.agents.protection import Protection
 from amends.integrations.agents.run import Run
@@ -15,6 +15,7 @@ __all__ = [
     "Adapter",
     "Answer",
     "CallRecord",
+    "EarlierTaskOpen",
     "Ending",
     "NotProtected",
     "Options",

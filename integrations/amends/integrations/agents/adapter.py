@@ -57,7 +57,9 @@ class ToolCall:
         arguments: The model's arguments.
         id: The tool-call id, if the framework has one.
         function: The user's function below the framework's tool. Defaults to the one given to `Protection`.
-        turn: Identifies the model's message. Calls of one message never recover each other.
+        turn: Identifies the model's response, and stays the same when any process resumes that response. `id` needs to
+            be unique only within it. Calls of one response never recover each other.
+        branch: Names the subgraph or agent, if one run can have several whose responses are in progress at once.
     """
 
     name: str
@@ -65,6 +67,7 @@ class ToolCall:
     id: str | None = None
     function: Callable[..., Any] | None = None
     turn: str | None = None
+    branch: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,6 +36,20 @@ class NotProtected(AmendsError):
     whose_fault = Fault.DEVELOPER
 
 
+class EarlierTaskOpen(AmendsError):
+    """A task was not started, because an earlier task of its thread had not been rolled back within `report_within`."""
+
+    retry_safe = True
+    what_to_do = "Send the request again later. If this persists, check the compensators with `amends doctor`."
+
+
+class RepeatedWorkflowId(AmendsError):
+    """The `workflow_id` function gave a new task the id of one that has succeeded."""
+
+    whose_fault = Fault.DEVELOPER
+    what_to_do = 'To answer a repeated request from the record on purpose, pass on_existing="resume".'
+
+
 class NotRun(NotDone):
     """Recorded for a call that was interrupted, declined or given invalid arguments. It is not a failure."""
 

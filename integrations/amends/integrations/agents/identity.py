@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from amends.producers.extension import WORKFLOW_ID_BYTES_MAX
 
@@ -15,6 +16,31 @@ def task_workflow_id(chosen: Chosen, thread: str | None, task: str | None, rando
     if chosen is not None:
         return chosen if isinstance(chosen, str) else chosen(thread, task)
     return join_id(thread, task or random)
+
+
+@dataclass(frozen=True, slots=True)
+class IdForm:
+    """The form that the workflow ids of one thread's tasks have: `prefix`, a task id, and `suffix`."""
+
+    prefix: str
+    suffix: str
+    task_length: int | None  # without it, `chat-1-` would also match the tasks of the thread `1-2`
+
+    def matches(self, workflow_id: str) -> bool:
+        """Return whether an id has this form."""
+        task = workflow_id.removeprefix(self.prefix).removesuffix(self.suffix)
+        is_task = "/" not in task if self.task_length is None else len(task) == self.task_length
+        return is_task and workflow_id == self.prefix + task + self.suffix
+
+
+def find_id_form(workflow_id: str, thread: str | None, task: str | None) -> IdForm | None:
+    """Return the form of a thread's ids, given one of them, or None if it does not show the thread and the task."""
+    if not thread or not task:
+        return None
+    prefix, found, suffix = workflow_id.rpartition(task)
+    if not found or (thread not in prefix and thread not in suffix):
+        return None
+    return IdForm(prefix, suffix, None if prefix == f"{thread}/" else len(task))
 
 
 def join_id(*parts: str | None) -> str:

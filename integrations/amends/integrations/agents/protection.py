@@ -59,6 +59,7 @@ class Protection:
         previous: str | None = None,
         resuming: bool = False,
         workflow_id: str | None = None,
+        is_first: bool = False,
     ) -> Run:
         """Return the run for one invocation of the agent. It has not started yet.
 
@@ -69,9 +70,10 @@ class Protection:
             previous: The thread's previous task, for `Run.note`.
             resuming: The framework continues from a checkpoint, so the workflow must be open.
             workflow_id: The id of an earlier run, from the framework's state. It takes precedence.
+            is_first: The thread's id has just been generated, which saves the search for its earlier tasks.
         """
         self.last_run = run = Run(
-            self._adapter, self._settings, self._toolbox, thread, task, previous, resuming, workflow_id
+            self._adapter, self._settings, self._toolbox, thread, task, previous, resuming, workflow_id, is_first
         )
         return run
 

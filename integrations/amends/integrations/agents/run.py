@@ -14,21 +14,29 @@ from uuid import uuid4
 from amends.integrations.agents import streams
 from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
 from amends.integrations.agents.calls import Calls, position
+from amends.integrations.agents.conversation.call_names import CallNames
+from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.ending import Ending, find_missing, find_unrecovered, why_failed
-from amends.integrations.agents.errors import NotProtected, RolledBack
-from amends.integrations.agents.identity import join_id, task_workflow_id
+from amends.integrations.agents.errors import NotProtected, RepeatedWorkflowId, RolledBack
+from amends.integrations.agents.identity import find_id_form, join_id, task_workflow_id
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.toolbox import Toolbox
-from amends.producers import Outcome, Story, look_up, workflow
-from amends.producers.extension import configure, unbind
+from amends.producers import Outcome, Runtime, Story, Succeeded, look_up, workflow
+from amends.producers.extension import configure, recording_runtime, unbind
 from amends.producers.extension.model import Tracking
 from amends.schemas.commands import Phase
+from amends.schemas.contract import Effect
 from amends.tools.calling.blocks import Binding
-from amends.tools.errors import AmendsError, Fault, LedgerUnavailable, NotApproved, WorkflowTurned
+from amends.tools.errors import AlreadyRunning, AmendsError, Fault, LedgerUnavailable, NotApproved, WorkflowTurned
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
+
+_REPEATED_ID = (
+    "the `workflow_id` function of protect() returned {!r} for a new task, but an earlier task had that id and {}. "
+    "Each task needs its own id: include the function's second argument, or a random value where that is None."
+)
 
 
 class Run:
@@ -51,12 +59,17 @@ class Run:
         previous: str | None,
         resuming: bool,
         workflow_id: str | None,
+        is_first: bool = False,
     ) -> None:
         self.report: Story | None = None
         self.paused = False
         self.note = ""
         self._adapter, self._settings, self._toolbox = adapter, settings, toolbox
         self._calls: Calls | None = None
+        self._runtime: Runtime | None = None
+        self._earlier: EarlierTasks | None = None
+        self._names = CallNames()
+        self._thread, self._resuming, self._is_first = thread, resuming, is_first
         self._result: Any = None
         self._pause_reason: str | None = None
         self._gave_up = ""
@@ -75,14 +88,20 @@ class Run:
             call.has_delegated = True
             call.children += 1
         if workflow_id is None and chosen is None and outer is not None and is_child:
-            is_derived = call is not None and bool(call.call.id)
-            own_id = join_id(outer.workflow_id, f"{call.call.id}/{call.children}" if call and is_derived else own_id)
+            if call is not None and call.call.id:
+                own_id = outer._names.name_child(call.call, outer._toolbox.find(call.call), call.children)
+            own_id = join_id(outer.workflow_id, own_id)
             options["on_existing"], previous = "resume", None  # the parent decides whether the work can be resumed
         elif resuming:
             options["on_existing"] = "resume_only"
         elif task is not None and not isinstance(chosen, str):
             options.setdefault("on_existing", "resume")
         self.workflow_id = workflow_id or own_id
+        self._is_new_task = not resuming and not (outer is not None and is_child)
+        self._id_form = find_id_form(self.workflow_id, thread, task)
+        is_meant_to_resume = resuming or "on_existing" in settings.of_workflow
+        self._may_repeat_id = callable(chosen) and not is_meant_to_resume and not (task and task in self.workflow_id)
+        self._has_repeated_id = False
         self._previous_id = None if previous is None else task_workflow_id(chosen, thread, previous, "")
         self._workflow = workflow(self.workflow_id, undo_abandoned=True, gate=toolbox.build_gate(), **options)
         configure(self._workflow, tracking=Tracking.UNLESS_ABANDONED)
@@ -101,13 +120,13 @@ class Run:
     # --- the start --------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Open the workflow.
+        """Open the workflow. A new task first waits for the rollback of its thread's stopped and dead tasks.
 
         Raises:
+            EarlierTaskOpen: Such a rollback has not finished in time.
             RolledBack: The run to resume has been rolled back.
             AmendsError: As on entering a `workflow`.
         """
-        self._read_note()
         try:
             self._workflow.__enter__()
         except WorkflowTurned as error:
@@ -122,11 +141,14 @@ class Run:
             self._workflow.leave_open(self._settings.pause)
             self._workflow.__exit__(type(error), error, None)
             raise
+        try:
+            self._meet_earlier_tasks()
+        except BaseException as error:
+            self.end(error)
+            raise
 
     async def start_async(self) -> None:
         """Async version of `start`."""
-        if self._previous_id is not None:
-            await asyncio.to_thread(self._read_note)
         try:
             await self._workflow.__aenter__()
         except WorkflowTurned as error:
@@ -142,10 +164,22 @@ class Run:
             self._workflow.leave_open(self._settings.pause)
             await self._workflow.__aexit__(type(error), error, None)
             raise
+        try:
+            if self._may_have_earlier_tasks():
+                await asyncio.to_thread(self._meet_earlier_tasks)
+        except BaseException as error:
+            await self.end_async(error)
+            raise
 
     def _opened(self) -> None:
         runner = unbind(self._workflow)  # `active` decides which code is in the workflow
         self._calls = Calls(self, self._workflow, runner, self._adapter, self._settings, self._toolbox)
+        self._runtime, handle = recording_runtime(self._settings.of_workflow.get("runtime")), self._calls.handle
+        self._names.handle = handle
+        if self._runtime is not None and handle is not None:
+            thread = self._thread if self._is_new_task or self._resuming else None
+            self._earlier = EarlierTasks(handle, self._runtime.ledger, thread, self._settings.report_within)
+        self._has_repeated_id = self._may_repeat_id and self._workflow.status() in (Phase.FINISHING, Phase.SUCCEEDED)
 
     def _is_resumed(self) -> bool:
         handle = self._open().handle
@@ -155,22 +189,35 @@ class Run:
         """Learn the calls of earlier processes, because their failures and successes count too."""
         calls = self._open()
         if calls.handle is not None and self._is_resumed():
-            calls.journal.load(event for _, event in calls.handle.read_earlier_events())
+            events = [event for _, event in calls.handle.read_earlier_events()]
+            calls.journal.load(events)
+            if self._resuming:  # a run that begins again cannot recognise its responses, so their ids must match
+                self._names.ids.load(events)
 
-    def _read_note(self) -> None:
-        if self._previous_id is None or self._previous_id == self.workflow_id:
+    def _may_have_earlier_tasks(self) -> bool:
+        return self._previous_id is not None or (self._is_new_task and bool(self._thread) and not self._is_first)
+
+    def _meet_earlier_tasks(self) -> None:
+        """Wait for the rollback of the thread's stopped and dead tasks, and write the note about them."""
+        if self._earlier is None or not self._may_have_earlier_tasks():
             return
+        if self._is_new_task and self._open().is_enforced:
+            self._earlier.settle(self._previous_id, self._id_form)
         try:
-            found = look_up(self._previous_id, runtime=self._settings.of_workflow.get("runtime"))
-        except LedgerUnavailable as error:  # in enforce mode, the start fails next
+            self.note = self._earlier.build_note(self._previous_id)
+        except LedgerUnavailable as error:
             logger.warning("cannot tell whether workflow %r was rolled back: %s", self._previous_id, error.message)
-            return
-        if found is not None and found.rolled_back:
-            self.note = (
-                f"The previous task in this conversation did not succeed, whatever was said above. {found.story}"
-            )
-        elif found is not None and found.phase is Phase.RUNNING:  # paused, cancelled or killed
-            self.note = "The previous task in this conversation was not finished. Its actions will be undone."
+
+    def _must_settle_before(self, call: ToolCall) -> bool:
+        return self._earlier is not None and self._earlier.has_running and self._may_have_effects(call)
+
+    def _settle_running_tasks(self) -> None:
+        """Wait for the rollback of tasks that have stopped since this one began, as a cancellation takes a moment."""
+        assert self._earlier is not None
+        try:
+            self._earlier.settle_running()
+        except AmendsError as error:
+            self._open().stop(error)
 
     def _cannot_resume(self, error: WorkflowTurned) -> WorkflowTurned:
         if error.workflow_id not in ("", self.workflow_id):  # the parent is being rolled back
@@ -180,6 +227,8 @@ class Run:
             f"workflow {self.workflow_id!r} has been rolled back, so the run cannot be resumed: its checkpoint "
             f"describes effects that are gone. Start a new task.\n{self.report}"
         )
+        if self._may_repeat_id:
+            message = f"{_REPEATED_ID.format(self.workflow_id, 'was rolled back')} Nothing ran."
         return RolledBack(message, report=self.report, workflow_id=self.workflow_id, phase=error.phase)
 
     def _open(self) -> Calls:
@@ -202,13 +251,30 @@ class Run:
         Raises:
             AmendsError: The run must stop. See `stopped`.
         """
-        self.skipped(call.id, call.name)
+        call = self._admit(call)
+        if self._must_settle_before(call):
+            self._settle_running_tasks()
         return self._open().make(call, invoke)
 
     async def call_async(self, call: ToolCall, invoke: Callable[[dict[str, Any]], Awaitable[Any]]) -> Any:
         """Async version of `call`."""
-        self.skipped(call.id, call.name)
+        call = self._admit(call)
+        if self._must_settle_before(call):
+            await asyncio.to_thread(self._settle_running_tasks)
         return await self._open().make_async(call, invoke)
+
+    def _admit(self, call: ToolCall) -> ToolCall:
+        """Return the call with an id that no other response of the workflow has used."""
+        self.skipped(call.id, call.name)
+        if self._has_repeated_id and self._may_have_effects(call):
+            why = _REPEATED_ID.format(self.workflow_id, "has succeeded")
+            self._open().stop(RepeatedWorkflowId(f"{why} {call.name} was not called."))
+        return self._names.rename(call)
+
+    def _may_have_effects(self, call: ToolCall) -> bool:
+        with suppress(AmendsError):  # `Calls` reports a contract that does not fit
+            return self._toolbox.find(call).entry.effect is not Effect.NONE
+        return False
 
     @property
     def stopped(self) -> AmendsError | None:
@@ -290,6 +356,8 @@ class Run:
             self._workflow.__exit__(type(leaving) if leaving else None, leaving, None)
         except WorkflowTurned as turned:
             cause = self._turned(turned, self._look_up())
+        except AlreadyRunning as taken:
+            cause = taken
         finally:
             self._notify()
         self._raise_for(cause, error)
@@ -315,6 +383,8 @@ class Run:
             await self._workflow.__aexit__(type(leaving) if leaving else None, leaving, None)
         except WorkflowTurned as turned:
             cause = self._turned(turned, await asyncio.to_thread(self._look_up))
+        except AlreadyRunning as taken:
+            cause = taken
         finally:
             self._notify()
         self._raise_for(cause, error)
@@ -322,6 +392,8 @@ class Run:
     def _find_cause(self, error: BaseException | None) -> BaseException | None:
         """Return the exception that ends the workflow, and pause the workflow if the run can be resumed."""
         self._has_ended = True
+        if self._earlier is not None:
+            self._earlier.close()
         if error is not None and self._adapter.judge_error(error) is Verdict.CONTROL:
             self._pause_reason, error = self._pause_reason or "interrupt", None
         if error is not None and not isinstance(error, Exception):
@@ -333,6 +405,12 @@ class Run:
             self._pause_reason = "waiting for an operator's approval"
         elif isinstance(cause, Exception):
             self._pause_reason = None
+        if self._has_repeated_id and cause is not None:
+            self._workflow.leave_open(self._settings.pause)  # the earlier task's success must not be contradicted
+            return cause
+        is_resumable = self._pause_reason is not None or not (cause is None or isinstance(cause, Exception))
+        if is_resumable and self._runtime is not None:
+            self._runtime.run_outside_collection(self._names.save)
         if self._pause_reason is not None:
             self.paused = True
             self._abandon_unreported()
@@ -360,7 +438,7 @@ class Run:
         return None
 
     def _is_judged(self) -> bool:
-        return not self.paused and self._open().is_enforced
+        return not self.paused and not self._has_repeated_id and self._open().is_enforced
 
     def _is_failure(self, cause: BaseException | str | None) -> bool:
         return isinstance(cause, str | Exception) and self._is_judged()
@@ -396,6 +474,8 @@ class Run:
         return "its success was not accepted"
 
     def _notify(self) -> None:
+        if self._earlier is not None and isinstance(self.outcome, Succeeded):
+            self._earlier.forget()
         if self._settings.on_end is not None:
             try:
                 self._settings.on_end(self)
@@ -417,6 +497,8 @@ class Run:
                     phase=self._workflow.status().value,
                 )
         elif isinstance(cause, BaseException):
+            if self._may_repeat_id and isinstance(cause, AlreadyRunning) and not cause.step:
+                cause.add_note(f"amends: {_REPEATED_ID.format(self.workflow_id, 'is not resumed')}")
             if report is not None:
                 cause.add_note(f"amends: workflow {self.workflow_id!r} failed. {report}")
             if cause is not error:

@@ -333,7 +333,8 @@ def _recording(tool_class: type) -> type:
                 return _Result(value, _judge(value, tool_context), _is_own_request(value))
 
             call_id = tool_context.function_call_id
-            call = ToolCall(self.name, args, call_id, getattr(self, "func", None), _turn(tool_context))
+            function = getattr(self, "func", None)
+            call = ToolCall(self.name, args, call_id, function, _turn(tool_context), tool_context.agent_name)
             if plugin.protection.may_have_effects(call):
                 plugin.current_endings().on_effect(tool_context)
             reply = await plugin.protection.current().call_async(call, invoke)

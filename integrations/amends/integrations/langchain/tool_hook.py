@@ -15,7 +15,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import Any
 
-from langchain_core.messages import ToolMessage
+from langchain_core.messages import AIMessage, ToolMessage
 from langchain_core.tools import BaseTool
 from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
 
@@ -69,7 +69,6 @@ def hooked_node(original: ToolNode, protection: Callable[[], Protection]) -> Too
 @contextmanager
 def _executing(protection: Protection, request: ToolCallRequest) -> Iterator[HookedCall]:
     asked, tool = request.tool_call, request.tool
-    # The calls of one model response run in the same step of the same graph.
     metadata = request.runtime.config.get("metadata") or {}
     graph = str(metadata.get("langgraph_checkpoint_ns", "")).rpartition("|")[0]
     call = ToolCall(
@@ -77,7 +76,9 @@ def _executing(protection: Protection, request: ToolCallRequest) -> Iterator[Hoo
         arguments=asked["args"],
         id=asked["id"] or None,
         function=None if tool is None else function_of(tool),
-        turn=f"{graph}:{metadata.get('langgraph_step')}",
+        # `update_state` moves a paused response to a later step, so the step serves only if there is no message id.
+        turn=f"{graph}:{_find_response(request) or metadata.get('langgraph_step')}",
+        branch=f"{graph}:{metadata.get('langgraph_node')}",
     )
     hooked = HookedCall(protection, protection.current(), call)
     token = HOOKED_CALL.set(hooked)
@@ -85,6 +86,19 @@ def _executing(protection: Protection, request: ToolCallRequest) -> Iterator[Hoo
         yield hooked
     finally:
         HOOKED_CALL.reset(token)
+
+
+def _find_response(request: ToolCallRequest) -> str | None:
+    """Return the id of the latest message if it asks for this call, with a count in case a provider repeats the id."""
+    state = request.state
+    messages = state.get("messages", ()) if isinstance(state, Mapping) else getattr(state, "messages", state)
+    responses = [each for each in messages if isinstance(each, AIMessage)] if isinstance(messages, list) else []
+    if not responses or not responses[-1].id:
+        return None
+    latest = responses[-1]
+    if all(call["id"] != request.tool_call["id"] for call in latest.tool_calls):
+        return None
+    return f"{latest.id}:{sum(each.id == latest.id for each in responses)}"
 
 
 def _checked(hooked: HookedCall, result: Any) -> Any:

@@ -74,6 +74,7 @@ class _Execution:
         outer = SCOPE.get() if self._caller else None
         guard: Any = guard_of(agent) or (outer and outer.guard)
         protection = guard.sub_agent_protection if outer and outer.guard is guard else guard.protection
+        turn = None
         if isinstance(input, RunState):
             stored = input.get_tool_use_tracker_snapshot().get(_STATE_KEY)
             if not stored:
@@ -82,13 +83,14 @@ class _Execution:
                     "not be undone. Nothing ran. Start a new run."
                 )
             run = protection.run(workflow_id=stored[0], resuming=True)
+            turn = next(iter(stored[1:]), None)  # that of the paused response, which 0.3.0 did not store
         elif outer:
             run = protection.run()
         else:
             thread, task = _thread(options), uuid.uuid4().hex
             run = protection.run(thread=thread, task=task, previous=swap_last_task(thread, task))
         self.agent = guard.agent(agent)
-        self.scope = Scope(run, guard)
+        self.scope = Scope(run, guard, turn=turn)
         self.options = {**options, "hooks": self._witness(options.get("hooks"))}
         if handlers := options.get("error_handlers"):
             self.options["error_handlers"] = watch_error_handlers(handlers, run)
@@ -131,7 +133,8 @@ class _Execution:
         stopped_early = is_stopped and result.final_output is None
         if result.interruptions or stopped_early:
             run.pause("approval" if result.interruptions else "stopped after a turn")
-            result._tool_use_tracker_snapshot = {**result._tool_use_tracker_snapshot, _STATE_KEY: [run.workflow_id]}
+            stored = [run.workflow_id, *filter(None, [self.scope.turn])]
+            result._tool_use_tracker_snapshot = {**result._tool_use_tracker_snapshot, _STATE_KEY: stored}
             if self._caller:
                 self._caller.paused = True
         elif reason := explain_last_response(result):

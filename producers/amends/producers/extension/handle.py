@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, TypeVar
 
 from amends.producers.execution import clock
@@ -102,6 +102,14 @@ class WorkflowHandle:
     def run_async(self, flow: Flow[T]) -> Awaitable[T]:
         """Async version of `run`."""
         return drive_async(flow, self._scope.perform_async, self._scope.at_once_or_later)
+
+    def wait(self, is_over: Callable[[], bool], within_ms: int) -> None:
+        """Block until `is_over()` or the time has passed, which a sandbox skips. Call `wake` after each change."""
+        self._scope.board.wait(lambda: is_over() or None, within_ms)
+
+    def wake(self) -> None:
+        """Let `wait` check its condition again. Any thread may call this."""
+        self._scope.board.announce()
 
     def reference_flow(self) -> ReferenceFlow:
         """Return the flow that passes the gate and builds the reference for a child in another process."""

@@ -539,7 +539,8 @@ def test_the_task_after_a_killed_one_is_told(world, box):
     with pytest.raises(AgentKilled):
         agent.invoke(ask("car"), thread="t", task="1")
     agent.invoke(thread="t", task="2", previous="1")
-    assert "will be undone" in agent.protection.last_run.note
+    assert "travel.car: undone" in agent.protection.last_run.note
+    assert world.booked == []
 
 
 @pytest.mark.parametrize("after_effect", [True, False])

@@ -1,0 +1,237 @@
+"""Finishes the rollback of a thread's stopped and dead tasks before a new task acts.
+
+Left alone, such a task is rolled back when its lease expires, and its undos can then revert what the new task has done.
+
+The earlier tasks come from three sources, because a framework may have saved nothing of a task that was stopped: the
+task that the framework names, the tasks that this process has run, and the recent status records whose ids have the
+thread's form. The last source misses a task if the `workflow_id` function leaves out the thread or the task id, or if
+its latest status record is older than `Ledger.recent_statuses` reads.
+
+A stopped task is failed in the name of the instance that ran it. The processor ignores that if a process has resumed
+the task in the meantime, so a running task is never rolled back.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections import deque
+from contextlib import ExitStack
+from weakref import WeakValueDictionary
+
+from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
+from amends.integrations.agents.errors import EarlierTaskOpen
+from amends.integrations.agents.identity import IdForm
+from amends.producers.extension import WorkflowHandle, clock
+from amends.producers.extension.model import (
+    NEWEST,
+    TURNED_PHASES,
+    Acknowledged,
+    HistoryGone,
+    Ledger,
+    filter_by_run,
+    not_written,
+)
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.tools.definition.durations import Duration, duration_ms
+
+THREADS_MAX = 10_000
+TASKS_PER_THREAD_MAX = 100
+POLL_MIN_MS, POLL_MAX_MS = 50, 1_000
+SILENT_FACTOR = 3
+"""A dead task's rollback must first wait for leases. With the defaults, that of a call in progress takes a minute."""
+
+_FAILED = "task in this conversation did not succeed, whatever was said above."
+
+_lock = threading.Lock()
+_unfinished: dict[str, deque[str]] = {}  # thread -> the workflows that this process ran in it and has not seen end
+_running: WeakValueDictionary[tuple[int, str], EarlierTasks] = WeakValueDictionary()  # by process id and workflow id
+
+
+class EarlierTasks:
+    """The other tasks of one open run's thread. Its methods block.
+
+    Args:
+        handle: The run's own workflow.
+        within: How long to wait for a rollback. A silent task gets `SILENT_FACTOR` times as long.
+    """
+
+    def __init__(self, handle: WorkflowHandle, ledger: Ledger, thread: str | None, within: Duration) -> None:
+        self._handle, self._ledger, self._thread, self._within_ms = handle, ledger, thread, duration_ms(within)
+        self._id = handle.config.workflow_id
+        self._statuses: dict[str, WorkflowEcho | None] = {}
+        self._watched: dict[str, TaskEvents | None] = {}  # the tasks that were running, and may yet be stopped
+        self._undone: list[str] = []
+        self._settling = threading.Lock()
+        self._is_closed = False
+        _running[os.getpid(), self._id] = self
+        _remember(thread, self._id)
+
+    def close(self) -> None:
+        """Note that the run has ended. This takes no lock, because the garbage collector may call it."""
+        self._is_closed = True
+
+    def forget(self) -> None:
+        """Note that the run has succeeded, so that later tasks need not look it up."""
+        _forget(self._thread, self._id)
+
+    @property
+    def has_running(self) -> bool:
+        """Whether another task was still running at the last check."""
+        return bool(self._watched)
+
+    def settle(self, previous_id: str | None, form: IdForm | None) -> None:
+        """Find the earlier tasks, roll back those that were stopped, and wait for their rollbacks.
+
+        Raises:
+            EarlierTaskOpen: A rollback has not finished in time.
+            LedgerUnavailable, LedgerUncertain: The ledger cannot be read or written.
+        """
+        for status in () if form is None else self._ledger.recent_statuses(form.prefix):
+            if form is not None and form.matches(status.workflow_id) and not status.parent_workflow_id:
+                self._statuses[status.workflow_id] = status
+        with _lock:
+            local = list(_unfinished.get(self._thread or "", ()))
+        for id in dict.fromkeys([*self._statuses, *local, previous_id]):
+            if id is not None and id != self._id:
+                self._settle(id, None)
+
+    def settle_running(self) -> None:
+        """Like `settle`, for the tasks that were running then and have stopped or failed since."""
+        with self._settling:
+            for id, events in list(self._watched.items()):
+                self._settle(id, events)
+
+    def build_note(self, previous_id: str | None) -> str:
+        """Return what the model must know about the earlier tasks, or "".
+
+        Only the previous task's report is quoted. Another application may use the same thread id for other people.
+        """
+        if previous_id is not None and previous_id != self._id and previous_id not in self._watched:
+            status = self._read_status(previous_id)
+            if status is not None and status.phase in TURNED_PHASES:
+                return f"The previous {_FAILED} {status.story}"
+            if status is not None and status.phase is Phase.RUNNING and not self._undone:
+                return "The previous task in this conversation was not finished. Its actions will be undone."
+        if not self._undone:
+            return ""
+        is_whole = all((seen := self._statuses[id]) and seen.phase is Phase.COMPENSATED for id in self._undone)
+        what = "Its actions have been undone." if is_whole else "Some of its actions may not have been undone."
+        return f"An earlier {_FAILED} {what}"
+
+    def _read_status(self, id: str) -> WorkflowEcho | None:
+        if id not in self._statuses:
+            self._statuses[id] = self._ledger.last_status(id)
+        return self._statuses[id]
+
+    def _settle(self, id: str, events: TaskEvents | None) -> None:
+        if _is_running_here(id):
+            self._watched[id] = events
+            self._statuses.pop(id, None)
+            return
+        state = judge_status(self._read_status(id))
+        if state not in (TaskState.OVER, TaskState.LEFT_OPEN):
+            state, events = self._wait_for(id, events)
+            if state is TaskState.OVER and (status := self._statuses[id]) and status.phase in TURNED_PHASES:
+                self._undone.append(id)
+        if state is TaskState.RUNNING:
+            self._watched[id] = events
+            return
+        self._watched.pop(id, None)
+        if state is TaskState.OVER:
+            _forget(self._thread, id)
+
+    def _wait_for(self, id: str, events: TaskEvents | None) -> tuple[TaskState, TaskEvents | None]:
+        """Follow a task until it is over, or is known to be running or left open."""
+        seen: list[WorkflowEcho] = []
+        changed = threading.Event()
+
+        def observe(status: WorkflowEcho | None) -> None:
+            if status is not None:
+                seen.append(status)
+                changed.set()
+                self._handle.wake()
+
+        with ExitStack() as following:
+            observe(self._statuses[id])
+            following.callback(self._ledger.follow(id, observe))
+            observe(self._ledger.last_status(id))  # it may have changed before `follow`
+            began_ms, within_ms, poll_ms = clock.elapsed_ms(), self._within_ms, POLL_MIN_MS
+            while True:
+                changed.clear()
+                status = self._statuses[id] = max(reversed(seen), key=lambda each: each.folded_to)
+                if (state := judge_status(status)) is None:
+                    if events is None or events.workflow_offset != status.workflow_offset:
+                        events = TaskEvents(status.workflow_offset)
+                    state = self._advance(status, events)
+                if state not in (TaskState.SILENT, TaskState.ROLLING_BACK):
+                    return state, events
+                if state is TaskState.SILENT:
+                    within_ms = SILENT_FACTOR * self._within_ms
+                left_ms = began_ms + within_ms - clock.elapsed_ms()
+                if left_ms <= 0 or self._is_closed:
+                    raise self._still_open(id, state, within_ms / 1000)
+                self._handle.wait(changed.is_set, min(poll_ms, left_ms))
+                poll_ms = min(2 * poll_ms, POLL_MAX_MS)
+
+    def _advance(self, status: WorkflowEcho, events: TaskEvents) -> TaskState:
+        """Read an open task's new events, fail the task if it was stopped, and return its state."""
+        id = status.workflow_id
+        try:
+            events.add(filter_by_run(self._ledger.history(id, events.next_offset, NEWEST), status.workflow_offset))
+        except HistoryGone:  # only a workflow that is kept open outlasts the ledger's retention
+            return TaskState.LEFT_OPEN
+        if (state := events.judge()) is not TaskState.STOPPED:
+            return state
+        failed = WorkflowEvent(
+            id,
+            status.epoch,
+            WorkflowStatus.FAILED,
+            agent_id=status.agent_id,
+            workflow_offset=status.workflow_offset,
+            instance=events.owner,
+            reason=f"it was stopped, and task {self._id} began in its thread",
+            timestamp_ms=clock.wall_ms(),
+        )
+        if not isinstance(write := self._ledger.write(failed), Acknowledged):
+            raise not_written(f"failure of the stopped task {id!r}", write, "FAILED", "The new task was not continued.")
+        return TaskState.ROLLING_BACK
+
+    def _still_open(self, id: str, state: TaskState, seconds: float) -> EarlierTaskOpen:
+        why = (
+            f"is still being rolled back after {seconds:g} s"
+            if state is TaskState.ROLLING_BACK
+            else f"has sent no heartbeat for {seconds:g} s and will be rolled back if its lease expires"
+        )
+        return EarlierTaskOpen(
+            f"workflow {self._id!r} was not continued: the thread's earlier task {id!r} {why}. Its undos could revert "
+            "the work of this task."
+        )
+
+
+def _is_running_here(id: str) -> bool:
+    other = _running.get((os.getpid(), id))
+    if other is None or other._is_closed:
+        return False
+    status = other._handle.status
+    return status is None or status.phase not in TURNED_PHASES
+
+
+def _remember(thread: str | None, id: str) -> None:
+    if not thread:
+        return
+    with _lock:
+        tasks = _unfinished[thread] = _unfinished.pop(thread, None) or deque(maxlen=TASKS_PER_THREAD_MAX)
+        if id not in tasks:
+            tasks.append(id)
+        if len(_unfinished) > THREADS_MAX:
+            del _unfinished[next(iter(_unfinished))]
+
+
+def _forget(thread: str | None, id: str) -> None:
+    with _lock:
+        if thread and id in (tasks := _unfinished.get(thread, deque())):
+            tasks.remove(id)
+            if not tasks:
+                del _unfinished[thread]

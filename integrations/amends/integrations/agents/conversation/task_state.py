@@ -1,0 +1,100 @@
+"""Tells from the ledger what has become of an earlier task of a thread. No I/O.
+
+A cancelled run's last heartbeat names the exception, so a stopped task is known at once. A killed process leaves no
+such trace, and looks like a running one until its next event arrives or its lease expires. amends does not guess
+sooner, because the lease is what protects a process that is only slow.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from amends.producers.extension.model import TURNED_PHASES, History, is_rollback_over
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.contract import Effect
+from amends.schemas.facts import PAUSED, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.policy import DEFAULT, FailedBy, Policy, UnreadablePolicy, decode_policy
+from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
+
+
+class TaskState(Enum):
+    """What an earlier task means for a new one."""
+
+    OVER = auto()  # It has succeeded, or its rollback has finished or waits for an operator.
+    LEFT_OPEN = auto()  # It is paused or left open on purpose, or its policy keeps it open.
+    RUNNING = auto()  # It is alive, or it has done nothing that could be undone.
+    SILENT = auto()  # It is running or dead.
+    STOPPED = auto()  # Its run was cancelled or closed, and no process has resumed it.
+    ROLLING_BACK = auto()
+
+
+def judge_status(status: WorkflowEcho | None) -> TaskState | None:
+    """Return a task's state, or None if that depends on its events."""
+    if status is None:
+        return TaskState.OVER
+    if status.phase in TURNED_PHASES:
+        return TaskState.OVER if is_rollback_over(status) else TaskState.ROLLING_BACK
+    if status.phase is not Phase.RUNNING:
+        return TaskState.OVER
+    return TaskState.LEFT_OPEN if PAUSED in status.attributes or status.vacant_since_ms else None
+
+
+class TaskEvents:
+    """The summary of an open task's events.
+
+    Attributes:
+        next_offset: Where to continue reading them.
+        owner: The instance that started or last resumed the task.
+    """
+
+    def __init__(self, workflow_offset: int) -> None:
+        self.workflow_offset = self.next_offset = workflow_offset
+        self.owner = ""
+        self._policy = DEFAULT
+        self._lease_ms: int | None = None
+        self._last: WorkflowEvent | None = None  # the owner's latest event that sets a lease or reports a failure
+        self._is_task = self._has_effects = self._is_alive = False
+
+    def add(self, history: History) -> None:
+        """Add the events from `next_offset` on. An agent's event that was not there the first time shows it alive."""
+        is_news = self.next_offset > self.workflow_offset
+        for offset, event in history:
+            self.next_offset = offset + 1
+            if isinstance(event, StepEvent):
+                self._is_alive |= is_news and event.status in (StepStatus.STARTED, StepStatus.HEARTBEAT)
+                if event.status is StepStatus.STARTED and event.side_effect_classification is not Effect.NONE:
+                    self._has_effects = True
+            elif isinstance(event, WorkflowEvent) and event.writer is Party.AGENT:
+                self._is_alive |= is_news and event.status is WorkflowStatus.HEARTBEAT
+                self._add_workflow_event(offset, event)
+
+    def _add_workflow_event(self, offset: int, event: WorkflowEvent) -> None:
+        if offset == self.workflow_offset:
+            self._is_task, self._policy = UNDO_ABANDONED in event.attributes, _read_policy(event)
+        if event.status is WorkflowStatus.STARTED:
+            if offset == self.workflow_offset or event.attributes.get("on_existing") == "resume":
+                self.owner, self._lease_ms, self._last = event.instance, event.lease_ms, event
+        elif event.status is WorkflowStatus.CHILD_STARTED:
+            self._has_effects = True
+        elif event.instance == self.owner and (event.lease_ms is not None or event.status is WorkflowStatus.FAILED):
+            self._last = event
+
+    def judge(self) -> TaskState:
+        """Return the state of the task, whose status record shows it as running."""
+        last, failed_by = self._last, self._policy.failed_by
+        if last is None or not self._is_task or FailedBy.SILENCE not in failed_by:
+            return TaskState.LEFT_OPEN
+        if last.status is WorkflowStatus.FAILED:
+            return TaskState.ROLLING_BACK if FailedBy.ERROR in failed_by else TaskState.SILENT
+        if PAUSED in last.attributes or last.lease_ms != self._lease_ms:
+            return TaskState.LEFT_OPEN
+        if last.error is not None:  # if a reported failure does not count, only the lease can end the task
+            return TaskState.STOPPED if FailedBy.ERROR in failed_by else TaskState.SILENT
+        return TaskState.SILENT if self._has_effects and not self._is_alive else TaskState.RUNNING
+
+
+def _read_policy(started: WorkflowEvent) -> Policy:
+    try:
+        return DEFAULT if started.policy is None else decode_policy(started.policy)
+    except UnreadablePolicy:  # the processor applies the default, too
+        return DEFAULT

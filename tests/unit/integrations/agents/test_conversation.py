@@ -1,0 +1,125 @@
+"""The rules about earlier responses and tasks that no scripted framework can reach."""
+
+from contextlib import suppress
+
+import pytest
+
+from amends.integrations.agents import Adapter, EarlierTaskOpen, Protection, ToolCall
+from amends.integrations.agents.conversation import earlier_tasks
+from amends.integrations.agents.identity import find_id_form
+from amends.producers import workflow
+from amends.testing import Sandbox
+from amends.tools import compensable
+
+MEMBERS = []
+
+
+@compensable("grant")
+def grant(who: str) -> str:
+    MEMBERS.append(who)
+    return who
+
+
+@grant.undo(arguments={"who": "output"})
+def revoke(who: str) -> None:
+    MEMBERS.remove(who)
+
+
+@pytest.fixture
+def sandbox():
+    MEMBERS.clear()
+    with Sandbox() as opened:
+        yield opened
+
+
+def protection(**options):
+    return Protection(Adapter(), {"grant": grant}, options)
+
+
+def stop_after_a_grant(agent):
+    with suppress(GeneratorExit), agent.run(thread="chat", task="1") as run:
+        run.call(ToolCall("grant", {"who": "Ada"}, "call_0"), lambda arguments: grant(**arguments))
+        raise GeneratorExit
+
+
+def test_a_stopped_task_that_is_resumed_at_the_last_moment_is_not_rolled_back(sandbox, monkeypatch):
+    agent, ledger = protection(), sandbox.runtime.ledger
+    stop_after_a_grant(agent)
+    resumed, write = agent.run(thread="chat", task="1", resuming=True), ledger.write
+
+    def resume_first(event):
+        if event.status == "FAILED":
+            resumed.start()
+        return write(event)
+
+    monkeypatch.setattr(ledger, "write", resume_first)
+    with agent.run(thread="chat", task="2"):
+        pass
+    resumed.end()
+    sandbox.advance("2m")
+    assert (MEMBERS, sandbox.phase("chat/1")) == (["Ada"], "SUCCEEDED")
+
+
+def test_a_silent_task_with_a_long_lease_is_not_presumed_dead(sandbox):
+    agent = protection(lease="1h", report_within="1s")
+    sandbox.kill_in(grant)
+    with pytest.raises(BaseException, match="killed"):
+        stop_after_a_grant(agent)
+    with pytest.raises(EarlierTaskOpen, match="no heartbeat for 3 s"):
+        agent.run(thread="chat", task="2").start()
+    assert (MEMBERS, sandbox.phase("chat/1")) == (["Ada"], "RUNNING")
+
+
+def test_a_workflow_that_is_no_task_is_left_alone_despite_its_id(sandbox):
+    with suppress(GeneratorExit), workflow("chat/refund"):
+        grant("Ada")
+        raise GeneratorExit
+    with protection().run(thread="chat", task="2"):
+        assert MEMBERS == ["Ada"]
+
+
+def test_a_task_that_was_left_open_is_not_waited_for(sandbox):
+    with workflow("chat/1", undo_abandoned=True) as open_task:
+        grant("Ada")
+        open_task.leave_open("1h")
+    with protection().run(thread="chat", task="2"):
+        assert MEMBERS == ["Ada"]
+
+
+def test_this_process_remembers_a_stopped_task_whose_id_shows_no_thread(sandbox):
+    agent = protection(workflow_id=lambda thread, task: f"job-{task}")
+    stop_after_a_grant(agent)
+    with agent.run(thread="chat", task="2"):
+        assert MEMBERS == []
+    assert "chat" not in earlier_tasks._unfinished
+
+
+def test_delegations_that_share_an_id_within_one_response_keep_their_children_after_a_resume(sandbox):
+    boss, helper = Protection(Adapter(), {}, {"unclassified": "allow"}), protection()
+
+    def delegate(run, who):
+        call = ToolCall("delegate", {"who": who}, "call_0", turn="first")
+        return run.call(call, lambda arguments: helper.run().workflow_id)
+
+    with boss.run(thread="boss", task="1") as run:
+        children = {who: delegate(run, who) for who in ("Ada", "Bob")}
+        run.pause()
+    with boss.run(thread="boss", task="1", resuming=True) as run:
+        assert {who: delegate(run, who) for who in ("Bob", "Ada")} == children
+    assert children["Ada"] == "boss/1/call_0/1" != children["Bob"]
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "matches"),
+    [
+        ("1/aaaa", "1/bb", True),
+        ("1/aaaa", "12/bbbb", False),
+        ("1/aaaa", "1/bbbb/call_0/1", False),
+        ("chat-1-aaaa", "chat-1-bbbb", True),
+        ("chat-1-aaaa", "chat-1-2-bbbb", False),
+        ("aaaa@1", "bbbb@1", True),
+        ("aaaa@1", "bbbb@2", False),
+    ],
+)
+def test_the_ids_of_a_thread_are_told_from_others(own, other, matches):
+    assert find_id_form(own, "1", "aaaa").matches(other) is matches
