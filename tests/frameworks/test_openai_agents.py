@@ -311,7 +311,7 @@ def test_a_computer_tool_can_be_blocked_or_allowed(backend):
     assert not any(isinstance(event, StepEvent) for event in backend.events())
 
 
-@pytest.mark.parametrize("is_streamed", [False])
+@pytest.mark.parametrize("is_streamed", [False, True])
 def test_a_decorated_function_that_a_hook_calls_is_recorded(backend, world, is_streamed):
     class Hooks(RunHooks):
         async def on_agent_start(self, context, agent):

@@ -110,7 +110,8 @@ class Guard:
             return target
 
         async def hand_off(context: RunContextWrapper[Any], arguments: str) -> Agent[Any]:
-            return self._copy(await target.on_invoke_handoff(context, arguments), dict(copies))
+            scope = await current_scope()
+            return self._copy(await scope.call_back(target.on_invoke_handoff, context, arguments), dict(copies))
 
         handoff: Any = copy.copy(target)
         handoff.on_invoke_handoff = hand_off

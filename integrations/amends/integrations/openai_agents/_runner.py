@@ -6,6 +6,7 @@ import asyncio
 import uuid
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
+from functools import partial
 from typing import Any
 
 from agents import Agent, FunctionTool, RunHooks, RunResultStreaming, RunState
@@ -105,8 +106,9 @@ class _Execution:
             await hooks.on_tool_end(context, agent, tool, result)
 
         witness: RunHooks[Any] = RunHooks()
-        vars(witness).update({name: getattr(hooks, name) for name in dir(witness) if name.startswith("on_")})
-        vars(witness)["on_tool_end"] = on_tool_end
+        callbacks = {name: getattr(hooks, name) for name in dir(witness) if name.startswith("on_")}
+        for name, callback in {**callbacks, "on_tool_end": on_tool_end}.items():
+            setattr(witness, name, partial(self.scope.call_back, callback))
         return witness
 
     @contextmanager

@@ -31,6 +31,12 @@ class Scope:
     started: asyncio.Event = field(default_factory=asyncio.Event)
     turn: str | None = None  # The id of the latest model request.
 
+    async def call_back(self, callback: Callable[..., Awaitable[Any]], /, *args: Any, **kwargs: Any) -> Any:
+        """Run a user's callback in the workflow, which the loop of a streamed run is not in."""
+        await self.started.wait()
+        with self.run.active():
+            return await callback(*args, **kwargs)
+
 
 @dataclass
 class Invocation:
