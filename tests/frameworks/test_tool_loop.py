@@ -182,6 +182,16 @@ def test_calls_of_one_response_that_share_an_id_are_all_made(world, id):
     assert world.booked() == ["postcard Rome"] * 2
 
 
+def test_a_reused_id_is_a_new_call_in_each_response_and_after_a_pause(world):
+    with travel_tools().task() as task:
+        task.call_tools([POSTCARD])
+        task.call_tools([POSTCARD])
+        task.pause()
+    with travel_tools().task(resume=task.state) as task:
+        task.finish(task.call_tools([POSTCARD]))
+    assert world.booked() == ["postcard Rome"] * 3
+
+
 def test_a_response_that_is_resumed_from_an_older_state_does_not_repeat_its_calls(world):
     with travel_tools().task() as task:
         task.call_tools([FLIGHT])
