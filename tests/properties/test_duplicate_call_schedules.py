@@ -128,7 +128,7 @@ def test_in_every_order_two_processes_that_wait_for_one_approval_have_one_effect
             ):
                 agents = [Agent(wf, asked, world, sees=BESIDE) for wf in (one, two)]
                 for wf in (one, two):
-                    wf._session.scope._others._seen_at_ms = 0 if knows else None
+                    wf._session.scope.events.others._seen_at_ms = 0 if knows else None
                 for place in [0 if place in chosen else 1 for place in range(2 * steps)] + [0, 1] * steps:
                     agents[place].act()
                 one.leave_open("1h")

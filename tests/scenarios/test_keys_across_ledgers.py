@@ -8,7 +8,7 @@ import pytest
 from tests.support.processed_ledger import processed_runtime
 
 from amends.producers import recorder, workflow
-from amends.producers.execution import scope
+from amends.producers.execution.scope import events
 from amends.producers.testing import memory_runtime
 from amends.schemas.keys import forward_key, step_id, undo_key
 from amends.schemas.serialization.codec import decode, encode
@@ -86,7 +86,7 @@ def test_a_recorded_call_keeps_its_key_when_only_one_of_two_agents_knows_the_sal
         for knows_salt in (first_knows_salt, not first_knows_salt):
             with monkeypatch.context() as patch:
                 if not knows_salt:
-                    patch.setattr(scope, "salt_of", lambda scope: "")
+                    patch.setattr(events, "salt_of", lambda scope: "")
                 with suppress(Killed), workflow("w", on_existing="resume"):
                     book(1)
                     book(0)

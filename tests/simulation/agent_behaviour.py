@@ -250,7 +250,7 @@ class Agent:
         """Believe what is told: what was undone is over."""
         self._say(f"is told: {len(story.steps)} undone, {len(story.open)} left to people")
         left = frozenset(s.step_id for s in story.steps if s.fate not in GONE)
-        now_ms, as_of = self._pipeline.schedule.now_ms, self._scope._folded_to
+        now_ms, as_of = self._pipeline.schedule.now_ms, self._scope.status.folded_to
         self._belief.stories.append(ReceivedReport(now_ms, self._process.name, story.epoch, left, as_of))
         over = [number for number in range(len(self._script.tools)) if self._is_over(number, story)]
         return min([to, *over]) if self._script.is_careful else to
@@ -277,7 +277,7 @@ class Agent:
         return next(reversed(stand or took or found), None)
 
     def _steps_of(self, number: int) -> list[KnownStep]:
-        steps, tool = self._scope._call_log._steps.values(), self._script.tools[number].name
+        steps, tool = self._scope.events.call_log._steps.values(), self._script.tools[number].name
         if self._script.plans:
             return [step for step in steps if step.tool_name == tool]
         return [step for step in steps if step.call_id == f"call-{number}"]

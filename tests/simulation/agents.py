@@ -109,7 +109,7 @@ class AgentProcess(Process):
         self._scope = Scope(opening, self)
         self._waiting: _Waiting | None = None
         self._agent = Agent(pipeline, script, belief, self._scope, self, parent, alone)
-        self._scope.board._wakers.add(lambda: pipeline.schedule.after(0, self._look, self))
+        self._scope.status.changed._wakers.add(lambda: pipeline.schedule.after(0, self._look, self))
         self.over = False
 
     # --- what a scope wants of its process and its ledger -----------------------------------------------------------
@@ -197,9 +197,9 @@ class AgentProcess(Process):
     def _beat(self) -> None:
         """What the heart's thread does: beat, owe again, and stop once nothing is left."""
         scope, schedule = self._scope, self._pipeline.schedule
-        for fact in scope.beats(schedule.now_ms, schedule.now_ms):
-            self.send(fact, scope.beaten)
-        scope.retry_pending_writes()
+        for fact in scope.heartbeats.due(schedule.now_ms, schedule.now_ms):
+            self.send(fact, scope.heartbeats.on_written)
+        scope.events.retry_pending_writes()
         if self._leaving and scope.idle():
             scope.forget()
             self.over = True
@@ -216,8 +216,8 @@ class AgentProcess(Process):
             return
         match effect:
             case effects.WriteEvent(fact=fact):
-                noted = scope._track_outgoing(fact)
-                pipeline.write(self, noted, lambda told: answer(scope._written(fact, _write(told))))
+                noted = scope.events.outgoing(fact)
+                pipeline.write(self, noted, lambda told: answer(scope.events.written(fact, _write(told))))
             case (
                 effects.AwaitStatus()
                 | effects.AwaitEnd()

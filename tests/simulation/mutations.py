@@ -38,6 +38,7 @@ from amends.processors.transitions import (
 from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.known_steps import KnownStep
 from amends.producers.execution.scope import Scope
+from amends.producers.execution.scope.status import StatusTracker
 from amends.producers.flows import intent, lifecycle, tool_call
 from amends.producers.model import effects, outcome
 from amends.producers.model.call_results import CallResults
@@ -264,16 +265,16 @@ def steps_survive_savepoints(patch: pytest.MonkeyPatch) -> None:
 
 
 def agents_go_on_before_the_plan_is_closed(patch: pytest.MonkeyPatch) -> None:
-    def closed(scope: Any, epoch: int, as_of: int) -> Any:
-        return scope.standing if scope.standing is not None and scope.standing.epoch > epoch else None
+    def closed(status: Any, epoch: int, as_of: int) -> Any:
+        return status.latest if status.latest is not None and status.latest.epoch > epoch else None
 
-    patch.setattr(Scope, "_plan_closed", closed)
+    patch.setattr(StatusTracker, "if_plan_closed", closed)
     turns_do_not_release(patch)  # which holds much of it, too
 
 
 def older_echoes_say_that_all_is_undone(patch: pytest.MonkeyPatch) -> None:
-    real = Scope._plan_closed
-    patch.setattr(Scope, "_plan_closed", lambda scope, epoch, as_of: real(scope, epoch, -1))
+    real = StatusTracker.if_plan_closed
+    patch.setattr(StatusTracker, "if_plan_closed", lambda status, epoch, as_of: real(status, epoch, -1))
 
 
 def stories_say_that_all_is_undone(patch: pytest.MonkeyPatch) -> None:

@@ -219,7 +219,9 @@ class WorkflowGate:
                 if failures and (status := scope.standing) is not None:
                     asked, reason = WorkflowStatus.ROLLBACK_REQUESTED, redacted(describe_failures(failures), ())
                     terms, now_ms = scope.terms, clock.wall_ms()
-                    scope.queue(workflow_event(terms, status, asked, now_ms, instance=terms.instance, reason=reason))
+                    scope.events.queue(
+                        workflow_event(terms, status, asked, now_ms, instance=terms.instance, reason=reason)
+                    )
                 self._failures = failures
         self._changed.announce()
 

@@ -11,11 +11,11 @@ If the block ends without calling `succeed` or `refuse`, the outcome is also UNK
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, cast
 
-from amends.producers.execution.drivers import End, advance, drive_to, drive_to_async, unwrap_result
+from amends.producers.execution.drivers import drive, drive_async, unwrap_result
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner
 from amends.producers.model.effects import CallFlow, Effect, Invoke, Raised, Result, Returned
@@ -34,6 +34,34 @@ from amends.tools.errors import AlreadyDone, ContractError
 from amends.tools.runner import fresh_key, mode
 
 logger = logging.getLogger(__name__)
+
+
+class _SplitFlow:
+    """A call's flow in two parts, which lie before and after the step's block.
+
+    The first part ends with the `Invoke` as its value. The second begins by answering that effect with `result`.
+    """
+
+    def __init__(self, flow: CallFlow) -> None:
+        self.result: Result | None = None
+        self._flow = flow
+
+    def as_flow(self) -> Generator[Effect, Any, Invoke | Result]:
+        return cast("Generator[Effect, Any, Invoke | Result]", self)
+
+    def send(self, answer: Any) -> Effect:
+        if self.result is not None:
+            answer, self.result = self.result, None
+        return self._unless_invoke(self._flow.send(answer))
+
+    def throw(self, error: BaseException) -> Effect:
+        return self._unless_invoke(self._flow.throw(error))
+
+    @staticmethod
+    def _unless_invoke(effect: Effect) -> Effect:
+        if type(effect) is Invoke:
+            raise StopIteration(effect)
+        return effect
 
 
 class RecordedStep:
@@ -55,7 +83,7 @@ class RecordedStep:
         self._reuse = reuse
         self._declared = declared  # the caller supplied the contract; it is not the UNCLASSIFIED default
         self._result: Result | None = None
-        self._flow: CallFlow | None = None
+        self._flow: _SplitFlow | None = None
         self._send: CallExecution | None = None
         self._scope: Scope | None = None
         self._exempt = exempt()  # the block's requests belong to this step
@@ -90,7 +118,7 @@ class RecordedStep:
 
     def __enter__(self) -> Self:
         if self._begin() and self._flow is not None:
-            self._ready(drive_to((Invoke,), self._flow, advance(self._flow, None), self._perform))
+            self._ready(drive(self._flow.as_flow(), self._perform))
         self._exempt.__enter__()
         return self
 
@@ -101,14 +129,14 @@ class RecordedStep:
         if self._flow is None or self._send is None:
             return
         try:
-            drive_to((), self._flow, advance(self._flow, self._block_result(error)), self._perform)
+            self._flow.result = self._block_result(error)
+            drive(self._flow.as_flow(), self._perform)
         finally:
             self._send.left()
 
     async def __aenter__(self) -> Self:
-        if self._begin() and self._flow is not None:
-            first = advance(self._flow, None)
-            self._ready(await drive_to_async((Invoke,), self._flow, first, self._wait, self._at_once))
+        if self._begin():
+            self._ready(await self._drive_async())
         self._exempt.__enter__()
         return self
 
@@ -119,8 +147,8 @@ class RecordedStep:
         if self._flow is None or self._send is None:
             return
         try:
-            next_effect = advance(self._flow, self._block_result(error))
-            await drive_to_async((), self._flow, next_effect, self._wait, self._at_once)
+            self._flow.result = self._block_result(error)
+            await self._drive_async()
         finally:
             self._send.left()
 
@@ -143,23 +171,22 @@ class RecordedStep:
                 return False
             self._call = replace(self._call, contract=contract, contract_bytes=contract_bytes, secrets=scope.secrets)
             self._send = CallExecution(scope, self._call, None)
-            self._flow = runner.flow(self._send.call)
+            self._flow = _SplitFlow(runner.flow(self._send.call))
             return True
         if runner is None and mode() == "enforce":
             name = self._call.contract.tool_name
             raise outside_workflow(f"{name} was called outside a workflow, so it was not run.")
         return False
 
-    def _ready(self, reached: Effect | End) -> None:
+    def _ready(self, reached: Invoke | Result) -> None:
         if isinstance(reached, Invoke):
             self.key = reached.key
             if self._send is not None and self._send.span is not None:
                 self._send.span.attach()  # until the step ends
             return
-        assert isinstance(reached, End)
         self._flow = None
         self.recorded = True
-        self.output = unwrap_result(reached.value)
+        self.output = unwrap_result(reached)
         if not self._reuse:
             name = self._call.contract.tool_name
             raise AlreadyDone(
@@ -179,15 +206,11 @@ class RecordedStep:
         self._send.mark(effect)
         return self._scope.perform(effect)
 
-    def _at_once(self, effect: Effect) -> Any:
+    async def _drive_async(self) -> Invoke | Result:
+        assert self._flow is not None
         assert self._scope is not None
         assert self._send is not None
-        self._send.mark(effect)
-        return self._scope.at_once_or_later(effect)
-
-    async def _wait(self, effect: Effect) -> Any:
-        assert self._scope is not None
-        return await self._scope.perform_async(effect)
+        return await drive_async(self._flow.as_flow(), self._scope.perform_async, self._send.at_once_or_later)
 
 
 class Recorder:

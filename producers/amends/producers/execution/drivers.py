@@ -1,4 +1,4 @@
-"""Loops that drive a flow by performing each effect and sending back the result. They make no decisions."""
+"""The two loops that drive every flow, by performing each effect and sending back the result. They decide nothing."""
 
 from __future__ import annotations
 
@@ -26,23 +26,6 @@ def drive(flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) -> 
         return stop.value  # type: ignore[no-any-return]
 
 
-def drive_to(
-    stops: tuple[type[Effect], ...],
-    flow: Generator[Effect, Any, R],
-    effect: Effect | End,
-    perform: Callable[[Effect], Any],
-) -> Effect | End:
-    """Run `flow` from `effect` until it ends or yields an effect in `stops`, which is returned unperformed."""
-    while not isinstance(effect, End) and not isinstance(effect, stops):
-        answer, error = None, None
-        try:
-            answer = perform(effect)
-        except BaseException as raised:
-            error = raised
-        effect = advance(flow, answer, error)
-    return effect
-
-
 async def drive_async(
     flow: Generator[Effect, Any, R],
     perform: Callable[[Effect], Awaitable[Any]],
@@ -67,26 +50,6 @@ async def drive_async(
                 error = raised
     except StopIteration as stop:
         return stop.value  # type: ignore[no-any-return]
-
-
-async def drive_to_async(
-    stops: tuple[type[Effect], ...],
-    flow: Generator[Effect, Any, R],
-    effect: Effect | End,
-    perform: Callable[[Effect], Awaitable[Any]],
-    at_once: Callable[[Effect], Any],
-) -> Effect | End:
-    """Async version of `drive_to`."""
-    while not isinstance(effect, End) and not isinstance(effect, stops):
-        answer, error = None, None
-        try:
-            answer = at_once(effect)
-            if answer is LATER:
-                answer = await perform(effect)
-        except BaseException as raised:
-            error = raised
-        effect = advance(flow, answer, error)
-    return effect
 
 
 class Later:

@@ -121,13 +121,13 @@ class HeartbeatThread:
             self._is_parked = not scopes
         if not scopes:
             return None
-        shortest_ms = min(scope.shortest_lease_ms() for scope in scopes) // LOOKS_PER_LEASE
+        shortest_ms = min(scope.heartbeats.shortest_lease_ms() for scope in scopes) // LOOKS_PER_LEASE
         self._interval_ms = min(INTERVAL_MAX_MS, max(INTERVAL_MIN_MS, shortest_ms))
         return self._interval_ms / 1000
 
 
 def serve(scope: Scope, ledger: Ledger) -> None:
     """Send a scope's heartbeats that are due, and retry its pending writes."""
-    for event in scope.beats(clock.elapsed_ms(), clock.wall_ms()):
-        ledger.send(event, scope.beaten)
-    scope.retry_pending_writes()
+    for event in scope.heartbeats.due(clock.elapsed_ms(), clock.wall_ms()):
+        ledger.send(event, scope.heartbeats.on_written)
+    scope.events.retry_pending_writes()

@@ -353,7 +353,7 @@ class Session:
     def decide_on(self, step_id: str, *, keep: bool) -> None:
         """Keep or abandon a call."""
         scope = self._tracking("keep" if keep else "abandon")
-        if scope is not None and not scope.decide_on(step_id, keep=keep):
+        if scope is not None and not scope.events.decide_on(step_id, keep=keep):
             raise ValueError(f"workflow {self.id!r} has no step {step_id!r}; pass a `step_id` from resolve_calls()")
 
     def _tracking(self, method: str) -> Scope | None:
@@ -414,7 +414,7 @@ class Session:
             self.outcome = self._failed or LeftOpen("the scope only joined the workflow")
             self.live.runtime.run_outside_collection(functools.partial(self.live.runtime.left, scope))
             return None
-        scope.is_pausing = self.pause_reason is not None
+        scope.heartbeats.is_pausing = self.pause_reason is not None
         if error is not None and not isinstance(error, Exception):
             self._interrupted(error)
             return None
@@ -429,7 +429,9 @@ class Session:
             reason = "left open" if self.pause_reason is None else f"paused: {self.pause_reason}"
             return leave_flow(scope.terms, self.leave_lease_ms, reason, self.pause_reason)
         if error is None:
-            ending = succeed_flow(scope.terms, undo_abandoned=self._options.undo_abandoned, handled=scope.handled())
+            ending = succeed_flow(
+                scope.terms, undo_abandoned=self._options.undo_abandoned, handled=scope.events.handled()
+            )
         else:
             ending = fail_flow(scope.terms, error, scope.secrets)
         if not scope.undo_can_hit_repeat():
@@ -480,19 +482,19 @@ class Session:
 
         def leave() -> None:
             if unplanned:
-                scope.report_interruption(cause)
+                scope.events.report_interruption(cause)
             self._left(reason)
 
         live.runtime.run_outside_collection(leave)
         if isinstance(error, SystemExit | KeyboardInterrupt) and not live.observe:
-            scope.board.wait(lambda: None if scope.owed() else True, EXITING_WAITS_MS)
+            scope.status.changed.wait(lambda: None if scope.events.owed() else True, EXITING_WAITS_MS)
 
     def _left(self, reason: str) -> None:
         """End the scope without reporting an outcome or waiting. The processor notices when the lease expires."""
         assert self.live is not None
         self.outcome = LeftOpen(reason if self.pause_reason is None else f"paused: {self.pause_reason}")
         if self.leave_lease_ms is not None:
-            self.scope.leave(self.leave_lease_ms, self.pause_reason)
+            self.scope.events.leave(self.leave_lease_ms, self.pause_reason)
         self.live.runtime.left(self.scope)
 
     @contextmanager

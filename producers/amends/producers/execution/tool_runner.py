@@ -15,7 +15,7 @@ from typing import Any, TypeVar, cast
 from amends.kafka.monitoring.tracing import Span
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.execution import clock
-from amends.producers.execution.drivers import LATER, drive, unwrap_result
+from amends.producers.execution.drivers import drive, drive_async, unwrap_result
 from amends.producers.execution.scope import AT_ONCE, Scope
 from amends.producers.flows.tool_call import call_flow, observed_flow
 from amends.producers.model.effects import (
@@ -274,38 +274,25 @@ class CallExecution:
 
     async def run_async(self, flow: CallFlow, invoke: Callable[[str], Any]) -> Result:
         """Async version of `run`. The value that `invoke` returns is awaited."""
-        # This is the loop of `drive_async`, inlined because it runs ten times per call.
-        scope = self._scope
-        answer: Any = None
-        error: BaseException | None = None
+
+        def perform(effect: Effect) -> Awaitable[Any]:
+            if type(effect) is Invoke:
+                if (around := self._scope.around_tool) is None:
+                    return self._invoke_async(effect, invoke)
+                return self._invoke_within(around(self._scope, self.call.contract.tool_name, invoke), effect)
+            return read_image(effect) if type(effect) is ReadImage else self._scope.perform_async(effect)
+
         try:
-            while True:
-                effect = flow.send(answer) if error is None else flow.throw(error)
-                answer, error = None, None
-                try:
-                    if type(effect) is WriteEvent:
-                        self.mark(effect)
-                        answer = await scope.perform_async(effect)
-                    elif (at_once := AT_ONCE.get(type(effect))) is not None:
-                        if (answer := at_once(scope, effect)) is LATER:
-                            answer = await scope.perform_async(effect)
-                    elif type(effect) is Invoke:
-                        if (around := scope.around_tool) is None:
-                            answer = await self._invoke_async(effect, invoke)
-                        else:
-                            with around(scope, self.call.contract.tool_name, invoke) as wrapped:
-                                answer = await self._invoke_async(effect, wrapped)
-                    elif type(effect) is ReadImage:
-                        answer = await read_image(effect)
-                    else:
-                        self.mark(effect)
-                        answer = scope.at_once(effect)
-                except BaseException as raised:
-                    error = raised
-        except StopIteration as stop:
-            return stop.value  # type: ignore[no-any-return]
+            return await drive_async(flow, perform, self.at_once_or_later)
         finally:
             self.left()
+
+    def at_once_or_later(self, effect: Effect) -> Any:
+        """Like the scope's method, for the effects of this call."""
+        if type(effect) in _FACTS:
+            self.mark(effect)
+        do = AT_ONCE.get(type(effect))  # the scope's method, inlined because this runs ten times per call
+        return self._scope.at_once(effect) if do is None else do(self._scope, effect)
 
     def mark(self, effect: Effect) -> None:
         """Remember the STARTED event if `effect` writes one, and show any event of the step to the observer."""
@@ -320,7 +307,7 @@ class CallExecution:
         started = self.started
         if self.span is not None:
             self._end_span(self.span)
-        if started is not None and self._scope.dropped(started.attempt) is not None:
+        if started is not None and self._scope.heartbeats.drop(started.attempt):
             self._queue_late_outcome(started, Raised(InterruptedError("the call was interrupted")))
 
     def _end_span(self, span: Span) -> None:
@@ -334,11 +321,11 @@ class CallExecution:
     def _queue_late_outcome(self, started: StepEvent, result: Result) -> None:
         """Queue an outcome that the agent does not receive, marked as late."""
         end = build_outcome(started, self.call, result, self._scope.terms.limits, clock.wall_ms())
-        self._scope.queue(replace(end, attributes={**end.attributes, LATE: "true"}))
+        self._scope.events.queue(replace(end, attributes={**end.attributes, LATE: "true"}))
 
     def _running(self, effect: Invoke) -> RunningStep:
         if self._timeout_ms is not None:
-            self._scope.may_take(effect.attempt, self._timeout_ms)
+            self._scope.heartbeats.may_take(effect.attempt, self._timeout_ms)
         return RunningStep(
             self._scope.terms.workflow_id,
             effect.step_id,
@@ -391,6 +378,12 @@ class CallExecution:
             return box[0]
         timeout = TimeoutError(f"{self.call.contract.tool_name} did not answer within {timeout_ms} ms")
         return Raised(timeout, step.said_accepted)
+
+    async def _invoke_within(
+        self, context: contextlib.AbstractContextManager[Callable[[str], Any]], effect: Invoke
+    ) -> Result:
+        with context as invoke:
+            return await self._invoke_async(effect, invoke)
 
     async def _invoke_async(self, effect: Invoke, invoke: Callable[[str], Any]) -> Result:
         step = self._running(effect)
@@ -455,11 +448,11 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
 
 def _as_recorded_before(bound: BoundCall, scope: Scope) -> BoundCall:
     """Return the call with its injected arguments if 0.2.0 recorded it so in this workflow, to avoid a repeat."""
-    if bound.with_injected is None or not scope.has_earlier_call():
+    if bound.with_injected is None or not scope.events.has_earlier_call():
         return bound
     whole = bound.with_injected()
     digest = call_digest(canonical_call(bound.tool.name, whole.arguments))
-    return whole if scope.has_earlier_call(digest) else bound
+    return whole if scope.events.has_earlier_call(digest) else bound
 
 
 def run_capture(effect: ReadImage) -> Any:

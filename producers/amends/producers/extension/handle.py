@@ -66,12 +66,12 @@ class WorkflowHandle:
     @property
     def acknowledged_offset(self) -> int:
         """The highest offset at which this block has written an event of the workflow and waited for it."""
-        return self._scope.acknowledged_to
+        return self._scope.events.acknowledged_to
 
     @property
     def is_resumed(self) -> bool:
         """Whether the workflow existed before this block was entered."""
-        return self._scope.resumed()
+        return self._scope.status.is_resumed()
 
     def require_open(self) -> None:
         """Raise an `AmendsError` if the block has ended, or belongs to the process from which this one was forked."""
@@ -83,7 +83,7 @@ class WorkflowHandle:
 
     def queue(self, event: WorkflowEvent) -> None:
         """Write an event in the background, after those that are pending. Never waits."""
-        self._scope.queue(event)
+        self._scope.events.queue(event)
 
     def read_earlier_events(self) -> History:
         """Read the events that this run of a resumed workflow had before this block was entered. Blocks."""
@@ -105,11 +105,11 @@ class WorkflowHandle:
 
     def wait(self, is_over: Callable[[], bool], within_ms: int) -> None:
         """Block until `is_over()` or the time has passed, which a sandbox skips. Call `wake` after each change."""
-        self._scope.board.wait(lambda: is_over() or None, within_ms)
+        self._scope.status.changed.wait(lambda: is_over() or None, within_ms)
 
     def wake(self) -> None:
         """Let `wait` check its condition again. Any thread may call this."""
-        self._scope.board.announce()
+        self._scope.status.changed.announce()
 
     def reference_flow(self) -> ReferenceFlow:
         """Return the flow that passes the gate and builds the reference for a child in another process."""
@@ -150,15 +150,15 @@ class WorkflowHandle:
 
     def running_steps(self) -> dict[str, StepEvent]:
         """Return the STARTED event of each attempt that is running, by the attempt's name."""
-        return self._scope.running_steps()
+        return self._scope.heartbeats.running_steps()
 
     def has_started_call(self) -> bool:
         """Return whether this block has started a call."""
-        return self._scope.has_started_call()
+        return self._scope.heartbeats.has_started_call()
 
     def has_earlier_call(self) -> bool:
         """Return whether this block knows of a call that another block of the workflow has made."""
-        return self._scope.has_earlier_call()
+        return self._scope.events.has_earlier_call()
 
     def digest(self, call: Call) -> str:
         """Return the digest by which this workflow recognises a repeat of `call`."""
@@ -168,12 +168,12 @@ class WorkflowHandle:
         """Record the value or error with which an attempt ended after its caller had stopped waiting."""
         result = Returned(value) if error is None else Raised(error)
         ended = build_outcome(started, call, result, self.config.limits, clock.wall_ms())
-        self._scope.queue(replace(ended, attributes={**ended.attributes, LATE: "true"}))
+        self._scope.events.queue(replace(ended, attributes={**ended.attributes, LATE: "true"}))
 
     def handle_errors(self, step_ids: Iterable[str] | None = None) -> None:
         """Note that the program has handled the errors of these requests, or else of all in this block."""
-        self._scope.handle_errors(step_ids)
+        self._scope.events.handle_errors(step_ids)
 
     def handled_requests(self) -> tuple[str, ...]:
         """Return the step ids of the requests that a success does not depend on, because their errors are handled."""
-        return self._scope.handled()
+        return self._scope.events.handled()

@@ -30,7 +30,7 @@ class HostedWorkflow(WorkflowHandle):
     @property
     def is_alive(self) -> bool:
         """Whether the agent is still in the block, so that heartbeats are sent."""
-        return self._scope.alive
+        return self._scope.heartbeats.alive
 
     @property
     def is_idle(self) -> bool:
@@ -39,7 +39,7 @@ class HostedWorkflow(WorkflowHandle):
 
     def wrap_waits(self, wrap: Callable[[SharedCondition], C]) -> C:
         """Replace the condition on which the workflow waits for the processor and the ledger. Return the new one."""
-        wrapped = self._scope.board = wrap(self._scope.board)
+        wrapped = self._scope.status.changed = wrap(self._scope.status.changed)
         return wrapped
 
     def serve(self, ledger: Ledger) -> None:

@@ -612,12 +612,12 @@ def test_an_irreversible_call_is_asked_for_where_the_setting_says_so(processed: 
 
 def test_interrupted_while_it_waits_a_call_is_not_under_way(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
-        scope = wf._session.scope
-        wait = scope.board.wait
-        scope.board.wait = lambda look, within_ms: (_ for _ in ()).throw(KeyboardInterrupt())  # type: ignore[method-assign]
+        changed = wf._session.scope.status.changed
+        wait = changed.wait
+        changed.wait = lambda look, within_ms: (_ for _ in ()).throw(KeyboardInterrupt())  # type: ignore[method-assign]
         with pytest.raises(KeyboardInterrupt):
             wire("acme", 5)
-        scope.board.wait = wait  # type: ignore[method-assign]
+        changed.wait = wait  # type: ignore[method-assign]
         decide(processed)
         assert wire("acme", 5) == "wired acme"
     assert statuses(processed) == ["REQUESTED", "STARTED", "SUCCEEDED"]

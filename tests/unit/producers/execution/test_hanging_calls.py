@@ -39,20 +39,20 @@ def scope() -> Scope:
 def running() -> Scope:
     """A scope of which the ledger has a STARTED, and no call yet."""
     scope = Scope(Opening(dataclasses.replace(TERMS, call_max_ms=CALL_MAX_MS), "i"), Process())
-    scope.started_offset, scope.alive = 7, True
-    scope.standing = StatusView(7, 0, Phase.RUNNING)
+    scope.status.started_offset, scope.heartbeats.alive = 7, True
+    scope.status.latest = StatusView(7, 0, Phase.RUNNING)
     return scope
 
 
 def begun(scope: Scope, attempt: str = "a-1", lease_ms: int = LEASE_MS) -> int:
     step = StepEvent("order-1", "s", attempt, 0, StepStatus.STARTED, "t", lease_ms=lease_ms)
-    scope._track_outgoing(step)
-    assert isinstance(scope._written(step, Acknowledged(1)), Acknowledged)
-    return scope._open[attempt].beat_at_ms
+    scope.events.outgoing(step)
+    assert isinstance(scope.events.written(step, Acknowledged(1)), Acknowledged)
+    return scope.heartbeats.attempts[attempt].beat_at_ms
 
 
 def beats(scope: Scope, now_ms: int) -> list[str]:
-    return [f"{fact.attempt if isinstance(fact, StepEvent) else 'agent'}" for fact in scope.beats(now_ms, 0)]
+    return [f"{fact.attempt if isinstance(fact, StepEvent) else 'agent'}" for fact in scope.heartbeats.due(now_ms, 0)]
 
 
 def test_a_long_call_is_said_to_be_alive_until_it_hangs_and_its_agent_no_longer(scope: Scope) -> None:
@@ -72,13 +72,13 @@ def test_other_calls_of_a_workflow_with_one_that_hangs_go_on(scope: Scope) -> No
 def test_a_call_that_ends_after_all_gives_its_agent_back_its_heartbeat(scope: Scope) -> None:
     at_ms = begun(scope)
     assert beats(scope, at_ms + CALL_MAX_MS) == []
-    scope._track_outgoing(StepEvent("order-1", "s", "a-1", 0, StepStatus.SUCCEEDED, "t"))
+    scope.events.outgoing(StepEvent("order-1", "s", "a-1", 0, StepStatus.SUCCEEDED, "t"))
     assert beats(scope, clock.elapsed_ms() + TERMS.lease_ms) == ["agent"]
 
 
 def test_a_call_that_was_given_more_time_does_not_hang_before_it(scope: Scope) -> None:
     at_ms = begun(scope)
-    scope.may_take("a-1", 2 * CALL_MAX_MS)
+    scope.heartbeats.may_take("a-1", 2 * CALL_MAX_MS)
     assert beats(scope, at_ms + CALL_MAX_MS + 1_000) == ["a-1"]
     assert beats(scope, at_ms + 2 * CALL_MAX_MS + 1_000) == []
 
@@ -127,5 +127,5 @@ def test_a_parent_that_works_on_beside_a_child_that_hangs_is_alive(
     later_ms = begun(child) + 2 * CALL_MAX_MS
     monkeypatch.setattr(clock, "elapsed_ms", lambda: later_ms)
     begun(scope)
-    scope._open.clear()
+    scope.heartbeats.attempts.clear()
     assert beats(scope, later_ms + CALL_MAX_MS - 1) == ["agent"]

@@ -538,14 +538,14 @@ def test_a_heartbeat_names_the_attempt_and_carries_no_payload(ledger: MemoryLedg
 
     scope = Scope(Opening(TERMS, "i"), Process())
     step = StepEvent("order-1", "s", "a-1", 0, StepStatus.STARTED, "t", input_payload=b"1", contract=b"2", lease_ms=900)
-    assert isinstance(scope._written(step, Acknowledged(1)), Acknowledged)
-    scope._track_outgoing(step)
-    opened_at_ms = scope._open["a-1"].beat_at_ms
-    assert scope.beats(opened_at_ms + 299, 0) == []
-    (beat,) = scope.beats(opened_at_ms + 300, 0)
+    assert isinstance(scope.events.written(step, Acknowledged(1)), Acknowledged)
+    scope.events.outgoing(step)
+    opened_at_ms = scope.heartbeats.attempts["a-1"].beat_at_ms
+    assert scope.heartbeats.due(opened_at_ms + 299, 0) == []
+    (beat,) = scope.heartbeats.due(opened_at_ms + 300, 0)
     assert isinstance(beat, StepEvent)
     assert (beat.status, beat.attempt, beat.input_payload, beat.contract) == (StepStatus.HEARTBEAT, "a-1", None, None)
-    assert scope.beats(opened_at_ms + 301, 0) == []
+    assert scope.heartbeats.due(opened_at_ms + 301, 0) == []
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this platform")

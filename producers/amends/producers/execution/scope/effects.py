@@ -1,0 +1,320 @@
+"""Performs the effects that the flows of one open workflow request."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any
+
+from amends.kafka.monitoring.tracing import Span
+from amends.producers.execution import clock
+from amends.producers.execution.drivers import LATER
+from amends.producers.execution.scope.events import EventTracker, Process
+from amends.producers.execution.scope.heartbeats import Heartbeats
+from amends.producers.execution.scope.status import StatusTracker
+from amends.producers.flows.child_workflows import STOPPED_LEASE_MS, ReferenceFlow, reference_flow
+from amends.producers.flows.lifecycle import (
+    Opening,
+    require_own_workflow,
+)
+from amends.producers.model import error_messages
+from amends.producers.model.effects import (
+    Admit,
+    AdmitAgain,
+    AskPreflight,
+    AwaitApproval,
+    AwaitEnd,
+    AwaitPendingWrites,
+    AwaitProcessed,
+    AwaitReport,
+    AwaitRollback,
+    AwaitStatus,
+    Effect,
+    Follow,
+    Invoke,
+    LoadHistory,
+    QueueEvent,
+    Raised,
+    ReadClock,
+    ReadHistory,
+    ReadImage,
+    ReadLastStatus,
+    ReadOthers,
+    ReadStatus,
+    Result,
+    Returned,
+    StatusView,
+    WriteEvent,
+)
+from amends.producers.model.ledger import History
+from amends.tools.errors import ContractError
+
+Look = AwaitStatus | AwaitEnd | AwaitRollback | AwaitPendingWrites | AwaitProcessed | AwaitApproval | AwaitReport
+_LOOKS = (AwaitStatus, AwaitEnd, AwaitRollback, AwaitPendingWrites, AwaitProcessed, AwaitApproval, AwaitReport)
+
+AroundTool = Callable[["Scope", str, Callable[[str], Any]], AbstractContextManager[Callable[[str], Any]]]
+
+
+_process_id = os.getpid()
+
+
+def _after_fork_in_child() -> None:
+    global _process_id
+    _process_id = os.getpid()  # cached, because every call checks it
+
+
+os.register_at_fork(after_in_child=_after_fork_in_child)
+
+
+class Scope:
+    """The state of one `with workflow(...)` block. Any number of threads and tasks may use it concurrently."""
+
+    span: Span | None = None  # the workflow's span, if the process has a tracer provider
+    around_tool: AroundTool | None = None  # set by a `HostedRuntime`
+
+    def __init__(self, opening: Opening, process: Process) -> None:
+        self.opening = opening
+        self.terms = opening.terms
+        self.process_id = _process_id
+        self.is_left = False  # the block has ended; it would miss a rollback, so it starts no calls or children
+        self.secrets: set[str] = set()  # from all calls, because an error can surface far from the call with the secret
+        self.standing_within_ms = opening.terms.standing_within_ms
+        self._process = process
+        self._ledger = process.ledger
+        self._lock = threading.RLock()
+        self.status = StatusTracker(opening, self._lock)
+        self.heartbeats = Heartbeats(opening, self.status, self._lock)
+        self.events = EventTracker(opening, process, self.status, self.heartbeats, self._lock)
+        self._parent: Scope | None = None
+        self._unfollow: Callable[[], None] | None = None
+
+    @property
+    def standing(self) -> StatusView | None:
+        """The workflow's current status, or None before the processor has confirmed this scope."""
+        return self.status.latest
+
+    @property
+    def started_offset(self) -> int | None:
+        """The offset of this scope's STARTED, once Kafka has acknowledged it."""
+        return self.status.started_offset
+
+    # --- effects ----------------------------------------------------------------------------------------------------
+
+    def at_once(self, effect: Effect) -> Any:
+        """Perform an effect that needs no waiting."""
+        if type(effect) in (ReadClock, ReadStatus, Admit):
+            return AT_ONCE[type(effect)](self, effect)
+        if isinstance(effect, QueueEvent):
+            return self.events.queue(effect.fact)
+        if isinstance(effect, AdmitAgain):
+            return self.events.admit_again(effect)
+        if isinstance(effect, LoadHistory):
+            return self.events.load(effect.history)
+        with self._lock:
+            return self.events.apply(effect)
+
+    def at_once_or_later(self, effect: Effect) -> Any:
+        """Perform `effect` if it needs no waiting, or else return LATER."""
+        do = AT_ONCE.get(type(effect))
+        return self.at_once(effect) if do is None else do(self, effect)
+
+    def _admit(self, effect: Admit) -> Any:
+        return self.events.admit(effect)
+
+    def _later(self, effect: Effect) -> Any:
+        return LATER
+
+    def _clock(self, effect: Effect) -> Any:
+        return clock.now()
+
+    def _status(self, effect: Effect) -> Any:
+        return self.status.latest
+
+    def _status_or_later(self, effect: AwaitStatus) -> Any:
+        status = self.status.latest
+        if status is None:
+            return LATER
+        return status if status.own else self._wait_result(effect, status)
+
+    def _flushed_or_later(self, effect: AwaitPendingWrites) -> Any:
+        return LATER if self.events.outbox else True
+
+    def _processed_or_later(self, effect: AwaitProcessed) -> Any:
+        return self.status.if_processed(effect.offset) or LATER
+
+    def _no_others_or_later(self, effect: ReadOthers) -> Any:
+        return LATER if effect.surely or self.events.others.may_write() else ()
+
+    def perform(self, effect: Effect) -> Any:
+        """Perform `effect`, blocking this thread if necessary."""
+        if type(effect) is WriteEvent:
+            return self.events.written(effect.fact, self._ledger.write(self.events.outgoing(effect.fact)))
+        if (answer := self.at_once_or_later(effect)) is not LATER:
+            return answer
+        if isinstance(effect, Follow):
+            self._unfollow = self._ledger.follow(self.terms.workflow_id, self.events.observe_status)
+            return None
+        if isinstance(effect, _LOOKS):
+            return self._wait_result(effect, self.status.changed.wait(*self._looked_for(effect)))
+        if isinstance(effect, ReadHistory):
+            return self._read_history(effect)
+        if isinstance(effect, ReadOthers):
+            return self.events.read_others(effect)
+        if isinstance(effect, AskPreflight):
+            return _run_check(effect.check)
+        assert isinstance(effect, ReadLastStatus), effect
+        return self._ledger.last_status(self.terms.workflow_id)
+
+    async def perform_async(self, effect: Effect) -> Any:
+        """Perform an effect for which `at_once_or_later` returned LATER."""
+        if isinstance(effect, WriteEvent):
+            return self.events.written(effect.fact, await self._ledger.write_async(self.events.outgoing(effect.fact)))
+        if isinstance(effect, Follow):
+            self._unfollow = await self._ledger.follow_async(self.terms.workflow_id, self.events.observe_status)
+            return None
+        if isinstance(effect, _LOOKS):
+            return self._wait_result(effect, await self.status.changed.wait_async(*self._looked_for(effect)))
+        if isinstance(effect, ReadOthers):
+            return await asyncio.to_thread(self.events.read_others, effect)
+        if isinstance(effect, AskPreflight):
+            return await _run_check_async(effect.check)
+        if isinstance(effect, ReadLastStatus):
+            return await asyncio.to_thread(self._ledger.last_status, self.terms.workflow_id)
+        assert isinstance(effect, ReadHistory), effect
+        return await asyncio.to_thread(self._read_history, effect)
+
+    def _read_history(self, effect: ReadHistory) -> History:
+        return self._ledger.history(effect.workflow_id or self.terms.workflow_id, effect.from_offset, effect.to_offset)
+
+    def _looked_for(self, effect: Look) -> tuple[Callable[[], Any], int]:
+        if isinstance(effect, AwaitStatus):
+            return (lambda: self.status.latest), self.standing_within_ms
+        if isinstance(effect, AwaitPendingWrites):
+            return (lambda: True if not self.events.outbox else None), self.terms.owed_within_ms
+        if isinstance(effect, AwaitProcessed):
+            offset = effect.offset
+            return (lambda: self.status.if_processed(offset)), effect.within_ms
+        if isinstance(effect, AwaitApproval):
+            asked = effect
+            return (lambda: self.status.if_decided(asked)), effect.within_ms
+        if isinstance(effect, AwaitReport):
+            wanted = effect
+            return (lambda: self.status.if_accepted(wanted)), effect.within_ms
+        epoch = effect.epoch
+        if isinstance(effect, AwaitRollback):
+            as_of = self.events.acknowledged_to if effect.offset is None else effect.offset
+            closed = self.status.if_rollback_finished if effect.whole else self.status.if_plan_closed
+            return (lambda: closed(epoch, as_of)), effect.within_ms
+        return (lambda: self.status.if_ended(epoch)), self.terms.confirm_within_ms
+
+    def _wait_result(self, effect: Effect, found: Any) -> Any:
+        if isinstance(effect, AwaitPendingWrites):
+            return found is not None
+        if isinstance(effect, AwaitStatus) and found is not None and self.started_offset is not None:
+            require_own_workflow(self.opening, self.started_offset, found)
+        return found
+
+    # --- children ---------------------------------------------------------------------------------------------------
+
+    def build_reference_flow(self, child_id: str | None = None) -> ReferenceFlow:
+        """Return the flow that builds a parent reference for one child, or for any if `child_id` is None."""
+        with self._lock:
+            finished = self.events.call_log.children.offset_range(child_id)
+        return reference_flow(self.terms, finished, self.events.deletion or self.events.deletion_before)
+
+    def adopt(self, child: Scope) -> None:
+        """Register a child started inside this scope, so that it learns of this workflow's rollbacks immediately."""
+        with self._lock:
+            child._parent = self
+            self.events.adopt(child.events)
+            self.status.adopt(child.status)
+            self.heartbeats.adopt(child.heartbeats)
+
+    def undo_can_hit_repeat(self) -> bool:
+        """Return whether this scope or a nested child has an undo that could also revert a repeat of its call."""
+        return self.events.call_log.undo_can_hit_repeat
+
+    def has_shared_key(self) -> bool:
+        """Return whether this scope or a nested child has a call to undo under a key that the program chose."""
+        return self.events.call_log.has_shared_key
+
+    # --- the end ----------------------------------------------------------------------------------------------------
+
+    def idle(self) -> bool:
+        """Return whether the scope has no background work left."""
+        return self.heartbeats.idle() and not self.events.outbox
+
+    def closed(self) -> None:
+        """Stop the workflow's heartbeats, because its block has ended."""
+        if self.status.latest is not None and self.status.latest.stopped:
+            self.events.leave(STOPPED_LEASE_MS)
+        if self._parent is not None and self.events.call_log.undo_can_hit_repeat:
+            self._parent.events.call_log.undo_can_hit_repeat = True
+            self._parent.events.call_log.has_shared_key |= self.events.call_log.has_shared_key
+        self.heartbeats.alive = False
+
+    def forget(self) -> None:
+        """Unsubscribe from status records and detach from the parent. Called once the scope is idle."""
+        unfollow, self._unfollow = self._unfollow, None
+        if unfollow is not None:
+            unfollow()
+        if self._parent is not None:
+            with self._parent._lock:
+                self._parent.status.release(self.status)
+                self._parent.heartbeats.release(self.heartbeats)
+
+    def is_of(self, process: Process) -> bool:
+        """Return whether this scope writes its events through `process`."""
+        return self._process is process
+
+    def require_open(self) -> None:
+        """Raise an `AmendsError` if this scope must start no more work, because it has ended or was inherited."""
+        if self.process_id != _process_id:
+            raise error_messages.another_process(self.terms.workflow_id)
+        if self.is_left:
+            raise error_messages.left(self.terms.workflow_id, self.status.latest)
+
+    def inherited(self) -> bool:
+        """Return whether this process is a fork of the one that opened the scope, and so must not act for it."""
+        return self.process_id != _process_id
+
+
+def _run_check(check: Callable[[], Any]) -> Result:
+    try:
+        answer = check()
+        if inspect.iscoroutine(answer):
+            answer.close()
+            raise ContractError("it is a coroutine function, which a synchronous tool call cannot await")
+        return Returned(answer)
+    except BaseException as error:  # the flow re-raises it or rejects the call
+        return Raised(error)
+
+
+async def _run_check_async(check: Callable[[], Any]) -> Result:
+    """Run a preflight check in a thread, because it may block, and await its result if that is awaitable."""
+    try:
+        answer = await asyncio.to_thread(check)
+        return Returned(await answer if inspect.isawaitable(answer) else answer)
+    except BaseException as error:  # the flow re-raises it or rejects the call
+        return Raised(error)
+
+
+AT_ONCE: dict[type[Effect], Callable[[Scope, Any], Any]] = {
+    # Effects that always need waiting.
+    **dict.fromkeys(
+        (WriteEvent, AwaitEnd, AwaitRollback, AwaitApproval, Follow, ReadHistory, AskPreflight), Scope._later
+    ),
+    **dict.fromkeys((AwaitReport, ReadLastStatus, Invoke, ReadImage), Scope._later),
+    ReadClock: Scope._clock,
+    ReadStatus: Scope._status,
+    Admit: Scope._admit,
+    AwaitStatus: Scope._status_or_later,
+    AwaitPendingWrites: Scope._flushed_or_later,
+    AwaitProcessed: Scope._processed_or_later,
+    ReadOthers: Scope._no_others_or_later,
+}
+"""The method that performs an effect or returns LATER, by effect type. `Scope.at_once` performs all other effects."""

@@ -1,0 +1,352 @@
+"""Keeps track of the events that a scope writes and reads, and so of its workflow's calls."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Iterable
+from typing import Any, Protocol
+
+from amends.producers.deduplication.call_log import CallLog
+from amends.producers.deduplication.family_deletions import build_deletion_notice, find_deletion
+from amends.producers.deduplication.family_ids import FamilyIds
+from amends.producers.deduplication.known_steps import STARTED
+from amends.producers.execution import clock
+from amends.producers.execution.concurrent_writers import ConcurrentWriters
+from amends.producers.execution.outbox import Outbox, OutboxEvent
+from amends.producers.execution.scope.heartbeats import Heartbeats
+from amends.producers.execution.scope.status import StatusTracker
+from amends.producers.flows.lifecycle import (
+    Opening,
+    heartbeat,
+)
+from amends.producers.model.call_results import CallResults, Tracking
+from amends.producers.model.effects import (
+    Acknowledged,
+    Admission,
+    Admit,
+    AdmitAgain,
+    Admitted,
+    ContinueInEpoch,
+    DoubtSavepoint,
+    Effect,
+    KeepSavepoint,
+    KnowsCall,
+    ListAbandoned,
+    ListResults,
+    ListSavepoints,
+    ListUnknown,
+    MatchSavepoint,
+    Pending,
+    ReadOthers,
+    Recorded,
+    Repeated,
+    StatusView,
+    Withdraw,
+    Write,
+)
+from amends.producers.model.ledger import History, Ledger, filter_by_run
+from amends.producers.model.savepoints import LedgerPosition
+from amends.schemas._record import replace
+from amends.schemas.commands import WorkflowEcho
+from amends.schemas.facts import (
+    BEHIND,
+    PAUSED,
+    UNDO_UNRESOLVED,
+    Failure,
+    StepEvent,
+    WorkflowEvent,
+    WorkflowStatus,
+)
+from amends.schemas.keys import retried_step, salt_of
+from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT
+
+logger = logging.getLogger(__name__)
+
+
+class Process(Protocol):
+    """The part of `Runtime` that a scope uses."""
+
+    @property
+    def ledger(self) -> Ledger: ...
+    def next_name(self, within: str) -> str: ...
+    def hurry(self, lease_ms: int) -> None: ...
+
+
+class EventTracker:
+    """Sees every event of one scope on its way to the ledger, and holds those that are pending. Thread-safe.
+
+    Attributes:
+        call_log: The workflow's calls, by which repeats are recognised.
+        others: What is known of other agents that write to the workflow.
+        outbox: The pending writes. It is created on first use, as it is rarely needed and forms a reference cycle.
+        acknowledged_to: The highest offset at which a write to the workflow has been awaited.
+        deletion: A call in this workflow or its children that destroyed data for good.
+        deletion_before: Such a call that the parent knew of when this workflow started.
+    """
+
+    def __init__(
+        self, opening: Opening, process: Process, status: StatusTracker, heartbeats: Heartbeats, lock: threading.RLock
+    ) -> None:
+        self.call_log = CallLog(opening.terms.workflow_id, opening.call_id_prefix)
+        self.others = ConcurrentWriters(opening.instance, opening.terms.lease_ms, -1)
+        self.outbox: Outbox | None = None
+        self.acknowledged_to = -1
+        self.deletion = self.deletion_before = ""
+        self._opening, self._terms, self._process, self._ledger = opening, opening.terms, process, process.ledger
+        self._status, self._heartbeats, self._lock = status, heartbeats, lock
+        self._results = CallResults(opening.tracking) if opening.undo_abandoned and not opening.observe else None
+        self._parent: EventTracker | None = None
+        self._made_ids = FamilyIds()  # shared with the parent and children in this process
+
+    # --- calls ------------------------------------------------------------------------------------------------------
+
+    def admit(self, call: Admit) -> Admission:
+        """Decide whether a call is a new step, another attempt, or a repeat that is answered from the record."""
+        with self._lock:
+            attempt = self._process.next_name(self._opening.instance)
+            admission = self.call_log.admit(call, attempt, clock.wall_ms())
+        if type(admission) is Admitted and admission.attempt != attempt:  # it names the step that it retries
+            logger.warning(
+                "workflow %r: %s is called again although an equal call (step %s) may have taken effect. The two "
+                "cannot share an idempotency key, so the effect may happen twice, which opens an incident. Pass "
+                "repeatable=True if they are separate calls, or give them one call_id if they are not.",
+                self._terms.workflow_id,
+                call.contract.tool_name,
+                retried_step(admission.attempt),
+            )
+        return admission if self._results is None else self._answered(admission)
+
+    def admit_again(self, effect: AdmitAgain) -> Admission:
+        """Decide again about a call that was admitted before more of the history was known."""
+        with self._lock:
+            admission = self.call_log.admit_again(effect)
+        return self._answered(admission)
+
+    def _answered(self, admission: Admission) -> Admission:
+        """Keep the step of a call that is answered from the record, because the agent now relies on it."""
+        if isinstance(admission, Recorded | Repeated):
+            self.decide_on(admission.step_id, keep=True)
+        elif isinstance(admission, Pending) and self._results is not None:
+            with self._lock:
+                self._results.meet(admission.step_id)
+        return admission
+
+    def _track_requests(self) -> None:
+        """Begin to track requests in a scope that tracks no other calls. Most scopes never make one."""
+        if self._results is None and not self._opening.observe:
+            self._results = CallResults(Tracking.REQUESTS)
+
+    def handle_errors(self, step_ids: Iterable[str] | None = None) -> None:
+        """Note that the errors of these requests, or else of all in this scope, are handled, and tell later scopes."""
+        with self._lock:
+            status = self._status.latest
+            handled = () if self._results is None else self._results.handle(step_ids)
+        if handled and status is not None:
+            self.queue(
+                replace(heartbeat(self._terms, status, self._opening.instance, clock.wall_ms()), handled=handled)
+            )
+
+    def handled(self) -> tuple[str, ...]:
+        """Return the requests that a success does not depend on, because the program has handled their errors."""
+        with self._lock:
+            return (
+                ()
+                if self._results is None or self._status.latest is None
+                else self._results.handled(self._status.latest)
+            )
+
+    def decide_on(self, step_id: str, *, keep: bool) -> bool:
+        """Keep or abandon a call, and queue an event that tells later scopes. Return False if the step is unknown."""
+        with self._lock:
+            results, status = self._results, self._status.latest
+            if results is None or status is None or not results.knows(step_id):
+                return False
+            has_changed = results.keep(step_id) if keep else results.abandon(step_id)
+        if has_changed:
+            beat = heartbeat(self._terms, status, self._opening.instance, clock.wall_ms())
+            self.queue(replace(beat, attributes={KEPT if keep else ABANDONED: step_id}))
+        return True
+
+    def load(self, history: History) -> None:
+        """Learn the calls that other scopes of this run have made."""
+        status = self._status.latest
+        history = history if status is None else filter_by_run(history, status.workflow_offset)
+        with self._lock:
+            if any(isinstance(event, StepEvent) and event.is_request for _, event in history):
+                self._track_requests()
+            if self._results is not None:
+                self._results.remember(history)
+            self.call_log.remember(history)
+        self._report_deletion(find_deletion(event for _, event in history))
+
+    def apply(self, effect: Effect) -> Any:
+        """Perform an effect that only reads or changes what is known of the calls. The caller holds the lock."""
+        if isinstance(effect, Withdraw):
+            return self.call_log.withdraw(effect.admitted)
+        if isinstance(effect, KnowsCall):
+            return self.call_log.knows(effect.call_digest)
+        if isinstance(effect, MatchSavepoint):
+            return self.call_log.meet_savepoint(effect.name, effect.standing)
+        if isinstance(effect, KeepSavepoint):
+            return self.call_log.keep_savepoint(effect.name, LedgerPosition(effect.epoch, effect.offset))
+        if isinstance(effect, DoubtSavepoint):
+            return self.call_log.doubt_savepoint(effect.name)
+        if isinstance(effect, ListSavepoints):
+            return self.call_log.name_savepoints(effect.standing)
+        if isinstance(effect, ContinueInEpoch):
+            return self._continue_in_epoch(effect.standing)
+        if isinstance(effect, ListAbandoned) and self._results is not None:
+            return self._results.abandoned(effect.standing)
+        if isinstance(effect, ListUnknown) and self._results is not None:
+            return self._results.unknown(effect.standing)
+        if isinstance(effect, ListResults) and self._results is not None:
+            return self._results.results(effect.standing, effect.asked)
+        raise AssertionError(f"unexpected effect: {effect}")
+
+    def _continue_in_epoch(self, status: StatusView) -> None:
+        if self._status.continue_in(status.epoch):  # otherwise another task may have made calls since
+            self.call_log.go_on(status)
+            self._status.refresh_known()
+
+    def has_earlier_call(self, call_digest: str | None = None) -> bool:
+        """Return whether another scope of this workflow made the call with this digest or, without one, any call."""
+        with self._lock:
+            return self.call_log.remembers(call_digest)
+
+    def read_others(self, effect: ReadOthers) -> History:
+        """Read what other agents of this workflow have written, if there may be any. Blocks."""
+        others, to_offset = self.others, effect.to_offset
+        if not (effect.surely or others.may_write()):
+            return ()
+        read = self._ledger.history(self._terms.workflow_id, others.read_to + 1, to_offset)
+        with self._lock:
+            return others.written(read, to_offset, effect.since_ms)
+
+    # --- events -----------------------------------------------------------------------------------------------------
+
+    def queue(self, event: OutboxEvent) -> None:
+        """Queue an event to be written in the background. Never waits."""
+        tracked = self.outgoing(event, is_awaited=False)
+        event = tracked if isinstance(event, StepEvent) else event
+        with self._lock:
+            if self.outbox is None:
+                self.outbox = Outbox(self._send, self._status.changed.announce)
+        self.outbox.put(event)
+
+    def owed(self) -> int:
+        """Return the number of pending writes."""
+        return len(self.outbox or ())
+
+    def retry_pending_writes(self) -> None:
+        """Retry the pending writes."""
+        if self.outbox is not None:
+            self.outbox.retry()
+
+    def _send(self, event: OutboxEvent, on_written: Callable[[Write], None]) -> None:
+        self._heartbeats.sent_at_ms = clock.elapsed_ms()
+        self._ledger.send(event, on_written)
+
+    def outgoing(self, event: OutboxEvent, *, is_awaited: bool = True) -> OutboxEvent:
+        """Note an event that is about to be written, and return it in the form in which to write it."""
+        heartbeats = self._heartbeats
+        now_ms = heartbeats.sent_at_ms = clock.elapsed_ms()
+        if not isinstance(event, StepEvent):
+            if event.status is WorkflowStatus.STARTED:
+                self.deletion_before = event.destroyed_by
+            elif event.status is WorkflowStatus.SAVEPOINT:
+                return replace(event, attributes={**event.attributes, BEHIND: str(self.acknowledged_to)})
+            return event
+        if event.generated_id:
+            attempt = heartbeats.attempts.get(event.attempt)
+            event = self._made_ids.with_origin(event, None if attempt is None else attempt.started)
+        ended = None
+        with self._lock:
+            if event.is_request:
+                self._track_requests()
+            if self._results is not None:
+                self._results.note(event, here=True)
+            if event.status is STARTED:
+                terms = self._terms
+                lease_ms = event.lease_ms or terms.lease_ms
+                heartbeats.begin(event, lease_ms, now_ms)
+                if event.captured is not None:
+                    self.call_log.started(event)
+                if lease_ms < terms.lease_ms:  # the heartbeats are already frequent enough for the workflow's lease
+                    self._process.hurry(lease_ms)
+            else:
+                ended = heartbeats.attempts.pop(event.attempt, None)
+                self.call_log.note(event, is_awaited=is_awaited)
+        if ended is not None and ended.started.destroys:
+            self._report_deletion(find_deletion((ended.started, event)))
+        if event.attributes and (why := event.attributes.get(UNDO_UNRESOLVED)) is not None:
+            logger.warning("%s in workflow %r cannot be undone: %s", event.tool_name, event.workflow_id, why)
+        return event
+
+    def written(self, event: OutboxEvent, write: Write) -> Write:
+        """Note the result of a write for which a flow has waited, and return it."""
+        if not isinstance(write, Acknowledged):
+            self._heartbeats.sent_at_ms = 0  # the write may not have renewed the lease, so a heartbeat is due
+            return write
+        if event.workflow_id == self._terms.workflow_id:  # offsets on the parent's partition are not comparable
+            if write.offset > self.acknowledged_to:
+                self.acknowledged_to = write.offset
+        elif event.status is WorkflowStatus.CHILD_STARTED:
+            self._status.announced = LedgerPosition(event.epoch, write.offset)
+        if isinstance(event, StepEvent):
+            with self._lock:
+                if event.status is not STARTED:
+                    self.call_log.release(event)
+                    return write
+                self.call_log.placed(event, write.offset)
+                if self._results is not None:
+                    self._results.placed(event, write.offset)
+        elif event.status is WorkflowStatus.STARTED:
+            self._mark_started(write.offset)
+        return write
+
+    def leave(self, lease_ms: int, paused: str | None = None) -> None:
+        """Queue a final heartbeat that sets the workflow's lease to `lease_ms`, and may pause it. Never waits."""
+        for beat in self._heartbeats.of_agent(clock.wall_ms()):
+            if isinstance(beat, WorkflowEvent) and beat.lease_ms is not None:
+                self.queue(replace(beat, lease_ms=lease_ms, attributes={} if paused is None else {PAUSED: paused}))
+
+    def report_interruption(self, cause: Failure) -> None:
+        """Queue a final heartbeat that says why no more will follow. Never waits."""
+        for beat in self._heartbeats.of_agent(clock.wall_ms()):
+            self.queue(replace(beat, error=cause))
+
+    def adopt(self, child: EventTracker) -> None:
+        """Share generated ids with a child in this process, and learn of its deletions. The caller holds the lock."""
+        child._parent = self
+        child._made_ids = self._made_ids
+
+    def _report_deletion(self, deletion: str) -> None:
+        """Note a deletion in this scope and the enclosing ones, and tell the parent of each."""
+        tracker = self if deletion and not self._terms.is_upgrading else None
+        while tracker is not None and not tracker.deletion:
+            tracker.deletion, status = deletion, tracker._status.latest
+            if status is not None and status.parent_id:
+                self.queue(build_deletion_notice(tracker._terms, status, clock.wall_ms(), deletion))
+            tracker = tracker._parent
+
+    # --- status records ---------------------------------------------------------------------------------------------
+
+    def observe_status(self, record: WorkflowEcho) -> None:
+        """Apply a status record, unless it is stale, predates this scope's STARTED or belongs to another run."""
+        status = self._status
+        with self._lock:
+            if not status.admit(record):
+                return
+            self.call_log.salt = salt_of(record.scope)
+            status.apply(record)
+            self.others.observe_status(record.answers_offset, resumed=status.is_resumed())
+        status.notify()
+
+    def _mark_started(self, offset: int) -> None:
+        with self._lock:
+            early = self._status.mark_started(offset)
+            self.others = ConcurrentWriters(self._opening.instance, self._terms.lease_ms, offset)
+            self._heartbeats.alive = True
+        for record in early:
+            self.observe_status(record)
