@@ -16,7 +16,9 @@ MODULES = {
     "pydantic_ai": "pydantic_ai",
     "strands": "strands",
     "crewai": "crewai",
+    "agent_framework": "agent_framework",
     "google_adk": "google_adk",
+    "llama_index": "llama_index",
 }
 NAMES = [
     (framework, name)

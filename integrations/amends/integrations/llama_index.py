@@ -33,7 +33,7 @@ __all__ = ["protect"]
 _AgentT = TypeVar("_AgentT", bound=BaseWorkflowAgent | AgentWorkflow)
 # The key of the ids of the conversation and the task in the store of a Context.
 _IDS = "amends_task"
-_REQUIRED = (
+FRAGILE_NAMES = (
     "workflows.handler:WorkflowHandler._result_task",
     "workflows.handler:WorkflowHandler._handle_result_task_done",
     "workflows.workflow:Workflow._step_functions",
@@ -57,7 +57,7 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     if not isinstance(agent, (BaseWorkflowAgent, AgentWorkflow)):
         raise TypeError(f"protect() needs a LlamaIndex agent or an AgentWorkflow, not {type(agent).__name__}.")
     _in_place.require_unprotected(agent)
-    require_names("llama-index", *_REQUIRED)
+    require_names("llama-index", *FRAGILE_NAMES)
     members = agent.agents.values() if isinstance(agent, AgentWorkflow) else [agent]
     tools = {tool.metadata.get_name(): tool for member in members for tool in member.tools or ()}
     protection = Protection(
@@ -148,7 +148,7 @@ def _explain_response(raw: Any, depth: int = 3) -> str:
         raw = raw[0] if raw else None
     if raw is None or not depth:
         return ""
-    read = raw.get if isinstance(raw, Mapping) else lambda key: getattr(raw, key, None)
+    read: Callable[[str], Any] = raw.get if isinstance(raw, Mapping) else lambda key: getattr(raw, key, None)
     own = (explain_finish_reason(read(key)) for key in _REASON_KEYS)
     inner = (_explain_response(read(key), depth - 1) for key in _OUTER_KEYS)
     return next(filter(None, itertools.chain(own, inner)), "")

@@ -36,7 +36,7 @@ _AgentT = TypeVar("_AgentT", bound=Agent)
 _TASK = "amends_task"
 _PAUSED = "amends_paused"
 _TURN = "amends_turn"
-_REQUIRED = (
+FRAGILE_NAMES = (
     "agent_framework:Agent.default_options",
     "agent_framework:Agent.run(middleware)",
     "agent_framework:FunctionTool._instance",
@@ -51,7 +51,7 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     if not isinstance(agent, Agent):
         raise TypeError(f"protect() needs an agent_framework.Agent, not {type(agent).__name__}.")
     _in_place.require_unprotected(agent)
-    require_names("agent-framework", *_REQUIRED)
+    require_names("agent-framework", *FRAGILE_NAMES)
     require_names("agent-framework", "middleware", on=agent)
     require_names("agent-framework", "_wrapped_agent", on=Agent.as_tool(agent, name="probe"))
     tools = [tool for tool in agent.default_options.get("tools") or () if isinstance(tool, FunctionTool)]
@@ -104,6 +104,9 @@ class _Adapter(Adapter):
         if isinstance(error, (UserInputRequiredException, _FunctionArgumentsChangedAfterApproval)):
             return Verdict.CONTROL
         return Verdict.ERROR
+
+    def is_before_tool(self, outcome: Any) -> bool:
+        return isinstance(outcome, _FunctionArgumentsChangedAfterApproval)
 
     def output(self, result: Any) -> Any:
         if isinstance(result, list) and result and all(isinstance(item, Content) for item in result):
@@ -274,8 +277,7 @@ class _Recorder(FunctionMiddleware):  # type: ignore[misc]
         tool, given = context.function, dict(context.arguments)
 
         async def invoke(arguments: dict[str, Any]) -> Any:
-            if arguments != given:
-                context.arguments = arguments
+            context.arguments = arguments
             await call_next()
             return context.result
 
