@@ -26,9 +26,11 @@ FRAMEWORKS = {
 }
 
 FEATURES = {
+    "approvals": "the framework itself can hold a call for an approval, before the tool starts",
     "call_ids": "a tool call carries the id that the model gave it",
     "cancellation": "cancelling the task of a run stops the run",
     "hooks": "tool calls reach amends through a hook, which a new release of the framework could bypass",
+    "interrupts": "a tool can pause the run from its own code",
     "parallel_calls": "the calls of one model response run at the same time",
     "pauses": "a run can stop for an approval and be resumed",
     "streams": "a run can be read as a stream",

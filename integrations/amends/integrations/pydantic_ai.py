@@ -16,6 +16,7 @@ from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._tasks import swap_last_task
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.tools.calling.copies import copy_arguments
 
 with needs_extra("pydantic-ai"):
     from pydantic_ai import ApprovalRequired, CallDeferred, DeferredToolRequests, ModelRetry, RunContext
@@ -88,6 +89,11 @@ class _PydanticAIAdapter(Adapter):
                 return False
             seen.add(id(cause := inner))
         return True
+
+    def is_before_tool(self, outcome: Any) -> bool:
+        """Return whether a toolset, such as `ApprovalRequiredToolset`, deferred the call in the tool's place."""
+        frames = [frame for frame, _ in traceback.walk_tb(outcome.__traceback__)]
+        return bool(frames) and frames[-1].f_globals.get("__name__", "").startswith("pydantic_ai.")
 
     def output(self, result: Any) -> Any:
         value = result.return_value if isinstance(result, ToolReturn) else result
@@ -311,7 +317,8 @@ class _RecordingToolset(WrapperToolset[Any]):
 
         async def execute(arguments: dict[str, Any]) -> Any:
             if requested is not tool_args:
-                arguments = tool_args if arguments == requested else tool.args_validator.validate_python(arguments)
+                is_same = arguments == requested
+                arguments = copy_arguments(tool_args) if is_same else tool.args_validator.validate_python(arguments)
             return await self.wrapped.call_tool(name, arguments, ctx, tool)
 
         function = schema and schema.function

@@ -253,7 +253,8 @@ class _Hooks:
 
         async def invoke(arguments: dict[str, Any]) -> Any:
             changed = dataclasses.replace(context, tool_use={**use, "input": arguments})
-            async with aclosing(next_fn(context if arguments == call.arguments else changed)) as events:
+            is_own = isinstance(use["input"], dict) or arguments != given  # the tool gets the core's copy
+            async with aclosing(next_fn(changed if is_own else context)) as events:
                 async for event in events:
                     if isinstance(event, (ToolResultEvent, ToolInterruptEvent)):
                         return event

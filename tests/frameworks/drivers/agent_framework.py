@@ -61,7 +61,10 @@ class ScriptedClient(FunctionInvocationLayer, ChatMiddlewareLayer, BaseChatClien
 
 
 class AgentFrameworkDriver(Driver):
-    lacks = {"sync": "Agent.run is only asynchronous"}  # noqa: RUF012
+    lacks = {  # noqa: RUF012
+        "interrupts": "a tool can only be approved before it starts",
+        "sync": "Agent.run is only asynchronous",
+    }
 
     def build(self, blueprint):
         tools = [

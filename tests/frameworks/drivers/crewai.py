@@ -69,6 +69,8 @@ def build_crew(agent, *coworkers, **options):
 
 class CrewAIDriver(Driver):
     lacks: ClassVar = {
+        "approvals": "a crew cannot pause",
+        "interrupts": "a crew cannot pause",
         "pauses": "a crew asks for human input by blocking; only a flow can stop and resume",
         "threads": "a kickoff belongs to no conversation",
     }

@@ -59,7 +59,7 @@ def with_approval(function):
 
 
 class LlamaIndexDriver(Driver):
-    lacks = {"sync": "run() needs an event loop"}  # noqa: RUF012
+    lacks = {"approvals": "a tool waits for an event instead", "sync": "run() needs an event loop"}  # noqa: RUF012
 
     def __init__(self):
         self.contexts = {}

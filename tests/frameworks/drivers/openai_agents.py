@@ -91,6 +91,8 @@ EARLY_ENDINGS = {
 
 
 class OpenAIAgentsDriver(Driver):
+    lacks = {"interrupts": "a tool can only be approved before it starts"}  # noqa: RUF012
+
     def early_endings(self):
         return EARLY_ENDINGS
 

@@ -69,7 +69,7 @@ class Conversations:
             sessions = FileSessionManager(thread, blueprint.storage["sessions"])
         agent = Agent(
             model=ScriptedModel(blueprint.script),
-            tools=[tool(function) for function in blueprint.tools],
+            tools=[as_tool(function) for function in blueprint.tools],
             name=blueprint.name,
             callback_handler=None,
             session_manager=sessions,
@@ -84,7 +84,9 @@ class Conversations:
 
 def build_agent(blueprint, stop_reason="end_turn", **options):
     model = ScriptedModel(blueprint.script, stop_reason)
-    return Agent(model=model, tools=[tool(function) for function in blueprint.tools], callback_handler=None, **options)
+    return Agent(
+        model=model, tools=[as_tool(function) for function in blueprint.tools], callback_handler=None, **options
+    )
 
 
 def stopping_with(stop_reason):
@@ -135,6 +137,10 @@ EARLY_ENDINGS = {
     "goal_loop": EarlyEnding(run_to_last_attempt, "max_attempts", is_limit=True),
     "own_middleware": EarlyEnding(run_to_swallowed_error, "ConnectionError"),
 }
+
+
+def as_tool(function):
+    return tool(function, context="tool_context" in function.__annotations__)
 
 
 class StrandsDriver(Driver):

@@ -73,7 +73,10 @@ class Loop:
 
 
 class ToolLoopDriver(Driver):
-    lacks: ClassVar = {"hooks": "the loop hands each call to amends itself"}
+    lacks: ClassVar = {
+        "hooks": "the loop hands each call to amends itself",
+        "interrupts": "the loop pauses between calls",
+    }
 
     def build(self, blueprint):
         return Loop(blueprint)

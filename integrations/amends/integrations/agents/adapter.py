@@ -60,6 +60,7 @@ class ToolCall:
         turn: Identifies the model's response, and stays the same when any process resumes that response. `id` needs to
             be unique only within it. Calls of one response never recover each other.
         branch: Names the subgraph or agent, if one run can have several whose responses are in progress at once.
+        has_paused: Tells whether the tool has asked to pause the run, if a tool does that and then returns a value.
     """
 
     name: str
@@ -68,6 +69,7 @@ class ToolCall:
     function: Callable[..., Any] | None = None
     turn: str | None = None
     branch: str = ""
+    has_paused: Callable[[], bool] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -69,7 +69,7 @@ class StepObserver:
             bound.tool is invocation.tool and bound.tool.wrapper is None
         )  # the invocation judges its result
         self._control: BaseException | None = None
-        self._reported: Any = None
+        self._reported: list[Any] = []  # the value for the caller, if an exception is recorded in its place
 
     def invalid(self, error: AmendsError) -> None:
         self._invocation.stop(error)
@@ -138,12 +138,15 @@ class StepObserver:
     def _check_value(self, value: Any) -> Any:
         """Record a value that reports an error like an exception. The caller still gets the value."""
         error: Exception | None = None
-        if not self._is_by_name and self._call.own_key is None:  # a request's response has its own rules
+        wrapper, has_paused = self.bound.tool.wrapper, self._invocation.call.has_paused
+        if has_paused is not None and wrapper is not None and wrapper is self._invocation.tool.wrapper and has_paused():
+            error = error_for_control(Verdict.CONTROL, self._rules, self._handle)
+        elif not self._is_by_name and self._call.own_key is None:  # a request's response has its own rules
             error = error_in_text(value, self._rules)
         if error is None and isinstance(value, Mapping) and reported_error(value, Source.AGENT_RESULT):
             error = ToolError(value)
         if error is not None:
-            self._reported = value
+            self._reported.append(value)
             raise error
         return value
 
@@ -164,8 +167,8 @@ class StepObserver:
     def finish(self, result: Result, *, has_run: bool) -> Any:
         if self._control is not None:
             raise self._control
-        if self._reported is not None:
-            return self._reported
+        if self._reported:
+            return self._reported[0]
         if not has_run:
             self._invocation.not_made(self._call, self._handle, None)
         return unwrap_result(result)

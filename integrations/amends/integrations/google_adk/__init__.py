@@ -335,6 +335,7 @@ def _recording(tool_class: type) -> type:
             call_id = tool_context.function_call_id
             function = getattr(self, "func", None)
             call = ToolCall(self.name, args, call_id, function, _turn(tool_context), tool_context.agent_name)
+            call.has_paused = lambda: _judge(None, tool_context) is Verdict.CONTROL
             if plugin.protection.may_have_effects(call):
                 plugin.current_endings().on_effect(tool_context)
             reply = await plugin.protection.current().call_async(call, invoke)

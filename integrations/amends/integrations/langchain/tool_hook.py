@@ -21,6 +21,7 @@ from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
 
 from amends.integrations.agents import Answer, NotProtected, Protection, Run, ToolCall
 from amends.integrations.langchain.results import ToolResult, content_of_record
+from amends.tools.calling.copies import copy_arguments
 
 
 @dataclass
@@ -129,7 +130,7 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
         hooked = _enter_body()
 
         def invoke(arguments: Mapping[str, Any]) -> Any:
-            return for_core(hooked, tool._run(*args, **validated | _filled_in(hooked.call, arguments)))
+            return for_core(hooked, tool._run(*args, **_for_body(hooked.call, validated, arguments)))
 
         return for_tool(hooked.call, hooked.run.call(hooked.call, invoke))
 
@@ -138,7 +139,7 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
         hooked = _enter_body()
 
         async def invoke(arguments: Mapping[str, Any]) -> Any:
-            return for_core(hooked, await tool._arun(*args, **validated | _filled_in(hooked.call, arguments)))
+            return for_core(hooked, await tool._arun(*args, **_for_body(hooked.call, validated, arguments)))
 
         return for_tool(hooked.call, await hooked.run.call_async(hooked.call, invoke))
 
@@ -155,7 +156,11 @@ def _enter_body() -> HookedCall:
     return hooked
 
 
-def _filled_in(call: ToolCall, arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the arguments that the core added or replaced. The others keep their validated values."""
+def _for_body(call: ToolCall, validated: Mapping[str, Any], arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the validated arguments with those that the core added or replaced.
+
+    The model's arguments are copied, because the tool may change them before a retry. Injected ones are not.
+    """
     asked = call.arguments
-    return {name: value for name, value in arguments.items() if name not in asked or asked[name] != value}
+    filled_in = {name: value for name, value in arguments.items() if name not in asked or asked[name] != value}
+    return {**validated, **copy_arguments({name: validated[name] for name in asked if name in validated}), **filled_in}
