@@ -20,7 +20,7 @@ from amends.integrations.agents.ending import Ending, find_missing, find_unrecov
 from amends.integrations.agents.errors import NotProtected, RepeatedWorkflowId, RolledBack
 from amends.integrations.agents.identity import find_id_form, join_id, task_workflow_id
 from amends.integrations.agents.options import Settings
-from amends.integrations.agents.toolbox import Toolbox
+from amends.integrations.agents.toolbox import Route, Toolbox
 from amends.producers import Outcome, Runtime, Story, Succeeded, look_up, workflow
 from amends.producers.extension import configure, recording_runtime, unbind
 from amends.producers.extension.model import Tracking
@@ -273,7 +273,8 @@ class Run:
 
     def _may_have_effects(self, call: ToolCall) -> bool:
         with suppress(AmendsError):  # `Calls` reports a contract that does not fit
-            return self._toolbox.find(call).entry.effect is not Effect.NONE
+            known = self._toolbox.find(call)
+            return known.route is Route.DELEGATING or known.entry.effect is not Effect.NONE
         return False
 
     @property

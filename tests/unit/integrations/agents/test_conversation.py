@@ -1,5 +1,8 @@
 """The rules about earlier responses and tasks that no scripted framework can reach."""
 
+import asyncio
+import threading
+import time
 from contextlib import suppress
 
 import pytest
@@ -58,6 +61,46 @@ def test_a_stopped_task_that_is_resumed_at_the_last_moment_is_not_rolled_back(sa
     resumed.end()
     sandbox.advance("2m")
     assert (MEMBERS, sandbox.phase("chat/1")) == (["Ada"], "SUCCEEDED")
+
+
+def test_the_next_task_waits_for_a_call_that_outlives_its_cancelled_run(sandbox):
+    has_begun = threading.Event()
+
+    @compensable("slow_grant")
+    def slow_grant(who: str) -> str:
+        has_begun.set()
+        time.sleep(0.5)
+        MEMBERS.append(who)
+        return who
+
+    slow_grant.undo(arguments={"who": "output"})(lambda who: MEMBERS.remove(who))
+    agent = Protection(Adapter(), {"slow_grant": slow_grant}, {})
+
+    async def first():
+        async with agent.run(thread="chat", task="1") as run:
+            call = ToolCall("slow_grant", {"who": "Ada"}, "call_0")
+            await run.call_async(call, lambda arguments: asyncio.to_thread(slow_grant, **arguments))
+
+    async def cancel_and_resend():
+        task = asyncio.create_task(first())
+        await asyncio.to_thread(has_begun.wait, 60)
+        task.cancel()
+        await asyncio.wait([task])
+        async with agent.run(thread="chat", task="2"):
+            return sandbox.undone("chat/1")
+
+    assert (asyncio.run(cancel_and_resend()), MEMBERS) == (["slow_grant"], [])
+
+
+def test_the_next_task_waits_for_the_children_of_a_stopped_one(sandbox):
+    agent = protection()
+    with suppress(GeneratorExit), agent.run(thread="chat", task="1"):
+        with workflow("child"):
+            grant("Ada")
+        raise GeneratorExit
+    sandbox.fail_undo(grant, times=2)
+    with agent.run(thread="chat", task="2"):
+        assert MEMBERS == []
 
 
 def test_a_silent_task_with_a_long_lease_is_not_presumed_dead(sandbox):

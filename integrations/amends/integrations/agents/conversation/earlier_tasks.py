@@ -222,7 +222,8 @@ def _remember(thread: str | None, id: str) -> None:
     if not thread:
         return
     with _lock:
-        tasks = _unfinished[thread] = _unfinished.pop(thread, None) or deque(maxlen=TASKS_PER_THREAD_MAX)
+        tasks = _unfinished.pop(thread, deque(maxlen=TASKS_PER_THREAD_MAX))
+        _unfinished[thread] = tasks
         if id not in tasks:
             tasks.append(id)
         if len(_unfinished) > THREADS_MAX:
