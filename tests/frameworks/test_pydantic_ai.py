@@ -245,3 +245,12 @@ def test_a_run_that_a_fallback_model_finishes_has_succeeded(backend, world, run)
     asyncio.run(run(protect(agent, contracts=travel.CONTRACTS)))
     backend.advance("10m")
     assert world.booked() == ["flight Rome"]
+
+
+def test_a_call_that_a_toolset_holds_for_an_approval_has_not_happened(backend, world):
+    held = FunctionToolset([travel.book_taxi]).approval_required()
+    turns = flight(), call("book_taxi", company="Cab")
+    agent = protected(*turns, tools=[travel.book_flight], toolsets=[held], output_type=[str, DeferredToolRequests])
+    assert asyncio.run(agent.run("Book.")).output.approvals
+    backend.advance("25h")
+    assert (world.booked(), world.cancelled(), backend.incidents()) == ([], ["flight Rome"], [])

@@ -275,9 +275,14 @@ class _Recorder(FunctionMiddleware):  # type: ignore[misc]
     async def process(self, context: FunctionInvocationContext, call_next: Next) -> None:
         _ENDINGS[self._run].on_call(context)
         tool, given = context.function, dict(context.arguments)
+        is_retry = False
 
         async def invoke(arguments: dict[str, Any]) -> Any:
-            context.arguments = arguments
+            nonlocal is_retry
+            # For equal arguments, the framework reuses the dict of the previous try, whose values the tool may change.
+            if is_retry and isinstance(context.arguments, dict):
+                context.arguments.update(arguments)
+            context.arguments, is_retry = arguments, True
             await call_next()
             return context.result
 
