@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from amends.integrations.agents import EarlierTaskOpen
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Decision, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.payload.codec import UnreadablePayload, encode_payload
@@ -38,7 +39,7 @@ def test_every_error_says_whose_fault_it_is_and_survives_pickling(kind: type[Ame
 
 def test_only_errors_after_which_nothing_was_called_are_safe_to_try_again() -> None:
     safe = {kind for kind in _all(AmendsError) if kind.retry_safe}
-    assert safe == {errors.LedgerUnavailable, errors.LedgerUncertain}
+    assert safe == {errors.LedgerUnavailable, errors.LedgerUncertain, EarlierTaskOpen}
     assert all(kind.effect is CallEffect.NOT_CALLED for kind in safe)
 
 
