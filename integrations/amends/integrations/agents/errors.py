@@ -7,7 +7,7 @@ from typing import Any
 
 from amends.producers import Story
 from amends.producers.extension.model import NotDone
-from amends.tools.errors import AmendsError, Fault, WorkflowTurned
+from amends.tools.errors import AmendsError, CallEffect, Fault, WorkflowTurned
 
 
 class RolledBack(WorkflowTurned):
@@ -39,6 +39,7 @@ class NotProtected(AmendsError):
 class EarlierTaskOpen(AmendsError):
     """A task was not started, because an earlier task of its thread had not been rolled back within `report_within`."""
 
+    effect = CallEffect.NOT_CALLED
     retry_safe = True
     what_to_do = "Send the request again later. If this persists, check the compensators with `amends doctor`."
 
