@@ -104,7 +104,10 @@ class _ChatCompletions:
                 for call in calls
             ]
         choice = {"index": 0, "message": message, "finish_reason": reason}
-        return {"id": "chatcmpl-1", "object": "chat.completion", "created": 1, "model": model, "choices": [choice]}
+        completion = {"id": "chatcmpl-1", "object": "chat.completion", "created": 1, "model": model}
+        tokens = len((text or "").split())
+        usage = {"prompt_tokens": 1, "completion_tokens": tokens, "total_tokens": tokens + 1}
+        return {**completion, "choices": [choice], "usage": usage}
 
     @staticmethod
     def stream(model, text, calls, reason):

@@ -139,7 +139,7 @@ class _Execution:
             result._tool_use_tracker_snapshot = {**result._tool_use_tracker_snapshot, _STATE_KEY: stored}
             if self._caller:
                 self._caller.paused = True
-        elif reason := explain_last_response(result):
+        elif reason := explain_last_response(result, self.options.get("run_config")):
             run.give_up(reason)
         run.finish(result)
 
