@@ -6,6 +6,8 @@ coworker's exception, which the delegating agent gets as text, and a plan that s
 
 from __future__ import annotations
 
+import functools
+import logging
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -18,6 +20,8 @@ from crewai.events.types import agent_events, llm_events, observation_events, to
 from crewai.utilities.agent_utils import repeated_tool_call_limit_reached
 
 from amends.integrations._unfinished import Team, explain_finish_reason
+
+logger = logging.getLogger(__name__)
 
 _STARTED = (agent_events.AgentExecutionStartedEvent, agent_events.LiteAgentExecutionStartedEvent)
 _COMPLETED = (agent_events.AgentExecutionCompletedEvent, agent_events.LiteAgentExecutionCompletedEvent)
@@ -52,6 +56,7 @@ class Endings:
     def __init__(self, target: Any) -> None:
         self._target = target
         self._team = Team()
+        self._has_effects = False
         self.has_judged = False
 
     @contextmanager
@@ -85,6 +90,7 @@ class Endings:
             execution.is_answered_by_tool = is_given
 
     def on_effect(self) -> None:
+        self._has_effects = True
         execution = _EXECUTION.get()
         while execution is not None:
             self._team.add_effect(execution.job)
@@ -115,8 +121,23 @@ class Endings:
         _EXECUTION.set(execution.outer)
         self.has_judged |= execution.executor is not None
         reason = "it raised an exception" if isinstance(event, _FAILED) else _explain(execution)
+        is_models_answer = not reason and execution.executor is not None and not execution.is_answered_by_tool
+        if is_models_answer and self._has_effects and execution.finish_reason is None:
+            _warn_of_silent_model(type(agent.llm))
         self._team.report(
             execution.job, reason and f"{agent.role.strip()} stopped: {reason}", is_delegated=execution.is_delegated
+        )
+
+
+@functools.lru_cache(maxsize=64)
+def _warn_of_silent_model(model_class: type) -> None:
+    """Warn once for each custom model. Its `call` returns only text, so only its events can show a truncation."""
+    if not model_class.__module__.startswith("crewai."):
+        logger.warning(
+            "the CrewAI model %s did not report a finish reason, so a truncated or filtered answer counts as a success "
+            "and its side effects are kept. Make its `call` raise an exception for such an answer, or emit an "
+            "LLMCallCompletedEvent with `from_agent` and `finish_reason`.",
+            model_class.__qualname__,
         )
 
 
