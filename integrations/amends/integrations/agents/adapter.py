@@ -47,6 +47,18 @@ class Adapter:
         """Return the tool's own value inside `result`. For an error, return the original exception or else its text."""
         return result
 
+    def final_text(self, result: Any) -> str:
+        """Return the text of the model's answer in a run's final result, or "". The default reads a chat message."""
+        if isinstance(result, str):
+            return result
+        if isinstance(result, list | tuple):
+            return "".join(Adapter.final_text(self, part) for part in result)
+        is_mapping = isinstance(result, Mapping)
+        text, content = (result.get(key) if is_mapping else getattr(result, key, None) for key in ("text", "content"))
+        if isinstance(text, str):
+            return str(text)
+        return Adapter.final_text(self, content) if isinstance(content, str | list | tuple) else ""
+
 
 @dataclass(slots=True)
 class ToolCall:

@@ -45,19 +45,25 @@ class CallRecord:
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """A finished run, as the `succeeded` option receives it.
+    """A finished run, as the `succeeded` and `keep_open` options receive it.
 
     Attributes:
         result: The framework's final result.
         calls: The workflow's recorded attempts, oldest first, including those before a pause.
         unrecovered: The failures that the default rule objects to.
         gave_up: Why the framework ended the run unfinished, such as at a step limit, or "". The default rule objects.
+        error: The exception that the run raised, or None. Only `keep_open` is asked about such a run.
+        text: The text of the model's final answer, or "" if there is none.
+        missing: The tools in `requires` that have not succeeded.
     """
 
     result: Any
     calls: tuple[CallRecord, ...]
     unrecovered: tuple[CallRecord, ...]
     gave_up: str = ""
+    error: Exception | None = None
+    text: str = ""
+    missing: tuple[str, ...] = ()
 
 
 def find_unrecovered(

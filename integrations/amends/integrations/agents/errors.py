@@ -37,7 +37,10 @@ class NotProtected(AmendsError):
 
 
 class EarlierTaskOpen(AmendsError):
-    """A task was not started, because an earlier task of its thread had not been rolled back within `report_within`."""
+    """A task was not started, because an earlier task of its thread is in the way.
+
+    That task has not been rolled back within `report_within`, or it can be kept open and is answering another message.
+    """
 
     effect = CallEffect.NOT_CALLED
     retry_safe = True

@@ -26,9 +26,13 @@ class IdForm:
     suffix: str
     task_length: int | None  # without it, `chat-1-` would also match the tasks of the thread `1-2`
 
+    def find_task(self, workflow_id: str) -> str:
+        """Return the task id in an id that has this form."""
+        return workflow_id.removeprefix(self.prefix).removesuffix(self.suffix)
+
     def matches(self, workflow_id: str) -> bool:
         """Return whether an id has this form."""
-        task = workflow_id.removeprefix(self.prefix).removesuffix(self.suffix)
+        task = self.find_task(workflow_id)
         is_task = "/" not in task if self.task_length is None else len(task) == self.task_length
         return is_task and workflow_id == self.prefix + task + self.suffix
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import inspect
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
@@ -30,7 +31,12 @@ class Options(TypedDict, total=False):
         requires: The run fails unless each of these tools, or a declared alternative, has succeeded.
         optional: Tools whose failure does not fail the run.
         succeeded: Replaces the rule that an unrecovered failure fails the run. `requires` still applies.
-        pause: How long an interrupted run can be resumed before it is rolled back. Default: 24 hours.
+        keep_open: Returns whether a run's task stays open, paused, for the thread's next message to continue. It is
+            asked before `succeeded`, and also when the run raises, but not about a child workflow, an interrupt, a
+            cancellation, an error of amends or a task that is being rolled back. If it raises or returns anything
+            other than a bool, the task stays open and the run raises that error.
+        pause: How long an interrupted run can be resumed, or an open task continued, before it is rolled back.
+            Default: 24 hours.
         retries: How often to retry a failed call of a tool with side effects, for all such tools or by name.
         retry_delay: The wait before the first retry, which doubles each time. Default: 200 ms.
         alternatives: For each tool, the tools whose success recovers its failure. In a mapping, each has a function
@@ -52,6 +58,7 @@ class Options(TypedDict, total=False):
     requires: Sequence[str]
     optional: Sequence[str]
     succeeded: Callable[[Ending], bool]
+    keep_open: Callable[[Ending], bool]
     pause: Duration
     retries: int | Mapping[str, int]
     retry_delay: Duration
@@ -105,6 +112,7 @@ class Settings:
     on_end: Callable[[Any], None] | None
     of_workflow: Mapping[str, Any]
     gate: Gate | None = None
+    keep_open: Callable[[Ending], bool] | None = None
 
     def tool_names(self) -> set[str]:
         """Return the tool names that the options mention."""
@@ -118,9 +126,11 @@ def read_options(options: Options) -> Settings:
     for name in sorted(given.keys() - Options.__annotations__.keys()):
         alike = difflib.get_close_matches(name, Options.__annotations__, 1)
         raise TypeError(f"protect() has no option {name!r}" + (f"; did you mean {alike[0]!r}?" if alike else ""))
-    for name in ("succeeded", "on_end"):
+    for name in ("succeeded", "keep_open", "on_end"):
         if name in given and not callable(given[name]):
             raise TypeError(f"{name} must be a function, not {given[name]!r}")
+    if inspect.iscoroutinefunction(given.get("keep_open")):
+        raise TypeError("keep_open must be a plain function, not an `async` one")
     retries = given.get("retries", 0)
     if not all(type(n) is int and n >= 0 for n in (retries.values() if isinstance(retries, Mapping) else [retries])):
         raise ValueError(f"retries must be a number from 0, or such a number for each tool name, not {retries!r}")
@@ -146,6 +156,7 @@ def read_options(options: Options) -> Settings:
         on_end=given.get("on_end"),
         of_workflow=of_workflow,
         gate=_gate(given.get("gate", False)),
+        keep_open=given.get("keep_open"),
     )
 
 

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from amends.integrations.agents.adapter import Adapter, ToolCall
-from amends.integrations.agents.errors import NotProtected
+from amends.integrations.agents.conversation.open_tasks import OpenTasks
+from amends.integrations.agents.errors import NotProtected, RolledBack
 from amends.integrations.agents.options import Options, read_options
 from amends.integrations.agents.run import Run, find_run
 from amends.integrations.agents.toolbox import Route, Toolbox
+from amends.producers.extension import check_id, recording_runtime
 from amends.schemas.contract import Contract, Effect
 from amends.tools.contracts.catalog import Catalog
 
@@ -60,6 +64,7 @@ class Protection:
         resuming: bool = False,
         workflow_id: str | None = None,
         is_first: bool = False,
+        may_be_unsaved: bool = False,
     ) -> Run:
         """Return the run for one invocation of the agent. It has not started yet.
 
@@ -71,11 +76,62 @@ class Protection:
             resuming: The framework continues from a checkpoint, so the workflow must be open.
             workflow_id: The id of an earlier run, from the framework's state. It takes precedence.
             is_first: The thread's id has just been generated, which saves the search for its earlier tasks.
+            may_be_unsaved: The framework's state may lack the thread's last task, as after an exception. A task that is
+                kept open is then also looked for by the thread's id, which must not be shared by different people.
         """
         self.last_run = run = Run(
-            self._adapter, self._settings, self._toolbox, thread, task, previous, resuming, workflow_id, is_first
+            self._adapter,
+            self._settings,
+            self._toolbox,
+            thread,
+            task,
+            previous,
+            resuming,
+            workflow_id,
+            is_first,
+            may_be_unsaved,
         )
         return run
+
+    def accept(self, workflow_id: str) -> Run:
+        """End a task that is kept open as a success, whatever has failed in it or is still required. Blocks.
+
+        Raises:
+            RolledBack: The task has been rolled back.
+            EarlierTaskOpen: A run is continuing the task.
+            Rejected: The task has succeeded before, is unknown, or waits at an interrupt.
+        """
+        run = self._claim(workflow_id, must_be_kept=True, succeeded=lambda _: True, raises=True)
+        run.start()
+        run.end()
+        return run
+
+    def roll_back(self, workflow_id: str, reason: str = "the application ended the task") -> Run:
+        """Roll back a paused task, and wait up to `report_within`. The result has the `report`. Blocks.
+
+        The thread's next message starts a new task, whose model is told what was undone. It is no error if the task has
+        already been rolled back.
+
+        Raises:
+            EarlierTaskOpen: A run is continuing the task.
+            Rejected: The task has succeeded, or is unknown.
+        """
+        run = self._claim(workflow_id, must_be_kept=False, succeeded=None, raises=False)
+        with suppress(RolledBack):
+            run.start()
+            run.give_up(reason or "the application ended the task")
+            run.end()
+        return run
+
+    def _claim(self, workflow_id: str, *, must_be_kept: bool, **rule: Any) -> Run:
+        """Return a run that resumes a paused task only to end it by `rule`."""
+        check_id(workflow_id)
+        options = {**self._settings.of_workflow, "parent": None, "detached": True}
+        settings = replace(self._settings, keep_open=None, requires=(), of_workflow=options, **rule)
+        runtime = recording_runtime(options.get("runtime"))
+        if runtime is not None and runtime.settings.mode == "enforce":
+            OpenTasks(runtime.ledger).claim_to_end(workflow_id, must_be_kept=must_be_kept)
+        return Run(self._adapter, settings, self._toolbox, None, None, None, True, workflow_id)
 
     def may_have_effects(self, call: ToolCall) -> bool:
         """Return whether a call may change something, which it may unless its tool is declared to have no effect."""

@@ -25,7 +25,7 @@ class Task:
     the block does not, so a generator can yield in it. To call a declared tool yourself, use `with task.run.active()`.
 
     Attributes:
-        run: The task's `Run`, with its `workflow_id`, and afterwards its `outcome`, `report` and `paused`.
+        run: The task's `Run`, with its `workflow_id`, and afterwards its `outcome`, `report`, `paused` and `kept_open`.
     """
 
     def __init__(self, run: Run, state: State, dispatcher: Dispatcher) -> None:
@@ -35,7 +35,7 @@ class Task:
     @property
     def state(self) -> str:
         """A short text to store whenever you store the messages. Pass it to `task` as `previous` or `resume`."""
-        return str(self._state)
+        return str(replace(self._state, task=self.run.task or self._state.task))
 
     @property
     def note(self) -> str:

@@ -46,7 +46,8 @@ class ProtectedTools:
         Args:
             thread: The id of the conversation, which becomes the first part of the workflow's id. It defaults to the
                 thread of `previous` or `resume`.
-            previous: The `state` of the conversation's last task. It gives the new task its `note`.
+            previous: The `state` of the conversation's last task. It gives the new task its `note`. If that task was
+                kept open, it is continued instead.
             resume: The `state` of a paused task, to continue that task instead of starting one.
 
         Raises:

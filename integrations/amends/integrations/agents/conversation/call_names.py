@@ -19,15 +19,18 @@ class CallNames:
 
     Attributes:
         handle: The run's workflow, once it is open and if it is recorded.
+        message: How many later messages have continued the task. A framework may number each one's responses from 0.
     """
 
     def __init__(self) -> None:
         self.ids = CallIds()
+        self.message = 0
         self.handle: WorkflowHandle | None = None
 
     def rename(self, call: ToolCall) -> ToolCall:
         """Return the call with an id that no other response of the workflow has used."""
-        if not call.id or (own := self.ids.for_call(call.id, call.turn, call.branch)) == call.id:
+        turn = f"{self.message}>{call.turn}" if self.message else call.turn
+        if not call.id or (own := self.ids.for_call(call.id, turn, call.branch)) == call.id:
             return call
         self.save()
         return dataclasses.replace(call, id=own)
@@ -40,14 +43,14 @@ class CallNames:
         self.save()
         return part
 
-    def save(self) -> None:
-        """Record which response has used each id, for a process that resumes the run."""
+    def save(self, *more: dict[str, str]) -> None:
+        """Record which response has used each id, and then `more` attributes, for a process that resumes the run."""
         handle = self.handle
         if handle is None or not handle.is_enforced:
             return
         config, status = handle.config, handle.status
         if status is None or status.phase is not Phase.RUNNING:
             return
-        for attributes in self.ids.take_unsaved():
+        for attributes in (*self.ids.take_unsaved(), *more):
             beat = workflow_event(config, status, WorkflowStatus.HEARTBEAT, clock.wall_ms(), instance=config.instance)
             handle.queue(replace(beat, attributes=attributes))

@@ -13,13 +13,16 @@ the task in the meantime, so a running task is never rolled back.
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 from collections import deque
+from collections.abc import Collection
 from contextlib import ExitStack
 from weakref import WeakValueDictionary
 
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
+from amends.integrations.agents.conversation.turns import REASON
 from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.integrations.agents.identity import IdForm
 from amends.producers.extension import WorkflowHandle, clock
@@ -33,12 +36,15 @@ from amends.producers.extension.model import (
     not_written,
 )
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import PAUSED, WorkflowEvent, WorkflowStatus
 from amends.tools.definition.durations import Duration, duration_ms
+
+logger = logging.getLogger(__name__)
 
 THREADS_MAX = 10_000
 TASKS_PER_THREAD_MAX = 100
 POLL_MIN_MS, POLL_MAX_MS = 50, 1_000
+CANCELLATION_MS = 1_000
 SILENT_FACTOR = 3
 """A dead task's rollback must first wait for leases. With the defaults, that of a call in progress takes a minute."""
 
@@ -91,9 +97,7 @@ class EarlierTasks:
         for status in () if form is None else self._ledger.recent_statuses(form.prefix):
             if form is not None and form.matches(status.workflow_id) and not status.parent_workflow_id:
                 self._statuses[status.workflow_id] = status
-        with _lock:
-            local = list(_unfinished.get(self._thread or "", ()))
-        for id in dict.fromkeys([*self._statuses, *local, previous_id]):
+        for id in dict.fromkeys([*self._statuses, *list_unfinished(self._thread), previous_id]):
             if id is not None and id != self._id:
                 self._settle(id, None)
 
@@ -102,6 +106,15 @@ class EarlierTasks:
         with self._settling:
             for id, events in list(self._watched.items()):
                 self._settle(id, events)
+
+    def find_unfinished(self, ids: Collection[str]) -> str | None:
+        """Return one of these tasks that is still open after `settle`, allowing a moment for a cancellation."""
+        began_ms = clock.elapsed_ms()
+        while not self._watched.keys().isdisjoint(ids) and clock.elapsed_ms() - began_ms < CANCELLATION_MS:
+            self._handle.wait(lambda: False, 4 * POLL_MIN_MS)
+            self.settle_running()
+        statuses = ((id, self._ledger.last_status(id)) for id in ids if id != self._id)
+        return next((id for id, status in statuses if status is not None and status.phase is Phase.RUNNING), None)
 
     def build_note(self, previous_id: str | None) -> str:
         """Return what the model must know about the earlier tasks, or "".
@@ -130,7 +143,15 @@ class EarlierTasks:
             self._watched[id] = events
             self._statuses.pop(id, None)
             return
-        state = judge_status(self._read_status(id))
+        state = judge_status(status := self._read_status(id))
+        if status is not None and status.attributes.get(PAUSED, "").startswith(REASON):
+            logger.warning(
+                "workflow %r is kept open, but the thread's next message began workflow %r instead, so the open task "
+                "will be rolled back when its pause expires. To continue a task, pass the conversation's stored state "
+                "to an agent that has the `keep_open` option.",
+                id,
+                self._id,
+            )
         if state not in (TaskState.OVER, TaskState.LEFT_OPEN):
             state, events = self._wait_for(id, events)
             if state is TaskState.OVER and (status := self._statuses[id]) and status.phase in TURNED_PHASES:
@@ -208,6 +229,12 @@ class EarlierTasks:
             f"workflow {self._id!r} was not continued: the thread's earlier task {id!r} {why}. Its undos could revert "
             "the work of this task."
         )
+
+
+def list_unfinished(thread: str | None) -> list[str]:
+    """Return the workflows that this process ran in a thread and has not seen end, oldest first."""
+    with _lock:
+        return list(_unfinished.get(thread or "", ()))
 
 
 def _is_running_here(id: str) -> bool:

@@ -1,0 +1,115 @@
+"""Finds and claims the task that a thread has kept open. `turns` has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from uuid import uuid4
+
+from amends.integrations.agents.conversation.earlier_tasks import list_unfinished
+from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState
+from amends.integrations.agents.conversation.turns import CLAIM, Turns
+from amends.integrations.agents.errors import EarlierTaskOpen
+from amends.integrations.agents.identity import IdForm
+from amends.producers.extension import clock
+from amends.producers.extension.model import NEWEST, Acknowledged, HistoryGone, Ledger, filter_by_run, not_written
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.tools.errors import Rejected
+
+
+class OpenTasks:
+    """Reads and claims paused tasks, before a run has a workflow of its own. Its methods block.
+
+    Attributes:
+        running: The workflows that `claim_kept` has found in the middle of a run.
+    """
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self.running: list[str] = []
+
+    def search(self, thread: str, form: IdForm, agent: str) -> dict[str, str]:
+        """Return the task id for each open workflow of this agent and thread that is recent, or that ran here."""
+        statuses = {status.workflow_id: status for status in self._ledger.recent_statuses(form.prefix)}
+        local = (self._ledger.last_status(id) for id in list_unfinished(thread) if id not in statuses)
+        return {
+            status.workflow_id: form.find_task(status.workflow_id)
+            for status in reversed([*filter(None, local), *statuses.values()])
+            if status.phase is Phase.RUNNING and status.agent_id == agent and form.matches(status.workflow_id)
+        }
+
+    def claim_kept(self, tasks: Mapping[str, str]) -> tuple[str, str] | None:
+        """Claim the first of these workflows that is kept open, and return its id and its task id.
+
+        Raises:
+            EarlierTaskOpen: Another message has claimed it.
+            LedgerUnavailable, LedgerUncertain: The ledger cannot be read or written.
+        """
+        for id, task in tasks.items():
+            status = self._ledger.last_status(id)
+            if status is None or status.phase is not Phase.RUNNING or status.parent_workflow_id:
+                continue
+            try:
+                turns, events = self._read(status)
+            except HistoryGone:  # it cannot be resumed, so a new task begins and its model is told
+                continue
+            if turns.is_kept:
+                self._claim(status, turns, events.next_offset)
+                return id, task
+            if events.judge() in (TaskState.RUNNING, TaskState.SILENT) and not status.vacant_since_ms:
+                self.running.append(id)
+        return None
+
+    def claim_to_end(self, id: str, *, must_be_kept: bool) -> None:
+        """Claim a paused task for the application. A task that is over is left for the resume to report.
+
+        Raises:
+            EarlierTaskOpen: A run is continuing the task.
+            Rejected: The task waits at an interrupt, although it `must_be_kept`.
+        """
+        status = self._ledger.last_status(id)
+        if status is None or status.phase is not Phase.RUNNING:
+            return
+        turns, events = self._read(status)
+        if not turns.is_paused:
+            raise build_busy_error(id)
+        if must_be_kept and not turns.is_kept:
+            raise Rejected(
+                f"workflow {id!r} was not accepted, because its run waits at an interrupt or for an approval. Resume "
+                "the run or roll the task back."
+            )
+        self._claim(status, turns, events.next_offset)
+
+    def _read(self, status: WorkflowEcho) -> tuple[Turns, TaskEvents]:
+        first = status.workflow_offset
+        history = filter_by_run(self._ledger.history(status.workflow_id, first, NEWEST), first)
+        events = TaskEvents(first)
+        events.add(history)
+        return Turns(event for _, event in history), events
+
+    def _claim(self, status: WorkflowEcho, turns: Turns, next_offset: int) -> None:
+        id, claim = status.workflow_id, uuid4().hex
+        event = WorkflowEvent(
+            id,
+            status.epoch,
+            WorkflowStatus.HEARTBEAT,
+            agent_id=status.agent_id,
+            workflow_offset=status.workflow_offset,
+            instance=claim,
+            timestamp_ms=clock.wall_ms(),
+            attributes={CLAIM: claim},
+        )
+        if not isinstance(write := self._ledger.write(event), Acknowledged):
+            raise not_written(f"claim to the open task {id!r}", write, "HEARTBEAT", "The task is still open.")
+        since = filter_by_run(self._ledger.history(id, next_offset, write.offset), status.workflow_offset)
+        turns.add(event for _, event in since)
+        if turns.claim != claim:
+            raise build_busy_error(id)
+
+
+def build_busy_error(id: str) -> EarlierTaskOpen:
+    """Return the error for a request that meets another run of its thread."""
+    return EarlierTaskOpen(
+        f"the thread's task {id!r} is still answering another message, and a task that can be kept open takes one "
+        "message at a time. Nothing ran."
+    )

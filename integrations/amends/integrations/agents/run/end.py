@@ -1,0 +1,248 @@
+"""The end of a run: whether its task succeeds, fails or stays open, and what the caller receives."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+
+from amends.integrations.agents.adapter import Verdict
+from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after
+from amends.integrations.agents.ending import Ending, find_missing, find_unrecovered, why_failed
+from amends.integrations.agents.errors import NotProtected, RolledBack
+from amends.integrations.agents.identity import task_workflow_id
+from amends.integrations.agents.run.start import REPEATED_ID, RunStart
+from amends.producers import Story, Succeeded
+from amends.producers.extension.model import TURNED_PHASES
+from amends.schemas.commands import Phase
+from amends.tools.errors import AlreadyRunning, NotApproved, WorkflowTurned
+
+logger = logging.getLogger(__name__)
+
+
+class RunEnd(RunStart):
+    """The part of a `Run` that ends its workflow."""
+
+    def end(self, error: BaseException | None = None) -> None:
+        """End the run, with the exception that the framework raised, if any. The caller re-raises that exception.
+
+        Raises:
+            RolledBack: The run has failed by its rule, or was rolled back by another party.
+            AmendsError: The error that stopped the run, or `NotProtected`.
+        """
+        if self._has_ended or self._calls is None:
+            return
+        cause: BaseException | str | None = self._find_cause(error)
+        try:
+            if self._needs_verdict(cause):
+                try:
+                    if cause is None:
+                        self._calls.resolve()
+                    cause = self._decide(cause)
+                except Exception as own:  # from the ledger or the user's rule
+                    cause = own
+            if self._is_failure(cause):
+                self.report = self._workflow.fail(cause or "", within=self._settings.report_within)
+        except BaseException as interruption:
+            cause = interruption
+        leaving = cause if isinstance(cause, BaseException) else None
+        try:
+            self._workflow.__exit__(type(leaving) if leaving else None, leaving, None)
+            if self._was_kept_too_late():
+                cause = self._lose_kept_task(cause, self._look_up())
+        except WorkflowTurned as turned:
+            cause = self._turned(turned, self._look_up())
+        except AlreadyRunning as taken:
+            cause = taken
+        finally:
+            self._notify()
+        self._raise_for(cause, error)
+
+    async def end_async(self, error: BaseException | None = None) -> None:
+        """Async version of `end`."""
+        if self._has_ended or self._calls is None:
+            return
+        cause: BaseException | str | None = self._find_cause(error)
+        try:
+            if self._needs_verdict(cause):
+                try:
+                    if cause is None:
+                        await self._calls.resolve_async()
+                    cause = self._decide(cause)
+                except Exception as own:  # from the ledger or the user's rule
+                    cause = own
+            if self._is_failure(cause):
+                self.report = await self._workflow.fail_async(cause or "", within=self._settings.report_within)
+        except BaseException as interruption:
+            cause = interruption
+        leaving = cause if isinstance(cause, BaseException) else None
+        try:
+            await self._workflow.__aexit__(type(leaving) if leaving else None, leaving, None)
+            if self._was_kept_too_late():
+                cause = self._lose_kept_task(cause, await asyncio.to_thread(self._look_up))
+        except WorkflowTurned as turned:
+            cause = self._turned(turned, await asyncio.to_thread(self._look_up))
+        except AlreadyRunning as taken:
+            cause = taken
+        finally:
+            self._notify()
+        self._raise_for(cause, error)
+
+    def _find_cause(self, error: BaseException | None) -> BaseException | None:
+        """Return the exception that ends the workflow, and pause the workflow if the run can be resumed."""
+        self._has_ended = True
+        if self._earlier is not None:
+            self._earlier.close()
+        if error is not None and self._adapter.judge_error(error) is Verdict.CONTROL:
+            self._pause_reason, error = self._pause_reason or "interrupt", None
+        if error is not None and not isinstance(error, Exception):
+            cause: BaseException | None = error
+        else:
+            cause = self.stopped or error or self._find_bypass()
+        self._stop_parent(cause)
+        if isinstance(cause, NotApproved) and not cause.rejected:
+            self._pause_reason = "waiting for an operator's approval"
+        elif isinstance(cause, Exception):
+            self._pause_reason = None
+        if self._has_repeated_id and cause is not None:
+            self._workflow.leave_open(self._settings.pause)  # the earlier task's success must not be contradicted
+            return cause
+        is_resumable = self._pause_reason is not None or not (cause is None or isinstance(cause, Exception))
+        if is_resumable and self._runtime is not None:
+            self._runtime.run_outside_collection(self._names.save)
+        if self._pause_reason is not None:
+            self.paused = True
+            self._abandon_unreported()
+            self._workflow.pause(self._pause_reason, lasting=self._settings.pause)
+        return cause
+
+    def _find_bypass(self) -> NotProtected | None:
+        names = {name or id for id, name in self._seen.items() if id not in self._passed}
+        names.update(Counter(self._seen_names) - Counter(self._passed_names))
+        if not names:
+            return None
+        error = NotProtected(
+            f"{self._adapter.name} ran {', '.join(sorted(names))} without calling the hook of amends, so these calls "
+            "may not be recorded and cannot be undone. Check that no other hook or middleware replaces it."
+        )
+        if self._open().is_enforced:
+            return error
+        logger.warning("%s", error)
+        return None
+
+    def _is_judged(self) -> bool:
+        return not self.paused and not self._has_repeated_id and self._open().is_enforced
+
+    def _is_failure(self, cause: BaseException | str | None) -> bool:
+        return isinstance(cause, str | Exception) and self._is_judged()
+
+    def _needs_verdict(self, cause: object) -> bool:
+        return self._is_judged() and (cause is None or self._may_keep_open(cause))
+
+    def _may_keep_open(self, cause: object) -> bool:
+        """Return whether the `keep_open` rule is asked about this ending."""
+        handle = self._open().handle
+        status = None if handle is None else handle.status
+        if self._settings.keep_open is None or self._is_cancelled or self._options.get("parent"):
+            return False
+        is_own = status is None or (status.phase is Phase.RUNNING and not status.parent_id and not status.superseded)
+        return is_own and isinstance(cause, BaseException | None) and may_keep_after(cause)
+
+    def _decide(self, cause: BaseException | str | None) -> BaseException | str | None:
+        """Keep the task open or judge it. Return the exception that the run ends with, or why it has failed."""
+        error = cause if isinstance(cause, Exception) else None
+        ending, rule = self._build_ending(error), self._settings.keep_open
+        if rule is not None and self._may_keep_open(error):
+            reason, broken = ask_rule(rule, ending)
+            error = error if broken is None else broken
+            if reason and (obstacle := self._find_obstacle()):
+                logger.warning("workflow %r cannot be kept open, so it ends now: %s", self.workflow_id, obstacle)
+                self._not_kept = f" It could not be kept open: {obstacle}."
+            elif reason:
+                self._names.save()
+                self._abandon_unreported()
+                self._keep_open(reason)
+                return error
+        return self._judge(ending) if error is None else error
+
+    def _find_obstacle(self) -> str:
+        """Return why no later message could find this task, or ""."""
+        if self._why_not_continuable:
+            return self._why_not_continuable
+        if not self._thread or not self.task:
+            return "the run has no thread, so no message could continue it"
+        if task_workflow_id(self._settings.workflow_id, self._thread, self.task, "") != self.workflow_id:
+            return "its id does not follow from its thread and its task, so no message could find it"
+        return ""
+
+    def _was_kept_too_late(self) -> bool:
+        return self.kept_open and self._workflow.status() in TURNED_PHASES
+
+    def _lose_kept_task(self, cause: BaseException | str | None, report: Story | None) -> BaseException | str:
+        self.paused = self.kept_open = False
+        self.report = report or Story("The rollback has not finished.", complete=False)
+        return "it was rolled back while the agent was running" if cause is None else cause
+
+    def _build_ending(self, error: Exception | None) -> Ending:
+        toolbox, settings, calls = self._toolbox, self._settings, self._open().journal.calls()
+        is_clean = all(call.succeeded for call in calls)
+        unrecovered = () if is_clean else find_unrecovered(calls, toolbox.optional(), toolbox.alternatives())
+        missing = tuple(find_missing(calls, toolbox.required())) if settings.requires else ()
+        has_reader = error is None and self._result is not None and (settings.keep_open or settings.succeeded)
+        text = self._adapter.final_text(self._result) if has_reader else ""
+        return Ending(self._result, calls, unrecovered, self._gave_up if error is None else "", error, text, missing)
+
+    def _judge(self, ending: Ending) -> str | None:
+        """Apply the end-of-run rule, and return why the run has failed."""
+        rule = self._settings.succeeded
+        verdict = None if rule is None else rule(ending)
+        if rule is not None and not isinstance(verdict, bool):
+            raise TypeError(f"the `succeeded` rule must return True or False, not a {type(verdict).__name__}")
+        if why := why_failed(ending, ending.missing, verdict):
+            return why
+        self._abandon_unreported()
+        return None
+
+    def _abandon_unreported(self) -> None:
+        for step_id in sorted(self._open().journal.unreported_steps()):
+            self._workflow.abandon(step_id)
+
+    def _turned(self, error: WorkflowTurned, report: Story | None) -> str:
+        self.report = report or Story(error.message)
+        return "its success was not accepted"
+
+    def _notify(self) -> None:
+        if self._earlier is not None and isinstance(self.outcome, Succeeded):
+            self._earlier.forget()
+        if self._settings.on_end is not None:
+            try:
+                self._settings.on_end(self)
+            except Exception:  # it must not hide the outcome
+                logger.exception("on_end raised an exception for workflow %r", self.workflow_id)
+
+    def _raise_for(self, cause: BaseException | str | None, error: BaseException | None) -> None:
+        """Raise what the caller must get, unless that is the framework's own `error`."""
+        report = self.report
+        is_turned = isinstance(cause, WorkflowTurned) and cause.workflow_id == self.workflow_id
+        if report is not None and (isinstance(cause, str) or is_turned):
+            if self._settings.raises or error is not None:
+                why = cause if isinstance(cause, str) else "it was rolled back while the agent was running"
+                raise RolledBack(
+                    f"workflow {self.workflow_id!r} failed: {why}.{self._not_kept}\n{report}",
+                    report=report,
+                    result=self._result,
+                    workflow_id=self.workflow_id,
+                    phase=self._workflow.status().value,
+                )
+        elif isinstance(cause, BaseException):
+            if self._may_repeat_id and isinstance(cause, AlreadyRunning) and not cause.step:
+                cause.add_note(f"amends: {REPEATED_ID.format(self.workflow_id, 'is not resumed')}")
+            if report is not None:
+                cause.add_note(f"amends: workflow {self.workflow_id!r} failed.{self._not_kept} {report}")
+            if self.kept_open:
+                cause.add_note(
+                    f"amends: workflow {self.workflow_id!r} is still open, and nothing was undone. The thread's next "
+                    "message continues it. If its pause expires first, it is rolled back."
+                )
+            if cause is not error:
+                raise cause
