@@ -176,3 +176,20 @@ def test_the_listing_is_unchanged_and_every_tool_has_a_contract(deployment, name
         assert client.request("tools/list") == direct
         client.call({"files": "list_allowed_directories", "memory": "read_graph"}[name])
     assert "WARNING" not in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("before_kb", "added_kb"), [(300, 0), (900, 0), (100, 400)])
+def test_the_edit_of_a_large_file_is_undone_and_a_newer_edit_is_kept(deployment, folder, before_kb, added_kb):
+    before = "first\n" + ("é" + "x" * 997 + "\n") * before_kb
+    edits = [{"oldText": "first", "newText": "1st" + "y" * 1000 * added_kb}]
+    meta = {WORKFLOW: folder.name}
+    with stdio_client(deployment.proxy_command("files"), deployment.environment) as client:
+        for name in ("shared", "own"):
+            (folder / name).write_text(before)
+            client.call("edit_file", meta, path=f"{folder}/{name}", edits=edits)
+        newer = (folder / "shared").read_text()[:-1] + "!"
+        (folder / "shared").write_text(newer)
+        assert client.request("ping", _meta={**meta, OUTCOME: "failed"}) == {}
+    deployment.until(lambda: folder.name in deployment.incidents())
+    deployment.until(lambda: (folder / "own").read_text() == before)
+    assert (folder / "shared").read_text() == newer

@@ -72,3 +72,18 @@ def test_another_image_is_never_passed_for_the_one_referred_to(pipeline):
     arguments = decode_payload(pipeline.steps("w")[0].undo_arguments)
     with pytest.raises(ValueError, match="does not hold"):
         follow_references(write.tool.contract, arguments, {"path": "a"}, "y" * 5_000)
+
+
+@pytest.mark.parametrize("writes", [None, "input.text"], ids=["read", "declared"])
+@pytest.mark.parametrize("newer", [None, "\u00e9" * 100_000], ids=["unchanged", "normalized by another writer"])
+def test_an_after_image_that_is_too_large_to_record_is_still_compared(pipeline, writes, newer):
+    files = {"a": "small"}
+    write = reversible("shop.write")(lambda path, text: files.update({path: text}))
+    write.capture(writes=writes)(lambda path: files[path])
+    write.restore(arguments={"path": "input.path", "text": "captured"})(lambda path, text: files.update({path: text}))
+    with pipeline.failing(write):
+        write("a", "e\u0301" * 100_000)
+        files["a"] = newer or files["a"]
+    pipeline.work(60)
+    assert files == {"a": newer or "small"}
+    assert (pipeline.end() == ["COMPENSATED"]) == (newer is None)

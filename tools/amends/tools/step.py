@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 from amends.schemas.facts import UNSET, Resolution, StepEvent
-from amends.schemas.payload.codec import decode_payload
+from amends.schemas.payload.codec import decode_payload, is_cut
 
 OWN_KEY = "own_key"
 """Attribute of a step's STARTED: the caller's idempotency key, which was sent in place of the step's."""
@@ -27,7 +27,7 @@ class Step:
         output_known: Distinguishes a call that returned None from one whose result is unknown.
         captured: The before-image.
         written: The after-image: the captured value as it was after the call, or as `writes` predicted it.
-        written_known: Whether an after-image was recorded.
+        written_known: Whether an after-image was recorded. Of one over 256 KiB, only a digest is.
     """
 
     workflow_id: str
@@ -43,6 +43,7 @@ class Step:
     written: Any = None
     written_known: bool = False
     unset: str = field(default="", repr=False)  # The unset fields of pydantic arguments, for a re-send.
+    written_digest: str = field(default="", repr=False)  # Of an after-image that was too large to record.
 
 
 handled_step: ContextVar[Step | None] = ContextVar("amends_handled_step", default=None)
@@ -63,6 +64,9 @@ def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, 
     recorded = decode_payload(started.input_payload) if started.input_payload is not None else {}
     output = outcome.output_payload if outcome is not None else None
     written = started.written if outcome is None or outcome.written is None else outcome.written
+    written_digest = ""
+    if written is not None and is_cut(written):
+        written, written_digest = None, decode_payload(written).digest
     return Step(
         workflow_id=started.workflow_id,
         step_id=started.step_id,
@@ -80,4 +84,5 @@ def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, 
         written=decode_payload(written) if written is not None else None,
         written_known=written is not None,
         unset=started.attributes.get(UNSET, ""),
+        written_digest=written_digest,
     )

@@ -45,14 +45,15 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
             return Inconclusive(Failure("amends.OddEnd", f"the captured {what} has a part that cannot be recorded"))
     now = _as_stored(seen)
     written = _written(step, contract)
-    is_known = not isinstance(written, Missing) and not contains_not_kept(written)
-    is_as_written = is_known and now == _as_stored(written)
+    is_whole = not isinstance(written, Missing) and not contains_not_kept(written)
+    is_known = is_whole or bool(step.written_digest)
+    is_as_written = now == _as_stored(written) if is_whole else digest(now) == step.written_digest
 
     def describe(message: str) -> MatchesNeitherImage:
         return MatchesNeitherImage(
             Failure(CHANGED_SINCE, message),
             current=encode_bounded(seen, SHOWN_BYTES_MAX).data,
-            expected=encode_bounded(written, SHOWN_BYTES_MAX).data if is_known else None,
+            expected=encode_bounded(written, SHOWN_BYTES_MAX).data if is_whole else None,
             current_digest=digest(now),
         )
 

@@ -25,7 +25,12 @@ from amends.compensators.core.effects import (
     VerifyAnswer,
 )
 from amends.schemas.facts import ACCEPTED, CHANGED_SINCE, NOT_UNDONE, Decision, Failure, Origin
-from amends.schemas.payload.codec import RESULT_BYTES_MAX, encode_bounded, encode_payload, encode_result
+from amends.schemas.payload.codec import (
+    RESULT_BYTES_MAX,
+    encode_after_image,
+    encode_bounded,
+    encode_result,
+)
 from amends.schemas.rules.truncation import whole_ids
 from amends.tools.answers import (
     Absent,
@@ -201,9 +206,8 @@ def probe_answer(value: object) -> ProbeAnswer:
         case Present():
             ids = whole_ids(value.external_resource_ids, MESSAGE_CHARACTERS_MAX, to_bounded_text)
             output = value.recorded_output(ids)
-            written = None if value.written is MISSING else encode_payload(value.written)
-            if written is not None and len(written) + len(output or b"") > RESULT_BYTES_MAX:
-                written = None  # the undo then compares without it
+            room_bytes = RESULT_BYTES_MAX - len(output or b"")
+            written = None if value.written is MISSING else encode_after_image(value.written, room_bytes)
             return ProbeAnswer(
                 Decision.PRESENT,
                 _evidence(value.evidence),

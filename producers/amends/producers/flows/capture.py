@@ -21,7 +21,7 @@ from amends.producers.model.outcome import Call, Limits, failure
 from amends.schemas._record import replace
 from amends.schemas.contract import COMPARE
 from amends.schemas.facts import StepEvent, StepStatus
-from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
+from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_after_image, encode_payload
 from amends.tools.arguments.conversion import is_vague
 from amends.tools.arguments.live_objects import id_class_in, searchable
 
@@ -96,8 +96,9 @@ def with_after_image(outcome: StepEvent, call: Call, limits: Limits) -> Generato
             raise read.error
         why_unread = failure(read.error, call.secrets)
         return _unread(outcome, f"{why_unread.type}: {why_unread.message}")
-    image, why = _recordable(read.value, limits)
-    return _unread(outcome, why) if why else replace(outcome, written=image)
+    _, why = _recordable(read.value, None)
+    written = None if why else encode_after_image(read.value, limits.captured_bytes_max)
+    return _unread(outcome, why) if written is None else replace(outcome, written=written)
 
 
 def _unannotated_id(call: Call) -> str:
@@ -109,10 +110,10 @@ def _unannotated_id(call: Call) -> str:
     return ""
 
 
-def _recordable(value: object, limits: Limits) -> tuple[bytes, str]:
+def _recordable(value: object, limits: Limits | None) -> tuple[bytes, str]:
     """Return the encoded image and "", or empty bytes and the reason why it cannot be recorded."""
     image = encode_payload(value)
-    if len(image) > limits.captured_bytes_max:
+    if limits is not None and len(image) > limits.captured_bytes_max:
         return b"", f"it takes {len(image)} bytes, but at most {limits.captured_bytes_max} can be recorded"
     if contains_not_kept(decode_payload(image)):
         return b"", "part of it cannot be serialized, so an undo could not restore it"

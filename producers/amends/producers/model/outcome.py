@@ -17,7 +17,7 @@ from amends.schemas._record import Record, replace
 from amends.schemas.contract import Contract
 from amends.schemas.facts import ACCEPTED, NOT_AWAITED, UNDO_UNRESOLVED, Failure, Origin, StepEvent, StepStatus
 from amends.schemas.keys import digest
-from amends.schemas.payload.codec import RESULT_BYTES_MAX, Bounded, decode_payload, encode_bounded, encode_payload
+from amends.schemas.payload.codec import RESULT_BYTES_MAX, Bounded, decode_payload, encode_after_image, encode_bounded
 from amends.schemas.payload.encrypted import encrypted_among
 from amends.schemas.rules.data_flow import RULES, ids_made
 from amends.schemas.rules.truncation import text_of, whole_ids, without_output
@@ -378,10 +378,7 @@ def _written(started: StepEvent, call: Call, output: object, written: object, li
     if written is MISSING and call.contract.writes:
         captured = None if started.captured is None else decode_payload(started.captured)
         written = written_by_call(call.contract, input=call.arguments, captured=captured, output=output)
-    if written is MISSING:
-        return None
-    image = encode_payload(written)
-    return image if len(image) <= limits.captured_bytes_max else None
+    return None if written is MISSING else encode_after_image(written, limits.captured_bytes_max)
 
 
 def _text(value: object) -> str:

@@ -34,6 +34,7 @@ __all__ = [
     "contains_not_kept",
     "decode_payload",
     "decoded_form",
+    "encode_after_image",
     "encode_bounded",
     "encode_payload",
     "encode_result",
@@ -158,6 +159,20 @@ def encode_bounded(value: object, limit_bytes: int) -> Bounded:
     room = (limit_bytes - CUT_BYTES_MIN // 2 - len(digest)) // 2
     head = whole[: max(0, room)].decode("utf-8", "ignore")
     return Bounded(encode_payload(Cut(len(whole), digest, head)), digest)
+
+
+def encode_after_image(value: object, limit_bytes: int) -> bytes | None:
+    """Encode an after-image, or a `Cut` with the digest of its exact canonical form if it exceeds `limit_bytes`.
+
+    An undo only compares the after-image, so its digest is enough. Return None for a large image that has a part which
+    cannot be recorded.
+    """
+    whole = encode_payload(value)
+    if len(whole) <= limit_bytes:
+        return whole
+    if contains_not_kept(recorded := decode_payload(whole)):
+        return None
+    return encode_payload(Cut(len(whole), sha256(canonical(recorded, exact_text=True)).hexdigest()))
 
 
 def encode_result(value: object, external_resource_ids: Mapping[str, str]) -> bytes:
