@@ -29,11 +29,14 @@ FEATURES = {
     "approvals": "the framework itself can hold a call for an approval, before the tool starts",
     "call_ids": "a tool call carries the id that the model gave it",
     "cancellation": "cancelling the task of a run stops the run",
+    "handoffs": "an agent can pass control to another within one run",
     "hooks": "tool calls reach amends through a hook, which a new release of the framework could bypass",
     "interrupts": "a tool can pause the run from its own code",
     "parallel_calls": "the calls of one model response run at the same time",
     "pauses": "a run can stop for an approval and be resumed",
     "streams": "a run can be read as a stream",
+    "sub_agents": "an agent can give a task to another agent and receive its answer",
+    "sub_agent_pauses": "the pause of a sub-agent pauses the agent that called it",
     "sync": "a run can be started without an event loop",
     "threads": "several runs can share a conversation that has an id",
 }
@@ -130,6 +133,26 @@ class Driver(abc.ABC):
     def early_endings(self) -> dict[str, EarlyEnding]:
         """Return, by name, each way in which the framework ends a run unfinished without raising."""
         return {}
+
+    def build_sub_agent(self, blueprint: Blueprint) -> Any:
+        """Return an unprotected agent for `build_delegating`. It may be given to `protect` first."""
+        return self.build(blueprint)
+
+    def build_delegating(self, blueprint: Blueprint, sub_agents: dict[str, Any]) -> Any:
+        """Like `build`, for an agent that can also delegate to these agents, by name, in the framework's usual way."""
+        raise NotImplementedError
+
+    def delegate(self, name: str, task: str) -> list[Call]:
+        """Return the model response that gives a task to a sub-agent. Its call has a new id."""
+        raise NotImplementedError
+
+    def build_handing_off(self, blueprint: Blueprint, target: Blueprint) -> Any:
+        """Like `build`, for an agent that can also hand the conversation to an agent built from `target`."""
+        raise NotImplementedError
+
+    def hand_off(self, name: str) -> list[Call]:
+        """Return the model response that hands the conversation to an agent."""
+        raise NotImplementedError
 
     def run_sync(self, agent: Any, prompt: str, thread: str) -> Reply:
         """Like `run`, through the framework's blocking entry point."""

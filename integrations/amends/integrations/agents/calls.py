@@ -13,7 +13,7 @@ from uuid import uuid4
 
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.errors import Interrupted, NotRun
+from amends.integrations.agents.errors import Interrupted, NotRun, RolledBack
 from amends.integrations.agents.invocation import NO_RESULT, Invocation
 from amends.integrations.agents.journal import Journal
 from amends.integrations.agents.observer import error_for_control
@@ -139,6 +139,18 @@ class Calls:
         if self.journal.has_unknown():
             found = await self._workflow.resolve_calls_async(within=self._settings.resolve_within)
             self.journal.resolve({each.step_id: each.took_effect for each in found})
+
+    def credit(self, tool: str, call_id: str, turn: str | None) -> None:
+        """Record a sub-agent's successful call as a step without an effect. The caller must be in the run. Blocks."""
+        contract = Contract(tool, Effect.NONE, duplicates=ALLOW)
+        step = recorder.step(tool, {}, contract=contract, tool_call_id=call_id, reuse=True)
+        try:
+            with outside_current_step(), mark_as_run(step):
+                step.succeed()
+        except AmendsError as error:
+            self.stop(error)
+        else:
+            self.journal.add(CallRecord(tool, True, True, _effect=Effect.NONE, _step_id=call_id, _turn=turn))
 
     def _find_replacement(self, call: ToolCall, *, can_await: bool) -> ToolCall | None:
         """Return the alternative that has succeeded in place of this call, which must then not be made as well."""
@@ -346,6 +358,9 @@ def _reply(last: Invocation | Answer) -> Any:
     is_unanswered = last.result is NO_RESULT and last.error is None
     if last.refusal is not None and (is_unanswered or last.verdict is Verdict.ERROR):
         return answer_to_refusal(last.call.name, last.refusal)
+    if isinstance(last.error, RolledBack) and last.error.workflow_id in last.sub_agents:
+        # Without amends the sub-agent would have returned, so its rollback must not end the parent's run.
+        return Answer(note=f"{last.call.name} did not finish its task: {last.error.message}", is_error=True)
     if last.error is not None:
         raise last.error
     return Answer(last.value) if is_unanswered else last.result

@@ -11,9 +11,12 @@ import inspect
 from collections.abc import Iterator
 from contextlib import suppress
 from types import CodeType, FunctionType, MethodType
+from typing import TypeVar
 
 from amends.schemas.contract import Effect
 from amends.tools.definition.tool import Tool
+
+T = TypeVar("T")
 
 _DEPTH_MAX = 3
 _FRAMEWORKS = frozenset(
@@ -26,6 +29,13 @@ def find_delegates(function: object, agent_type: type) -> list[object]:
     """Return the tools with side effects, and the instances of `agent_type`, that `function` may call."""
     home = getattr(getattr(function, "func", function), "__module__", None)
     return list(dict.fromkeys(_search(function, agent_type, home, _DEPTH_MAX, set())))
+
+
+def find_agents(function: object, kind: type[T]) -> list[T]:
+    """Return a framework's agents that `function` names, whether or not they are protected."""
+    home = getattr(getattr(function, "func", function), "__module__", None)
+    found = _search(function, kind, home, _DEPTH_MAX, set())
+    return list({id(each): each for each in found if isinstance(each, kind)}.values())
 
 
 def is_from_framework(function: object) -> bool:
@@ -41,8 +51,7 @@ def _search(value: object, agent_type: type, home: object, depth: int, seen: set
     if type(value) is MethodType:
         owner, value = value.__self__, value.__func__
     if type(value) is not FunctionType:
-        if issubclass(type(agent := _attribute(value, "protection")), agent_type):
-            yield agent
+        yield from (each for each in (_attribute(value, "protection"), value) if issubclass(type(each), agent_type))
         if depth < _DEPTH_MAX:
             return
         value, owner = _attribute(type(value), "__call__"), value

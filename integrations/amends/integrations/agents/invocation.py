@@ -20,6 +20,7 @@ from amends.integrations.agents.observer import StepObserver, WrapperObserver, e
 from amends.integrations.agents.toolbox import KnownTool, Route
 from amends.producers.extension import WorkflowHandle
 from amends.producers.extension.model import Call, CallInterceptor
+from amends.schemas.contract import Effect
 from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
 from amends.tools.definition.tool import Tool
@@ -53,6 +54,7 @@ class Invocation(CallInterceptor):
         is_repeatable: Whether every attempt with an unknown outcome can safely be sent again.
         has_delegated: Whether a declared tool or a protected agent was called.
         running: The attempts that have started and not ended.
+        sub_agents: The workflow ids of the agents that the tool has run without a `protect` of their own.
     """
 
     def __init__(
@@ -81,6 +83,7 @@ class Invocation(CallInterceptor):
         self.is_blocked = False
         self.running: set[str] = set()
         self.children = 0
+        self.sub_agents: set[str] = set()
         self.stop = stop
         self._steps: list[StepObserver] = []
 
@@ -125,6 +128,11 @@ class Invocation(CallInterceptor):
             raise value
         flagged = error_in_text(value, rules)
         raise self._text_error or (flagged if isinstance(flagged, Refused) else ToolError(value))
+
+    def has_own_undo(self) -> bool:
+        """Return whether the tool, or a step that it is running, declares side effects and so answers for them."""
+        effects = [declared_effect(self.tool.contract), *map(self.journal.effect_of, tuple(self.running))]
+        return any(each not in (Effect.NONE, Effect.UNCLASSIFIED) for each in effects)
 
     def give_up(self) -> None:
         """Note that nobody waits for the steps that are still running, as after a framework's timeout."""

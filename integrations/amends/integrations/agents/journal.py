@@ -97,6 +97,11 @@ class Journal:
         self._attempts[f"#{record._began}"] = record
         return record
 
+    def effect_of(self, attempt: str) -> Effect:
+        """Return the effect class that an attempt's tool declares."""
+        record = self._attempts.get(attempt)
+        return Effect.NONE if record is None else record._effect
+
     def has_succeeded(self, call_id: str) -> bool:
         """Return whether the call with this id has succeeded."""
         return any(call.succeeded and call._call_id == call_id for call in self.calls())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import difflib
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
 
 from amends.integrations._unclassified import Unclassified
@@ -90,6 +90,7 @@ _OF_WORKFLOW = (
     *("on_existing", "lease", "deadline", "confirm_within", "confirm", "traceparent"),
     *("runtime", "policy", "requested_by", "parent", "detached", "preflight", "tenant"),
 )
+_OF_WHOLE_TASK = ("on_existing", "traceparent", "parent", "detached")
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +114,22 @@ class Settings:
     of_workflow: Mapping[str, Any]
     gate: Gate | None = None
     keep_open: Callable[[Ending], bool] | None = None
+    outermost: Settings | None = None  # for a sub-agent, the settings of the agent that the user has protected
+
+    def for_child(self) -> Settings:
+        """Return the settings of a sub-agent, without those that describe the whole task. The outer gate covers it."""
+        return replace(
+            self,
+            requires=(),
+            succeeded=None,
+            keep_open=None,
+            raises=True,
+            workflow_id=None,
+            on_end=None,
+            gate=None,
+            of_workflow={name: value for name, value in self.of_workflow.items() if name not in _OF_WHOLE_TASK},
+            outermost=self.outermost or self,
+        )
 
     def tool_names(self) -> set[str]:
         """Return the tool names that the options mention."""

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+import copy
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from amends.integrations.agents.adapter import Adapter, ToolCall
+from amends.integrations.agents.calls import position
 from amends.integrations.agents.conversation.open_tasks import OpenTasks
 from amends.integrations.agents.errors import NotProtected, RolledBack
 from amends.integrations.agents.options import Options, read_options
 from amends.integrations.agents.run import Run, find_run
+from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.agents.toolbox import Route, Toolbox
 from amends.producers.extension import check_id, recording_runtime
 from amends.schemas.contract import Contract, Effect
@@ -28,6 +31,8 @@ class Protection:
         gated: The tools that need the framework's approval. amends never calls them as alternatives.
         unblocked: Tools that earlier releases did not see, which `unclassified="block"` therefore only records.
         schemas: The JSON schema of each tool's parameters, against which its contract is checked.
+        inner: The tools of the unprotected inner agents that are known at the start. Warnings and the gate cover them.
+        sub_agents: The protections of the inner agents that have their own.
 
     Attributes:
         last_run: The run that started last. With concurrent runs, use the `on_end` option instead.
@@ -45,12 +50,15 @@ class Protection:
         gated: Collection[str] = (),
         unblocked: Collection[str] = (),
         schemas: Mapping[str, Any] | None = None,
+        inner: Sequence[AgentTools] = (),
+        sub_agents: Sequence[Protection] = (),
     ) -> None:
         self.last_run: Run | None = None
+        self.sub_agents = tuple(sub_agents)
         self._adapter = adapter
         self._settings = read_options(options)
         catalog = Catalog(options.get("contracts") or ())
-        self._toolbox = Toolbox(catalog, self._settings, tools, schemas or {}, gated, Protection, unblocked)
+        self._toolbox = Toolbox(catalog, self._settings, tools, schemas or {}, gated, Protection, unblocked, inner)
 
     def __deepcopy__(self, memo: object) -> Protection:
         return self  # frameworks copy agents together with their hooks
@@ -91,7 +99,27 @@ class Protection:
             is_first,
             may_be_unsaved,
         )
+        run._protection = self
         return run
+
+    def for_child(self, gated: Collection[str] = ()) -> Protection:
+        """Return the protection of an unprotected agent that runs inside a run of this one. This costs little.
+
+        Its runs are child workflows, with the same contracts and with the options that do not describe the whole task.
+        The calls of one that succeeds count for its parent's `requires` and `succeeded`. If its `RolledBack` leaves the
+        tool that started it, the parent's model receives it as that tool's error.
+
+        Args:
+            gated: The inner agent's tools that need the framework's approval.
+        """
+        self._toolbox.add_gated(gated)
+        child = copy.copy(self)
+        child._settings, child.last_run = self._settings.for_child(), None
+        return child
+
+    def list_tools(self) -> list[tuple[str, Any, Callable[..., Any] | None]]:
+        """Return the name, schema and function of each tool known at the start, also those of the `inner` agents."""
+        return list(self._toolbox.listed)
 
     def accept(self, workflow_id: str) -> Run:
         """End a task that is kept open as a success, whatever has failed in it or is still required. Blocks.
@@ -147,7 +175,7 @@ class Protection:
         return self._toolbox.find(call).entry.contract
 
     def current(self) -> Run:
-        """Return this agent's run that the caller is in.
+        """Return the innermost run of this agent, or of a child from `for_child`, that the caller is in.
 
         Raises:
             NotProtected: There is none.
@@ -158,3 +186,18 @@ class Protection:
                 "object that protect() returned, and use `contextvars.copy_context().run(...)` in your own threads."
             )
         return run
+
+
+def find_parent(adapter: type[Adapter]) -> Protection | None:
+    """Return the protection whose child an unprotected agent becomes if the caller starts it, or None.
+
+    There is none in another framework's run, and in a tool with declared side effects, whose own undo must cover all
+    that it does.
+    """
+    run, call = position.get() or (None, None)
+    if run is None or run._has_ended or not isinstance(run._adapter, adapter):
+        return None
+    if call is not None and call.has_own_undo():
+        return None
+    protection: Protection | None = run._protection
+    return protection

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import logging
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
@@ -16,7 +17,8 @@ from amends.integrations.agents.delegation import find_delegates, is_from_framew
 from amends.integrations.agents.ending import INSTEAD
 from amends.integrations.agents.journal import declared_effect
 from amends.integrations.agents.options import Convert, Settings
-from amends.schemas.contract import ALLOW, Effect
+from amends.integrations.agents.subagents.tools import AgentTools, delegating_tool, is_stand_in
+from amends.schemas.contract import ALLOW, Contract, Effect
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.contracts.catalog import Catalog, ToolEntry
 from amends.tools.contracts.foreign_tool import ForeignTool
@@ -84,35 +86,62 @@ class Toolbox:
         gated: Collection[str],
         agent_type: type,
         unblocked: Collection[str] = (),
+        inner: Sequence[AgentTools] = (),
     ) -> None:
-        self._catalog, self._settings, self._schemas = catalog, settings, schemas
-        self._gated, self._agent_type = frozenset(gated), agent_type
+        self._catalog, self._settings, self._schemas = catalog, settings, dict(schemas)
+        self._gated, self._agent_type = set(gated), agent_type
         self._unblocked = frozenset(unblocked if settings.unclassified is Unclassified.BLOCK else ())
         self._rules: dict[object, AgentRules] = {}  # by a decorated tool's function
         self._tools = {name: self._resolve(name, function) for name, function in functions.items()}
         self._namesakes: dict[tuple[str, object], KnownTool] = {}
-        self._warn_of_unclassified(list(self._tools.values()))
+        self.listed = [(name, schemas.get(name), function) for name, function in functions.items()]
+        for agent in inner:
+            self._add_inner(agent)
+        self._warn_of_unclassified(self._all())
         named = {name for each in self._tools for name in self._ledger_names(each)}
         if self._tools and (unknown := sorted(settings.tool_names() - named)):
             logger.warning("the options of protect() name tools that the agent does not have: %s", ", ".join(unknown))
         self.build_gate()  # reports invalid checks now
 
+    def _add_inner(self, agent: AgentTools) -> None:
+        if (caller := self._tools.get(agent.caller or "")) and declares_effects(caller.entry.contract):
+            return
+        self.add_gated(agent.gated)
+        for name, function in agent.functions.items():
+            known, key, schema = self._tools.get(name), _key_of(name, function), agent.schemas.get(name)
+            if known is None:
+                self._schemas[name] = schema
+                self._tools[name] = self._resolve(name, function)
+            elif key != _key_of(name, known.function) and key not in self._namesakes:
+                self._namesakes[key] = self._resolve(name, function, schema)
+            else:
+                continue
+            self.listed.append((name, schema, function))
+
+    def add_gated(self, names: Collection[str]) -> None:
+        """Note tools that need the framework's approval, so that amends never calls them as alternatives."""
+        self._gated.update(names)
+
+    def _all(self) -> list[KnownTool]:
+        return [*self._tools.values(), *list(self._namesakes.values())]
+
     def build_gate(self) -> Gate | None:
         """Return the gate for a run, over the tools that are known so far, or None if the options ask for none."""
-        gate, known = self._settings.gate, self._tools.values()
-        return gate and gate._with_tools(tool for each in known for tool in each.tools)
+        gate = self._settings.gate
+        return gate and gate._with_tools(tool for each in self._all() for tool in each.tools)
 
     def find(self, call: ToolCall) -> KnownTool:
         """Return the tool of a call. Raises `ContractError` if its contract does not fit it."""
         known = self._tools.get(call.name)
-        if known is not None and (call.function is None or call.function is known.function):
+        if known is not None and call.function is known.function:
+            return known
+        if known is not None and call.function is None and not is_stand_in(known.function):
             return known
         # Two agents of one run may have different tools of one name, and some frameworks rebuild tools for each call.
-        own = getattr(call.function, "tool", None)
-        key = call.name, own if isinstance(own, Tool) else getattr(call.function, "__code__", type(call.function))
+        key = _key_of(call.name, call.function)
         if (found := self._namesakes.get(key)) is None:
             found = self._namesakes[key] = self._resolve(call.name, call.function)
-            if known is None:
+            if known is None or is_stand_in(known.function):
                 self._warn_of_unclassified([found])
             if known is None or known.function is None:
                 self._tools = {**self._tools, call.name: found}
@@ -127,8 +156,11 @@ class Toolbox:
             rules = self._catalog.resolve(tool.name, None, tool.wrapper).tool.rules if is_named else tool.rules
         return rules
 
-    def _resolve(self, name: str, function: Callable[..., Any] | None) -> KnownTool:
-        entry = self._catalog.resolve(name, self._schemas.get(name), function)
+    def _resolve(self, name: str, function: Callable[..., Any] | None, schema: Any = None) -> KnownTool:
+        schema = schema or self._schemas.get(name)
+        entry = self._catalog.resolve(name, schema, None if is_stand_in(function) else function)
+        if is_stand_in(function) and not entry.has_contract:
+            entry = _catalog_without_effects().resolve(name)
         tools: tuple[Tool, ...] = (entry.tool,)
         is_open = not entry.decorated and (not entry.has_contract or entry.effect is Effect.NONE)
         delegates = find_delegates(function, self._agent_type) if is_open else []
@@ -136,6 +168,8 @@ class Toolbox:
             tools = tuple(each for each in delegates if isinstance(each, Tool))
         if entry.decorated:
             route, self._rules[entry.tool.wrapper] = Route.DECORATED, entry.tool.rules
+        elif function is delegating_tool and entry.effect is Effect.NONE:
+            route = Route.DELEGATING
         elif entry.has_contract and not delegates:
             route = Route.UNRECORDED if entry.effect is Effect.NONE else Route.BY_NAME
         elif delegates:
@@ -160,7 +194,7 @@ class Toolbox:
             )
         delegating = (Route.DELEGATING, Route.WRAPPING)
         names = [each.entry.name for each in tools if not each.entry.has_contract and each.route not in delegating]
-        names = [name for name in names if name not in self._unblocked]
+        names = [name for name in dict.fromkeys(names) if name not in self._unblocked]
         if names:
             has_requests = self._catalog.routes or any(name.startswith("aws.") for name in self._catalog.locations)
             logger.warning(
@@ -186,8 +220,7 @@ class Toolbox:
         """Return whether a tool has declared side effects and is not optional."""
         known, optional = self._tools.get(name), self.optional()
         return known is not None and any(
-            declared_effect(tool.contract) not in (Effect.NONE, Effect.UNCLASSIFIED) and tool.name not in optional
-            for tool in known.tools
+            declares_effects(tool.contract) and tool.name not in optional for tool in known.tools
         )
 
     def alternatives(self) -> dict[str, set[str]]:
@@ -223,6 +256,8 @@ class Toolbox:
             other = self._tools.get(name)
             if other is None or other.function is None or other.route is Route.BLOCKED or name in self._gated:
                 continue
+            if is_stand_in(other.function):
+                continue
             try:
                 arguments = dict(convert(copy_arguments(call.arguments)))
             except Exception as error:  # the model's arguments may be anything; its message may quote a secret
@@ -238,6 +273,22 @@ class Toolbox:
         for own in sorted(self._ledger_names(name)):
             found.update(self._settings.alternatives.get(own, {}))
         return found
+
+
+def declares_effects(contract: Contract) -> bool:
+    """Return whether a contract says that its tool has side effects."""
+    return declared_effect(contract) not in (Effect.NONE, Effect.UNCLASSIFIED)
+
+
+def _key_of(name: str, function: object) -> tuple[str, object]:
+    """Return what tells a tool from others of its name, and stays the same if a framework builds it again."""
+    own = getattr(function, "tool", None)
+    return name, own if isinstance(own, Tool) else getattr(function, "__code__", type(function))
+
+
+@functools.cache
+def _catalog_without_effects() -> Catalog:
+    return Catalog({"tools": {"*": {"effect": "none"}}})
 
 
 def _fits(tool: KnownTool, arguments: Mapping[str, Any]) -> bool:

@@ -31,6 +31,7 @@ class Run(RunEnd):
         paused: Whether the run ended in a pause, from which it can be resumed.
         kept_open: Whether that pause comes from the `keep_open` option, so that the thread's next message continues it.
         task: The task id for the framework to store. Read it after the start, which may continue an earlier task.
+        is_sub_agent: Whether the run is that of an inner agent without a `protect` of its own.
         note: What was undone in the thread's previous task, for the model. Empty if nothing was.
     """
 

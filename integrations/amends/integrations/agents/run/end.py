@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import logging
 from collections import Counter
 
@@ -12,6 +13,7 @@ from amends.integrations.agents.ending import Ending, find_missing, find_unrecov
 from amends.integrations.agents.errors import NotProtected, RolledBack
 from amends.integrations.agents.identity import task_workflow_id
 from amends.integrations.agents.run.start import REPEATED_ID, RunStart
+from amends.integrations.agents.subagents.credits import find_credits
 from amends.producers import Story, Succeeded
 from amends.producers.extension.model import TURNED_PHASES
 from amends.schemas.commands import Phase
@@ -57,6 +59,8 @@ class RunEnd(RunStart):
         finally:
             self._notify()
         self._raise_for(cause, error)
+        if cause is None and (credits := self._find_credits()):
+            self._credit_parent(credits)
 
     async def end_async(self, error: BaseException | None = None) -> None:
         """Async version of `end`."""
@@ -87,6 +91,25 @@ class RunEnd(RunStart):
         finally:
             self._notify()
         self._raise_for(cause, error)
+        if cause is None and (credits := self._find_credits()):
+            await asyncio.to_thread(self._credit_parent, credits)
+
+    def _find_credits(self) -> list[str]:
+        """Return the tools of a sub-agent's calls that count for its parent."""
+        outer, outermost, toolbox = self._outer, self._settings.outermost, self._toolbox
+        if outer is None or outermost is None or outer._has_ended or not self._is_judged():
+            return []
+        calls, parent_calls = self._open().journal.calls(), outer._open().journal.calls()
+        has_rule = outermost.succeeded is not None or outermost.keep_open is not None
+        return find_credits(calls, parent_calls, toolbox.required(), toolbox.alternatives(), has_rule=has_rule)
+
+    def _credit_parent(self, tools: list[str]) -> None:
+        assert self._outer is not None
+        child = hashlib.sha256(self.workflow_id.encode()).hexdigest()[:16]
+        turn = None if self._outer_call is None else self._outer_call.call.turn
+        with self._outer.active():
+            for number, tool in enumerate(tools):
+                self._outer._open().credit(tool, f"sub-agent/{child}/{number}", turn)
 
     def _find_cause(self, error: BaseException | None) -> BaseException | None:
         """Return the exception that ends the workflow, and pause the workflow if the run can be resumed."""
@@ -112,6 +135,8 @@ class RunEnd(RunStart):
             self._runtime.run_outside_collection(self._names.save)
         if self._pause_reason is not None:
             self.paused = True
+            if self._outer is not None and self.is_sub_agent:
+                self._outer._paused_sub_agents[self.workflow_id] = self.task
             self._abandon_unreported()
             self._workflow.pause(self._pause_reason, lasting=self._settings.pause)
         return cause

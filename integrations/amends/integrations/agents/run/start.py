@@ -27,6 +27,7 @@ from amends.tools.calling.blocks import find_owner
 from amends.tools.errors import AmendsError, Fault, LedgerUnavailable, NotApproved, WorkflowTurned
 
 if TYPE_CHECKING:
+    from amends.integrations.agents.protection import Protection
     from amends.integrations.agents.run import Run
 
 logger = logging.getLogger(__name__)
@@ -58,6 +59,9 @@ class RunStart(ABC):
         self.task = self._given_task = task
         self.note = ""
         self._adapter, self._settings, self._toolbox = adapter, settings, toolbox
+        self.is_sub_agent = settings.outermost is not None
+        self._protection: Protection | None = None
+        self._paused_sub_agents: dict[str, str | None] = {}  # workflow id -> task id
         self._calls: Calls | None = None
         self._runtime: Runtime | None = None
         self._earlier: EarlierTasks | None = None
@@ -85,6 +89,9 @@ class RunStart(ABC):
         if call is not None:
             call.has_delegated = True
             call.children += 1
+        if outer is not None and self.is_sub_agent and resuming:  # a tool may answer its sub-agent's pause itself
+            paused = (id for id, its_task in list(outer._paused_sub_agents.items()) if task and its_task == task)
+            workflow_id = workflow_id or next(paused, None)
         if workflow_id is None and chosen is None and outer is not None and is_child:
             if call is not None and call.call.id:
                 own_id = outer._names.name_child(call.call, outer._toolbox.find(call.call), call.children)
@@ -95,6 +102,10 @@ class RunStart(ABC):
         elif task is not None and not isinstance(chosen, str):
             options.setdefault("on_existing", "resume")
         self.workflow_id = workflow_id or own_id
+        if outer is not None:
+            outer._paused_sub_agents.pop(self.workflow_id, None)
+        if call is not None and self.is_sub_agent:
+            call.sub_agents.add(self.workflow_id)
         self._is_new_task = not resuming and not (outer is not None and is_child)
         self._id_form = find_id_form(self.workflow_id, thread, task)
         is_meant_to_resume = resuming or "on_existing" in settings.of_workflow
@@ -105,7 +116,8 @@ class RunStart(ABC):
         self._workflow = self._build_workflow(self.workflow_id)
 
     def _build_workflow(self, id: str, **changes: Any) -> workflow:
-        built = workflow(id, undo_abandoned=True, gate=self._toolbox.build_gate(), **{**self._options, **changes})
+        gate = None if self.is_sub_agent else self._toolbox.build_gate()
+        built = workflow(id, undo_abandoned=True, gate=gate, **{**self._options, **changes})
         configure(built, tracking=Tracking.UNLESS_ABANDONED)
         return built
 
@@ -129,6 +141,8 @@ class RunStart(ABC):
             RolledBack: The run to resume has been rolled back.
             AmendsError: As on entering a `workflow`.
         """
+        if self._must_settle_for_parent():
+            self._settle_for_parent()
         try:
             if self._may_continue() and (kept := self._claim_kept_task()) is not None:
                 with suppress(WorkflowTurned):  # its pause has just ended, so a new task begins
@@ -155,6 +169,8 @@ class RunStart(ABC):
 
     async def start_async(self) -> None:
         """Async version of `start`."""
+        if self._must_settle_for_parent():
+            await asyncio.to_thread(self._settle_for_parent)
         try:
             if self._may_continue() and (kept := await asyncio.to_thread(self._claim_kept_task)) is not None:
                 with suppress(WorkflowTurned):
@@ -268,6 +284,16 @@ class RunStart(ABC):
         except LedgerUnavailable as error:
             logger.warning("cannot tell whether workflow %r was rolled back: %s", self._previous_id, error.message)
 
+    def _must_settle_for_parent(self) -> bool:
+        earlier = self._outer._earlier if self._outer is not None and self.is_sub_agent else None
+        return earlier is not None and earlier.has_running
+
+    def _settle_for_parent(self) -> None:
+        """Do what the parent does before an effect. The tool that starts a sub-agent may declare that it has none."""
+        assert self._outer is not None
+        self._outer._settle_running_tasks()
+        self._outer.check()
+
     def _cannot_resume(self, error: WorkflowTurned) -> WorkflowTurned:
         if error.workflow_id not in ("", self.workflow_id):  # the parent is being rolled back
             return error
@@ -294,7 +320,8 @@ class RunStart(ABC):
     def _stop_parent(self, error: BaseException | None) -> None:
         """Stop the run that called this one, whose framework might show the error to its model and continue."""
         waits = isinstance(error, NotApproved) and not error.rejected
-        if self._outer_call and isinstance(error, AmendsError) and (waits or error.whose_fault is Fault.LEDGER):
+        faults = (Fault.LEDGER, Fault.DEVELOPER) if self.is_sub_agent else (Fault.LEDGER,)
+        if self._outer_call and isinstance(error, AmendsError) and (waits or error.whose_fault in faults):
             self._outer_call.stop(error)
 
     def _look_up(self) -> Story | None:
