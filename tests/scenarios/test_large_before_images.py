@@ -74,7 +74,7 @@ def test_another_image_is_never_passed_for_the_one_referred_to(pipeline):
         follow_references(write.tool.contract, arguments, {"path": "a"}, "y" * 5_000)
 
 
-@pytest.mark.parametrize("writes", [None, "input.text"], ids=["read", "declared"])
+@pytest.mark.parametrize("writes", ["", "input.text"], ids=["read", "declared"])
 @pytest.mark.parametrize("newer", [None, "\u00e9" * 100_000], ids=["unchanged", "normalized by another writer"])
 def test_an_after_image_that_is_too_large_to_record_is_still_compared(pipeline, writes, newer):
     files = {"a": "small"}
