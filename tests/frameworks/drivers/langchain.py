@@ -27,6 +27,9 @@ from tests.frameworks.driver import Driver, EarlyEnding, Reply
 
 from amends.integrations.langchain import protect
 
+# The fields of a message that reach a provider.
+SENT = {"type", "content", "name", "tool_calls", "tool_call_id", "status"}
+
 
 class ScriptedModel(BaseChatModel):
     script: Any
@@ -39,7 +42,7 @@ class ScriptedModel(BaseChatModel):
         return self
 
     def _generate(self, messages, stop=None, run_manager=None, **options):
-        turn = self.script.respond([message.content for message in messages])
+        turn = self.script.respond([message.model_dump(include=SENT) for message in messages])
         if isinstance(turn, str):
             message = AIMessage(turn)
         elif isinstance(turn, AIMessage):

@@ -1,15 +1,18 @@
 """A plain tool loop, with a model that follows a script. test_tool_loop_sdks.py has loops on the vendors' clients."""
 
 import asyncio
+import inspect
 import json
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from dataclasses import dataclass, field
 from typing import ClassVar
 
+from pydantic import validate_call
+from pydantic_core import to_jsonable_python
 from tests.frameworks.driver import Blueprint, Driver, EarlyEnding, Reply
 
 from amends.integrations.agents import Protection
-from amends.integrations.tool_loop import ProtectedTools, protect
+from amends.integrations.tool_loop import ProtectedTools, ToolResult, protect
 
 
 @dataclass
@@ -20,11 +23,48 @@ class Conversation:
     state: str | None = None
 
 
+class PlainTools:
+    """What a loop does without amends, by the rules of the guide. It stands in for both the tools and their task."""
+
+    state, note = None, ""
+
+    def __init__(self, functions):
+        self._functions = {function.__name__: function for function in functions}
+
+    def task(self, **conversation):
+        return nullcontext(self)
+
+    def finish(self, result):
+        return result
+
+    def call_tools(self, calls, parallel):
+        return asyncio.run(self.call_tools_async(calls, parallel))
+
+    async def call_tools_async(self, calls, parallel):
+        return [ToolResult(id, await self._call(name, json.loads(arguments))) for name, arguments, id in calls]
+
+    async def _call(self, name, arguments):
+        function = self._functions[name]
+        parameters = inspect.signature(function).parameters.values()
+        if missing := [each.name for each in parameters if each.default is each.empty and each.name not in arguments]:
+            return f"Error: {name} was not run: {missing[0]} is missing."
+        try:
+            value = validate_call(function)(**arguments)
+            value = await value if inspect.isawaitable(value) else value
+        except Exception as error:
+            return ": ".join(filter(None, ["Error", type(error).__name__, str(error)]))
+        try:
+            value = to_jsonable_python(value, fallback=str)
+        except ValueError:
+            return str(value)
+        return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+
+
 @dataclass
 class Loop:
     blueprint: Blueprint
     steps: int = 50
-    tools: ProtectedTools | None = None
+    tools: ProtectedTools | PlainTools | None = None
     protection: Protection | None = None
 
     def conversation(self, thread):
@@ -51,7 +91,7 @@ class Loop:
             for _ in range(self.steps):
                 if isinstance(turn := self.ask(task, chat), Reply):
                     return turn
-                chat.messages += [result.text for result in task.call_tools(turn, parallel=True)]
+                chat.messages += [(result.id, result.text) for result in task.call_tools(turn, parallel=True)]
         return Reply()
 
     async def events(self, prompt, thread, approved=None):
@@ -62,7 +102,9 @@ class Loop:
         async with self.tools.task(thread=thread, **earlier) as task:
             chat.messages += [task.note, prompt]
             for _ in range(self.steps):
-                chat.messages += [result.text for result in await task.call_tools_async(turn, parallel=True)]
+                chat.messages += [
+                    (result.id, result.text) for result in await task.call_tools_async(turn, parallel=True)
+                ]
                 yield None
                 await asyncio.sleep(0)  # A request to a model lets other tasks run.
                 if isinstance(turn := self.ask(task, chat), Reply):
@@ -79,7 +121,7 @@ class ToolLoopDriver(Driver):
     }
 
     def build(self, blueprint):
-        return Loop(blueprint)
+        return Loop(blueprint, tools=PlainTools(blueprint.tools))
 
     def protect(self, agent, **options):
         agent.tools = protect(agent.blueprint.tools, **options)
