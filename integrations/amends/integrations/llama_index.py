@@ -81,7 +81,9 @@ def _protected_class(base: Any, agent_protection: Protection) -> type:
 
         def run(self, *args: Any, **kwargs: Any) -> Any:
             ctx = next((each for each in (*args, kwargs.get("ctx")) if isinstance(each, Context)), None)
-            invocation = _Invocation(self.protection, is_new=ctx is None or not ctx.is_running)
+            invocation = _Invocation(
+                self.protection, is_new=ctx is None or not ctx.is_running, has_context=ctx is not None
+            )
             token = _invocation.set(invocation)  # The tasks that run the steps copy this context.
             try:
                 return invocation.supervise(super().run(*args, **kwargs))
@@ -177,6 +179,9 @@ class _Adapter(Adapter):
     def judge_error(self, error: BaseException) -> Verdict:
         return _judge_error(error)
 
+    def final_text(self, result: Any) -> str:
+        return super().final_text(getattr(result, "response", result))
+
     def output(self, result: _Result) -> Any:
         output = result.output
         return (output.exception or output.content) if output.is_error else output.raw_output
@@ -204,8 +209,8 @@ def _judge(tool: Any, arguments: dict[str, Any], output: ToolOutput) -> Verdict:
 class _Invocation:
     """One call of `run`. It stays alive while a tool waits for an event, so it can pause and resume its workflow."""
 
-    def __init__(self, protection: Protection, *, is_new: bool) -> None:
-        self._protection, self._is_new = protection, is_new
+    def __init__(self, protection: Protection, *, is_new: bool, has_context: bool) -> None:
+        self._protection, self._is_new, self._has_context = protection, is_new, has_context
         self._run: Run | None = None
         self._lock = asyncio.Lock()
         self._is_open = False
@@ -235,11 +240,13 @@ class _Invocation:
             if new_task:
                 run = self._protection.run(thread=thread, task=task, previous=last_task, is_first=last_task is None)
             else:
-                run = self._protection.run(workflow_id=last_id, resuming=True)
+                run = self._protection.run(thread=thread, task=task, workflow_id=last_id, resuming=True)
+            if not self._has_context:
+                run.forbid_keeping("run() was given no Context, so no message could continue it")
             await run.start_async()
             self._run, self._is_open = run, True
             self._began_task |= new_task
-            await ctx.store.set(_IDS, [thread, task, run.workflow_id])
+            await ctx.store.set(_IDS, [thread, run.task, run.workflow_id])
             return run
 
     async def ask_model(self, ctx: Any, event: Any, run_agent_step: Callable[..., Awaitable[Any]]) -> Any:
@@ -341,6 +348,8 @@ class _Invocation:
                 self._is_open = False
                 if leaves:
                     self._run.pause("waiting for an event")
+                elif isinstance(error, WorkflowCancelledByUser):
+                    self._run.note_cancellation()
                 await self._run.end_async(None if leaves else error)
             raise
         if self._run is None:

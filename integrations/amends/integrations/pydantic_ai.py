@@ -95,6 +95,10 @@ class _PydanticAIAdapter(Adapter):
         frames = [frame for frame, _ in traceback.walk_tb(outcome.__traceback__)]
         return bool(frames) and frames[-1].f_globals.get("__name__", "").startswith("pydantic_ai.")
 
+    def final_text(self, result: Any) -> str:
+        output = getattr(result, "output", None)  # A streamed result has none.
+        return output if isinstance(output, str) else super().final_text(result.response)
+
     def output(self, result: Any) -> Any:
         value = result.return_value if isinstance(result, ToolReturn) else result
         if isinstance(value, str) and value.startswith(("{", "[")):
@@ -182,25 +186,30 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
 
     async def _start(self, recorder: _Recorder, agent_run: Any, prompt: Any, continuing: bool, is_named: bool) -> None:
         messages = agent_run.all_messages()
-        earlier = _last_marker(messages)
+        earlier, thread = _last_marker(messages), agent_run.conversation_id
         if continuing or (prompt is None and earlier and _is_unfinished(messages[-1])):
             if not earlier:
                 raise NotProtected(
                     "This message history does not name a workflow, so its earlier calls could not be undone. Nothing "
                     "ran. Resume with the messages of the paused run, including their metadata."
                 )
-            recorder.task = earlier["task"]
-            recorder.run = self.protection.run(workflow_id=earlier["workflow_id"], resuming=True)
+            recorder.run = self.protection.run(
+                thread=thread, task=earlier["task"], workflow_id=earlier["workflow_id"], resuming=True
+            )
         else:
-            thread, recorder.task = agent_run.conversation_id, agent_run.run_id
-            previous = swap_last_task(thread, recorder.task)
+            previous = swap_last_task(thread, agent_run.run_id)
             recorder.run = self.protection.run(
                 thread=thread,
-                task=recorder.task,
+                task=agent_run.run_id,
                 previous=earlier.get("task", previous),
                 is_first=not (is_named or messages),
+                may_be_unsaved=True,  # A run that raises returns no messages.
             )
-        await recorder.run.start_async()
+        try:
+            await recorder.run.start_async()
+        finally:
+            recorder.task = recorder.run.task or ""
+            swap_last_task(thread, recorder.task)
         recorder.started = True
 
     @asynccontextmanager

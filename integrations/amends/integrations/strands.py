@@ -106,6 +106,9 @@ class _Adapter(Adapter):
     def judge_error(self, error: BaseException) -> Verdict:
         return Verdict.CONTROL if isinstance(error, InterruptException) else Verdict.ERROR
 
+    def final_text(self, result: Any) -> str:
+        return super().final_text(result.message)
+
     def output(self, result: Any) -> Any:
         if not isinstance(result, ToolResultEvent):
             return result
@@ -138,7 +141,7 @@ def _stream(
                 async for event in stream:
                     # Not before the first event: a prompt that Strands refuses must not replace a paused task.
                     if event.get("init_event_loop"):
-                        agent.state.set(_TASK, task)
+                        agent.state.set(_TASK, run.task)
                     # Strands turns a middleware's exception into a tool result and would ask the model again.
                     if "message" in event or "start_event_loop" in event:
                         run.check()
@@ -177,6 +180,8 @@ def _finish(run: Run, result: Any, unfinished: str) -> None:
     if result.stop_reason in ("interrupt", "checkpoint"):
         run.pause(result.stop_reason)
     elif result.stop_reason == "cancelled" or result.stop_reason.startswith("limit_"):
+        if result.stop_reason == "cancelled":
+            run.note_cancellation()
         raise RuntimeError(f"The agent stopped before it finished its task: {result.stop_reason}.")
     elif reason := explain_finish_reason(result.stop_reason) or unfinished:
         run.give_up(reason)

@@ -108,6 +108,9 @@ class _Adapter(Adapter):
     def is_before_tool(self, outcome: Any) -> bool:
         return isinstance(outcome, _FunctionArgumentsChangedAfterApproval)
 
+    def final_text(self, result: Any) -> str:
+        return super().final_text([message for message in result.messages[-1:] if message.role == "assistant"])
+
     def output(self, result: Any) -> Any:
         if isinstance(result, list) and result and all(isinstance(item, Content) for item in result):
             return _in_place.parse_result("\n".join(item.text for item in result if item.type == "text"))
@@ -130,10 +133,9 @@ class _Invocation:
         self._state: dict[str, Any] = session.state if session else {}
         self._answers = _answers(messages)
         resumed = self._resumed_task()
-        self._task = resumed or uuid.uuid4().hex
         self._run = protection.run(
             thread=session.session_id if session else None,
-            task=self._task,
+            task=resumed or uuid.uuid4().hex,
             previous=None if resumed else self._state.get(_TASK),
             resuming=resumed is not None,
         )
@@ -181,7 +183,7 @@ class _Invocation:
             raise
 
     def _start(self, *, stream: bool) -> Any:
-        self._state.update({_TASK: self._task, _PAUSED: False})
+        self._state.update({_TASK: self._run.task, _PAUSED: False})
         note = [Message("user", [self._run.note])] if self._run.note else []
         turns = self._turns
         given = self._kwargs.get("middleware") or ()
@@ -209,7 +211,7 @@ class _Invocation:
 
     def _label(self, requests: list[Content]) -> None:
         for request in requests:
-            request.additional_properties.update({_TASK: self._task, _TURN: self._turns.current})
+            request.additional_properties.update({_TASK: self._run.task, _TURN: self._turns.current})
 
 
 def _answers(messages: list[Message]) -> list[Content]:

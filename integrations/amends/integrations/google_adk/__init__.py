@@ -168,7 +168,7 @@ async def _invoke(
 
     async def events() -> AsyncIterator[Event]:
         config = kwargs.get("run_config") or RunConfig()
-        metadata = {**(config.custom_metadata or {}), _TASK: task}
+        metadata = {**(config.custom_metadata or {}), _TASK: run.task}
         changed = {**kwargs, "run_config": config.model_copy(update={"custom_metadata": metadata})}
         if run.note and message is not None:
             parts = [types.Part(text=run.note), *(message.parts or ())]
@@ -188,6 +188,7 @@ async def _invoke(
             raise
         run.finish(last)
         if (signal := kwargs.get("abort_signal")) is not None and signal.is_set():
+            run.note_cancellation()
             raise RuntimeError("The agent stopped before it finished its task: aborted.")
         if waiting:
             run.pause("waiting for a function response")
@@ -240,6 +241,10 @@ class _Adapter(Adapter):
 
     def is_before_tool(self, outcome: Any) -> bool:
         return isinstance(outcome, _Result) and outcome.is_before_tool
+
+    def final_text(self, result: Event) -> str:
+        parts = (result.content and result.content.parts) or ()
+        return "".join(part.text for part in parts if part.text and not part.thought)
 
     def output(self, result: _Result) -> Any:
         if isinstance(result.value, CodeExecutionResult):
