@@ -125,7 +125,8 @@ def test_a_long_running_tool_pauses_the_workflow_until_it_is_answered(backend, w
     assert world.cancelled() == ["flight Rome"]
 
 
-def test_an_aborted_run_is_rolled_back(world):
+@pytest.mark.parametrize("keep_open", [None, lambda ending: True])
+def test_an_aborted_run_is_rolled_back(world, keep_open):
     signal = asyncio.Event()
 
     async def search(city: str) -> str:
@@ -133,7 +134,8 @@ def test_an_aborted_run_is_rolled_back(world):
         signal.set()
         return "sunny"
 
-    runner = protected(new_agent(flight(), call("search", city="Rome"), "Booked.", tools=[travel.book_flight, search]))
+    agent = new_agent(flight(), call("search", city="Rome"), "Booked.", tools=[travel.book_flight, search])
+    runner = protect(new_runner(agent), contracts=travel.CONTRACTS, keep_open=keep_open)
 
     async def read():
         return [event async for event in runner.run_async(**request("Go.", "trip"), abort_signal=signal)]

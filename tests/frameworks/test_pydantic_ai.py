@@ -8,16 +8,26 @@ import pytest
 pytest.importorskip("pydantic_ai")
 
 from pydantic import BaseModel
-from pydantic_ai import Agent, ApprovalRequired, DeferredToolRequests, DeferredToolResults, ModelRetry, RunContext, Tool
+from pydantic_ai import (
+    Agent,
+    ApprovalRequired,
+    DeferredToolRequests,
+    DeferredToolResults,
+    ModelRetry,
+    RunContext,
+    Tool,
+    capture_run_messages,
+)
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.exceptions import ModelAPIError
 from pydantic_ai.toolsets import FunctionToolset
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
 from tests.frameworks.drivers.pydantic_ai import ShowErrors, scripted_model
-from tests.frameworks.trips import call, car, flight, hotel
+from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
-from amends.integrations import NotProtected, RolledBack
+from amends.integrations import NotProtected, RolledBack, _tasks
+from amends.integrations.agents.conversation import earlier_tasks
 from amends.integrations.pydantic_ai import protect
 from amends.tools import compensable, contract
 
@@ -254,3 +264,27 @@ def test_a_call_that_a_toolset_holds_for_an_approval_has_not_happened(backend, w
     assert asyncio.run(agent.run("Book.")).output.approvals
     backend.advance("25h")
     assert (world.booked(), world.cancelled(), backend.incidents()) == ([], ["flight Rome"], [])
+
+
+def test_captured_messages_continue_an_open_task_much_later_and_in_a_stream(backend, world, monkeypatch):
+    script = Script(flight(), ModelDown())
+    agent = protect(
+        Agent(scripted_model(script), tools=[travel.book_flight, travel.book_hotel]),
+        contracts=travel.CONTRACTS,
+        keep_open=lambda ending: ending.error is not None or ending.text.endswith("?"),
+    )
+
+    async def converse():
+        with capture_run_messages() as messages, pytest.raises(ModelDown):
+            await agent.run("Book.")
+        monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix: [])
+        monkeypatch.setattr(earlier_tasks, "_unfinished", {})
+        monkeypatch.setattr(_tasks, "_last", {})
+        script.turns[:] = "A hotel too?", hotel(), "Booked."
+        async with agent.run_stream("Try again.", message_history=messages) as stream:
+            await stream.get_output()
+        await agent.run("Yes.", message_history=stream.all_messages())
+
+    asyncio.run(converse())
+    backend.advance("2d")
+    assert (len(backend.workflows()), world.booked()) == (1, ["flight Rome", "hotel Rome"])

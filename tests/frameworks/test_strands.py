@@ -113,14 +113,16 @@ def test_calls_that_middleware_or_the_framework_answer_are_no_bypass(world):
     assert world.booked() == ["flight Rome"]
 
 
-def test_a_cancelled_agent_is_rolled_back(world):
+@pytest.mark.parametrize("keep_open", [None, lambda ending: True])
+def test_a_cancelled_agent_is_rolled_back(world, keep_open):
     @tool
     def search(city: str) -> str:
         """Describe a city."""
         agent.cancel()
         return "sunny"
 
-    agent = protected(flight(), call("search", city="Rome"), "Booked.", tools=[search])
+    agent = new_agent(flight(), call("search", city="Rome"), "Booked.", tools=[search])
+    protect(agent, contracts=travel.CONTRACTS, keep_open=keep_open)
     with pytest.raises(RuntimeError, match="cancelled"):
         agent("Go.")
     assert world.cancelled() == ["flight Rome"]
