@@ -6,7 +6,7 @@ import abc
 import importlib
 import importlib.util
 import os
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
@@ -145,6 +145,10 @@ class Driver(abc.ABC):
     def delegate(self, name: str, task: str) -> list[Call]:
         """Return the model response that gives a task to a sub-agent. Its call has a new id."""
         raise NotImplementedError
+
+    def contracts_for_delegation(self, names: Iterable[str]) -> list[Any]:
+        """Return contracts for the tools that delegate and hand off, if the framework leaves those to its users."""
+        return []
 
     def build_handing_off(self, blueprint: Blueprint, target: Blueprint) -> Any:
         """Like `build`, for an agent that can also hand the conversation to an agent built from `target`."""

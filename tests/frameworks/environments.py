@@ -27,7 +27,7 @@ LOCKS = Path(__file__).resolve().parent / "locks"
 
 # The module in amends.integrations, and the distributions that it adapts.
 FRAMEWORKS = {
-    "langchain": ["langchain", "langgraph"],
+    "langchain": ["langchain", "langgraph", "deepagents"],
     "openai_agents": ["openai-agents"],
     "pydantic_ai": ["pydantic-ai-slim"],
     "crewai": ["crewai"],
@@ -38,6 +38,10 @@ FRAMEWORKS = {
 }
 # The plain loop needs no environment of its own, so `make test` runs its driver and these files.
 TOOL_LOOP_TESTS = {"test_tool_loop", "test_tool_loop_sdks"}
+# This model provider of deepagents, which no test uses, would hold back a package that LangChain shares with it.
+EXCLUDED = {"langchain": ("langchain-google-genai",)}
+# Files that need a further distribution of an environment. They are skipped everywhere else, also in `make test`.
+FURTHER_TESTS = {"test_deepagents": "langchain"}
 EXTRAS = "processors,compensators,overlay,console"
 COMMON = ["psutil", "pytest", "pytest-timeout"]
 SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "-q", "-p", "no:cacheprovider", "tests/frameworks"]
@@ -58,7 +62,7 @@ TELEMETRY_OFF = {
 
 
 def environment_for(name):
-    return Environment(name, [*FRAMEWORKS[name], *COMMON], EXTRAS, LOCKS / f"{name}.txt")
+    return Environment(name, [*FRAMEWORKS[name], *COMMON], EXTRAS, LOCKS / f"{name}.txt", EXCLUDED.get(name, ()))
 
 
 def release(name, python):
@@ -73,6 +77,7 @@ def missing_cases(name, report):
     A test may be skipped only if it is about another framework, or if the driver declares that it lacks the feature.
     """
     others = {f"test_{other}" for other in FRAMEWORKS if other != name} | TOOL_LOOP_TESTS
+    others |= {file for file, owner in FURTHER_TESTS.items() if owner != name}
     shared, skipped = 0, []
     for case in ElementTree.fromstring(report).iter("testcase"):
         title, skip = case.get("name"), case.find("skipped")

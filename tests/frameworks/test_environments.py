@@ -30,6 +30,12 @@ def test_only_declared_skips_are_accepted(cases, problem):
     assert missing_cases("crewai", f"<testsuite>{cases}</testsuite>") == problem
 
 
+def test_the_tests_of_deepagents_must_run_in_the_environment_of_langchain():
+    cases = PASSED + PASSED.replace("crewai", "langchain") + skipped("test_deepagents", "collection skipped")
+    assert missing_cases("langchain", f"<testsuite>{cases}</testsuite>") == "skipped: test_deepagents"
+    assert missing_cases("crewai", f"<testsuite>{cases}</testsuite>") is None
+
+
 def test_each_driver_has_an_environment_or_runs_in_make_test():
     assert {*FRAMEWORKS, "tool_loop"} == set(driver.FRAMEWORKS)
     assert "FRAMEWORKS=langchain,tool_loop " in (CHECKOUT / "Makefile").read_text()

@@ -583,13 +583,26 @@ def test_a_handoff_to_the_parent_graph_ends_the_run_as_a_success(backend, outcom
     assert backend.phase(first.last_run.workflow_id) == "SUCCEEDED"
 
 
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_graph_that_the_function_of_a_node_calls_is_a_child(backend, outcome, fails):
+    hidden = agent_of(car("Avis"), "Booked.")
+    last = agent_of(car("Full") if fails else flight(), "Done.")
+    graph = protected(chain_of(lambda state: hidden.invoke(state), last))
+    with pytest.raises(RolledBack) if fails else nullcontext():
+        graph.invoke(ASK)
+    assert outcome() == (([], ["car Avis"]) if fails else (["car Avis", "flight Rome"], []))
+    assert len(backend.workflows()) == 2
+
+
 # What cannot be protected is refused
 
 
-def test_an_unprotected_sub_agent_runs_no_tool(world, outcome):
+def test_an_unprotected_agent_inside_a_tool_with_declared_effects_runs_no_tool(world, outcome):
     tools = [travel.book_flight, delegating_to(agent_of(car("Avis"), "Booked."))]
-    with pytest.raises(NotProtected):
-        protected(agent_of(flight(), call("delegate", task="Go."), "Booked.", tools=tools)).invoke(ASK)
+    agent = agent_of(flight(), call("delegate", task="Go."), "Booked.", tools=tools)
+    contracts = [*travel.CONTRACTS, {"tools": {"delegate": {"effect": "irreversible"}}}]
+    with pytest.raises(NotProtected, match="declared side effects"):
+        protect(agent, contracts=contracts, report_within="1s").invoke(ASK)
     assert world.requests() == ["flight Rome"]
     assert outcome() == ([], ["flight Rome"])
 
@@ -609,12 +622,6 @@ def test_a_tool_that_a_node_calls_itself_is_named_in_a_warning(backend, caplog):
 
     protected(chain_of(send, agent_of("Done."))).invoke(ASK)
     assert "'postcards'" in caplog.text
-
-
-def test_a_graph_that_a_function_hides_is_refused():
-    hidden = agent_of()
-    with pytest.raises(NotProtected, match="on that graph too"):
-        protected(chain_of(lambda state: hidden.invoke(state), agent_of()))
 
 
 def test_a_graph_without_a_tool_node_is_refused():

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,12 +25,14 @@ class Environment:
         requirements: The other distributions. In a conflict, uv prefers the newest release of the first.
         extras: The extras of amends, separated by commas.
         lock: The file that pins every package.
+        excluded: Dependencies that are neither locked nor installed.
     """
 
     name: str
     requirements: list[str]
     extras: str
     lock: Path
+    excluded: tuple[str, ...] = ()
 
     def install(self, *, newest=False):
         """Makes the environment or brings it up to date, and returns its interpreter."""
@@ -40,7 +43,7 @@ class Environment:
             _uv("venv", "--clear", "--python", sys.executable, folder)
         # The lock is a constraint, so that a dependency that it lacks is noticed below and not at some import.
         locked = [] if newest else ["--exact", f"--constraints={self.lock}", "--build-constraints=constraints.txt"]
-        _uv("pip", "install", "--python", python, *locked, *self.requirements, f"--editable=.[{self.extras}]")
+        self._resolve("install", "--python", python, *locked, *self.requirements, f"--editable=.[{self.extras}]")
         if not newest:
             self._check_locked(python)
         return python
@@ -50,7 +53,12 @@ class Environment:
         wanted = "\n".join([*pins, *self.requirements, f"--editable .[{self.extras}]"])
         options = ["--universal", f"--python-version={OLDEST_PYTHON}", "--no-header", "--no-annotate", "--upgrade"]
         self.lock.parent.mkdir(exist_ok=True)
-        _uv("pip", "compile", "-", *options, "--no-emit-package=amends", f"--output-file={self.lock}", input=wanted)
+        self._resolve("compile", "-", *options, "--no-emit-package=amends", f"--output-file={self.lock}", input=wanted)
+
+    def _resolve(self, *arguments, input=None):
+        with tempfile.TemporaryDirectory() as folder:
+            (excludes := Path(folder) / "excludes.txt").write_text("\n".join(self.excluded))
+            _uv("pip", *arguments, *([f"--excludes={excludes}"] if self.excluded else []), input=input)
 
     def _check_locked(self, python):
         frozen = _uv("pip", "list", "--python", python, "--format=freeze", "--exclude-editable").split()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import warnings
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Any
 
 from langchain.agents import create_agent
@@ -24,6 +25,7 @@ from langgraph.graph import END, START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, create_react_agent, tools_condition
 from langgraph.types import Command
 from tests.frameworks.driver import Driver, EarlyEnding, Reply
+from tests.frameworks.trips import call
 
 from amends.integrations.langchain import protect
 
@@ -174,6 +176,15 @@ EARLY_ENDINGS = {
 }
 
 
+def delegating_to(name, agent):
+    async def delegate(task: str) -> str:
+        """Book a part of the trip."""
+        return (await agent.ainvoke(asking(task)))["messages"][-1].text
+
+    delegate.__name__ = name
+    return delegate
+
+
 class LangChainDriver(Driver):
     def early_endings(self):
         return EARLY_ENDINGS
@@ -189,6 +200,33 @@ class LangChainDriver(Driver):
             checkpointer=blueprint.storage.setdefault("checkpoints", InMemorySaver()),
             name=blueprint.name,
         )
+
+    def build_sub_agent(self, blueprint):
+        agent = self.build(blueprint)
+        agent.checkpointer = None  # It inherits that of its caller.
+        return agent
+
+    def build_delegating(self, blueprint, sub_agents):
+        tools = [delegating_to(name, agent) for name, agent in sub_agents.items()]
+        return self.build(replace(blueprint, tools=[*blueprint.tools, *tools]))
+
+    def delegate(self, name, task):
+        return call(name, task=task)
+
+    def build_handing_off(self, blueprint, target):
+        def transfer() -> Command:
+            """Hand the conversation over."""
+            return Command(goto=target.name, graph=Command.PARENT)
+
+        first = self.build_sub_agent(replace(blueprint, tools=[*blueprint.tools, transfer]))
+        builder = StateGraph(MessagesState).add_node(blueprint.name, first).add_edge(START, blueprint.name)
+        return builder.add_node(target.name, self.build_sub_agent(target)).compile(InMemorySaver())
+
+    def hand_off(self, name):
+        return call("transfer")
+
+    def contracts_for_delegation(self, names):
+        return [{"tools": {name: {"effect": "none"} for name in (*names, "transfer")}}]
 
     def protect(self, agent, **options):
         return protect(agent, **options)

@@ -8,6 +8,7 @@ from agents import Agent, Runner, RunState, function_tool, set_tracing_disabled
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
 from openai.types.responses import ResponseOutputMessage, ResponseOutputRefusal
 from tests.frameworks.driver import Driver, EarlyEnding, Reply
+from tests.frameworks.trips import call
 
 from amends.integrations.openai_agents import protect
 
@@ -108,6 +109,21 @@ class OpenAIAgentsDriver(Driver):
             for tool in blueprint.tools
         ]
         return Agent(name=blueprint.name, model=model, tools=tools)
+
+    def build_delegating(self, blueprint, sub_agents):
+        agent = self.build(blueprint)
+        show_error = {"failure_error_function": lambda context, error: f"Error: {error}"}
+        agent.tools += [inner.as_tool(name, "Books a part.", **show_error) for name, inner in sub_agents.items()]
+        return agent
+
+    def delegate(self, name, task):
+        return call(name, input=task)
+
+    def build_handing_off(self, blueprint, target):
+        return self.build(blueprint).clone(handoffs=[self.build(target)])
+
+    def hand_off(self, name):
+        return call(f"transfer_to_{name}")
 
     def protect(self, agent, **options):
         return protect(agent, **options)

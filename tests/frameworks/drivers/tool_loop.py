@@ -116,6 +116,8 @@ class Loop:
 
 class ToolLoopDriver(Driver):
     lacks: ClassVar = {
+        "handoffs": "the loop itself decides which model it asks",
+        "sub_agents": "a loop inside a tool opens its own task, which is a child workflow",
         "hooks": "the loop hands each call to amends itself",
         "interrupts": "the loop pauses between calls",
     }

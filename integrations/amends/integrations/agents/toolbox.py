@@ -158,8 +158,9 @@ class Toolbox:
 
     def _resolve(self, name: str, function: Callable[..., Any] | None, schema: Any = None) -> KnownTool:
         schema = schema or self._schemas.get(name)
-        entry = self._catalog.resolve(name, schema, None if is_stand_in(function) else function)
-        if is_stand_in(function) and not entry.has_contract:
+        if not is_stand_in(function):
+            entry = self._catalog.resolve(name, schema, function)
+        elif name not in self._catalog.locations or not (entry := self._catalog.resolve(name, schema)).has_contract:
             entry = _catalog_without_effects().resolve(name)
         tools: tuple[Tool, ...] = (entry.tool,)
         is_open = not entry.decorated and (not entry.has_contract or entry.effect is Effect.NONE)

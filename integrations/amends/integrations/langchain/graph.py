@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Unpack, cast
 
 from langchain_core.runnables import RunnableConfig
-from langchain_core.tools import BaseTool
 from langgraph._internal._config import merge_configs
 from langgraph.errors import ParentCommand
 from langgraph.pregel import Pregel
@@ -16,6 +15,7 @@ from langgraph.pregel import Pregel
 from amends.integrations._extras import require_names
 from amends.integrations.agents import NotProtected, Options, Protection, Run, ToolCall
 from amends.integrations.langchain.final_answer import Lookahead
+from amends.integrations.langchain.inner_graphs import AnyGraph, Unwatched, find_inner, watch_inner_graphs
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
 from amends.integrations.langchain.progress import Layout, NodePath
 from amends.integrations.langchain.results import LangChainAdapter
@@ -45,13 +45,14 @@ FRAGILE_NAMES = (
 def protect(agent: Pregel[Any, Any, Any, Any], **options: Unpack[Options]) -> ProtectedGraph:
     """Return a copy of a compiled graph that runs each task as a workflow and records its tool calls.
 
+    An unprotected graph that one of its tools or nodes calls, such as a deepagents sub-agent, runs as a child workflow.
+
     Args:
         agent: The result of `create_agent`, or any compiled graph with a `ToolNode`. It is not changed.
         options: The options that all frameworks share, such as `contracts` and `requires`.
 
     Raises:
-        NotProtected: The graph has no `ToolNode`, or has one that amends cannot reach, or this version of LangChain
-            lacks something that amends needs.
+        NotProtected: The graph has no `ToolNode`, or this version of LangChain lacks something that amends needs.
     """
     if not isinstance(agent, Pregel):
         raise TypeError(
@@ -67,35 +68,50 @@ def protect(agent: Pregel[Any, Any, Any, Any], **options: Unpack[Options]) -> Pr
             f"The graph {agent.name!r} has no ToolNode, so amends cannot see its tool calls. Run its tools in a "
             "ToolNode, or decorate them and call the graph inside `with workflow(...)`."
         )
-    tools = copier.tools
+    own, (inner, sub_agents) = copier.describe(), find_inner(copier)
     protection: Protection = Protection(
         LangChainAdapter(),
-        {name: function_of(tool) for name, tool in tools.items()},
+        own.functions,
         options,
-        gated=copier.needs_approval,
-        schemas={name: _schema_of(tool) for name, tool in tools.items()},
+        gated=own.gated,
+        schemas=own.schemas,
+        inner=inner,
+        sub_agents=sub_agents,
     )
+    watch_inner_graphs(_as_child)
+    bases = (ProtectedGraph,) if type(agent) is Pregel else (ProtectedGraph, type(agent))
+    return _finish_copy(graph, copier, protection, bases)
+
+
+def _as_child(inner: AnyGraph, parent: Protection) -> ProtectedGraph | None:
+    """Return a copy of an inner graph that runs as a child workflow, or None if it has no tool to record."""
+    copier = GraphCopier(lambda: protection)
+    graph = copier.copy_graph(inner)
+    if not copier.tools:  # So it is with a subgraph that is a node, whose tools are hooked already.
+        return None
+    protection: Protection = parent.for_child(copier.needs_approval)
+    return _finish_copy(graph, copier, protection, (ProtectedGraph, Unwatched, type(inner)))
+
+
+def _finish_copy(
+    graph: AnyGraph, copier: GraphCopier, protection: Protection, bases: tuple[type, ...]
+) -> ProtectedGraph:
+    """Give the copy of a graph its protected class."""
+    tools = copier.tools
 
     def only_reads(subgraph: NodePath) -> bool:
-        names = copier.tools_by_graph.get(subgraph, ())
-        return bool(names) and not any(protection.may_have_effects(ToolCall(name, {})) for name in names)
+        calls = [ToolCall(name, {}, None, function_of(tools[name])) for name in copier.tools_by_graph.get(subgraph, ())]
+        return bool(calls) and not any(map(protection.may_have_effects, calls))
 
     direct_tools = {name for name in tools if tools[name].return_direct}
     # These are attributes of a class of its own, because `copy` and `with_config` keep only the class.
     attributes = {
         "protection": protection,
         "_layout": Layout(copier.limits, direct_tools, protection.is_essential, only_reads),
-        "_runtime": options.get("runtime"),
+        "_runtime": protection._settings.of_workflow.get("runtime"),
     }
-    bases = (ProtectedGraph,) if type(agent) is Pregel else (ProtectedGraph, type(agent))
-    graph.__class__ = type(f"Protected{type(agent).__name__}", bases, attributes)
+    graph.__class__ = type(f"Protected{type(graph).__name__}", bases, attributes)
     return cast("ProtectedGraph", graph)
-
-
-def _schema_of(tool: BaseTool) -> dict[str, Any]:
-    if isinstance(tool.args_schema, dict):
-        return tool.args_schema
-    return {"type": "object", "properties": tool.args}
 
 
 @dataclass(frozen=True)

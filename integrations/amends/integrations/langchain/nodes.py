@@ -15,8 +15,9 @@ from langgraph.pregel import Pregel
 
 from amends.integrations._extras import require_names
 from amends.integrations.agents import NotProtected, Protection
+from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.langchain.progress import NodePath
-from amends.integrations.langchain.tool_hook import hooked_node
+from amends.integrations.langchain.tool_hook import function_of, hooked_node, is_hooked
 
 Graph = TypeVar("Graph", bound=Pregel[Any, Any, Any, Any])
 
@@ -30,8 +31,10 @@ def is_protected(graph: object) -> bool:
 class GraphCopier:
     """Copies a graph with its `ToolNode`s hooked, and collects what it finds on the way."""
 
-    def __init__(self, protection: Callable[[], Protection]) -> None:
-        self._protection = protection
+    def __init__(self, protection: Callable[[], Protection] | None = None) -> None:
+        self._protection = protection or _never_run
+        self.called_graphs: list[Any] = []
+        self.protections: list[Protection] = []  # of the subgraphs that have their own
         self.tools: dict[str, BaseTool] = {}
         self.needs_approval: set[str] = set()
         self.limits: set[NodePath] = set()
@@ -44,6 +47,12 @@ class GraphCopier:
         copied = copy.copy(graph)
         copied.nodes = {name: self._copy_node(name, node) for name, node in graph.nodes.items()}
         return copied
+
+    def describe(self, caller: str | None = None) -> AgentTools:
+        """Return the tools that were found."""
+        functions = {name: function_of(tool) for name, tool in self.tools.items()}
+        schemas = {name: _schema_of(tool) for name, tool in self.tools.items()}
+        return AgentTools(functions, schemas, self.needs_approval, caller)
 
     def _copy_node(self, name: str, node: Any) -> Any:
         middleware = getattr(inspect.getattr_static(node.bound, "func", None), "__self__", None)
@@ -58,27 +67,19 @@ class GraphCopier:
         self._path = self._path[:-1]
         if bound is not node.bound:
             return node.copy({"bound": bound, "subgraphs": None})
-        for subgraph in node.subgraphs:
-            if is_protected(subgraph):
+        for subgraph in node.subgraphs:  # The node's function calls them.
+            if is_protected(subgraph) or (isinstance(subgraph, Pregel) and _has_tool_node(subgraph)):
                 self.found_tool_node = True
-            elif isinstance(subgraph, Pregel) and self._has_tools(subgraph):
-                raise NotProtected(
-                    f"The function of node {name!r} calls a graph with tools, which amends cannot reach. "
-                    "Call protect() on that graph too, or add it as a node itself."
-                )
+                self.called_graphs.append(subgraph)
         return node
-
-    def _has_tools(self, graph: Pregel[Any, Any, Any, Any]) -> bool:
-        copier = GraphCopier(self._protection)
-        copier.copy_graph(graph)
-        return bool(copier.tools)
 
     def _copy_runnable(self, runnable: Any) -> Any:
         """Return a hooked copy, or `runnable` itself if it can contain nothing to hook."""
         if is_protected(runnable):
             self.found_tool_node = True
+            self.protections.append(runnable.protection)
             return runnable
-        if isinstance(runnable, ToolNode):
+        if isinstance(runnable, ToolNode) and not is_hooked(runnable):
             self.found_tool_node = True
             self.tools.update(runnable.tools_by_name)
             for depth in range(1, len(self._path)):
@@ -101,3 +102,19 @@ class GraphCopier:
         fields = {name: self._copy_runnable(getattr(runnable, name)) for name in names}
         unchanged = all(value is getattr(runnable, name) for name, value in fields.items())
         return runnable if unchanged else runnable.model_copy(update=fields)
+
+
+def _has_tool_node(graph: Pregel[Any, Any, Any, Any]) -> bool:
+    copier = GraphCopier()
+    copier.copy_graph(graph)
+    return copier.found_tool_node
+
+
+def _never_run() -> Protection:
+    raise NotProtected("This copy of a graph was made only to list its tools.")
+
+
+def _schema_of(tool: BaseTool) -> dict[str, Any]:
+    if isinstance(tool.args_schema, dict):
+        return tool.args_schema
+    return {"type": "object", "properties": tool.args}

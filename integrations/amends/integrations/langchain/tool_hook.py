@@ -20,6 +20,7 @@ from langchain_core.tools import BaseTool
 from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
 
 from amends.integrations.agents import Answer, NotProtected, Protection, Run, ToolCall
+from amends.integrations.langchain.own_tools import find_stand_in
 from amends.integrations.langchain.results import ToolResult, content_of_record
 from amends.tools.calling.copies import copy_arguments
 
@@ -38,8 +39,17 @@ HOOKED_CALL: ContextVar[HookedCall | None] = ContextVar("amends_langchain_call",
 
 
 def function_of(tool: BaseTool) -> Callable[..., Any]:
-    """Return the user's function below a tool."""
+    """Return the user's function below a tool, or the stand-in for a framework's own tool."""
+    return find_stand_in(tool) or body_of(tool)
+
+
+def body_of(tool: BaseTool) -> Callable[..., Any]:
+    """Return the function that a tool runs."""
     return getattr(tool, "func", None) or getattr(tool, "coroutine", None) or tool._run
+
+
+def is_hooked(node: ToolNode) -> bool:
+    return "_execute_tool_sync" in vars(node)
 
 
 def hooked_node(original: ToolNode, protection: Callable[[], Protection]) -> ToolNode:

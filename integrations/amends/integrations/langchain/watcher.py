@@ -102,6 +102,7 @@ class RunWatcher(GraphCallbackHandler):
                 return
             self._refusal = NotProtected(
                 f"The tool {name!r} was not run, because the call did not come from a protected ToolNode. "
-                "If a node or a tool calls another agent, call protect() on that agent too."
+                "If a tool with declared side effects calls another agent, call protect() on that agent too, or "
+                'declare the tool with effect="none".'
             )
             raise self._refusal

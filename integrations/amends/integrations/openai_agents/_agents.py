@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import copy
-import functools
 import inspect
 import uuid
 import weakref
-from typing import Any, cast
+from collections.abc import Iterator
+from typing import Any
 
 from agents import Agent, ComputerTool, FunctionTool, Handoff, RunContextWrapper, Tool
 
 from amends.integrations.agents import NotProtected, Options, Protection
+from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.openai_agents._built_in import guard_built_in, is_local
 from amends.integrations.openai_agents._computer import guard_computer
 from amends.integrations.openai_agents._tools import (
@@ -21,9 +23,6 @@ from amends.integrations.openai_agents._tools import (
     function_of,
     guard_tool,
 )
-
-# These options describe the whole task, so a sub-agent does not inherit them.
-_ROOT_ONLY = {"requires", "succeeded", "workflow_id", "on_end", "on_rollback", "agent_name", "parent", "detached"}
 
 
 def guard_of(agent: object) -> Guard | None:
@@ -42,33 +41,34 @@ class Guard:
         for protected in self._classes.values():
             protected.protection = self.protection  # The core recognises a protected sub-agent by this attribute.
 
-    @functools.cached_property
-    def sub_agent_protection(self) -> Protection:
-        return self._protect(cast("Options", {k: v for k, v in self._options.items() if k not in _ROOT_ONLY}))
+    def protect_sub_agent(self, agent: Agent[Any]) -> Protection:
+        """Return the protection of an agent that a tool runs."""
+        return self.protection.for_child(_describe(agent).gated)
 
     def agent(self, agent: Agent[Any]) -> Agent[Any]:
         """Return the protected copy of an agent that appears during a run."""
         return self._copy(agent, dict(self._copies))
 
     def _protect(self, options: Options) -> Protection:
-        tools = {
-            tool.qualified_name: tool
-            for _, agent in self._copies.values()
-            for tool in agent.tools
-            if isinstance(tool, FunctionTool)
-        }
-        built_in = [
-            tool.name
-            for _, agent in self._copies.values()
-            for tool in agent.tools
-            if is_local(tool) or (isinstance(tool, ComputerTool) and getattr(tool, GUARDED, False))
-        ]
+        agents = [agent for _, agent in self._copies.values()]
+        own, inner = _describe(self.root), [_describe(agent) for agent in agents[1:]]
+        seen, protected = {id(original) for original, _ in self._copies.values()}, []
+        for agent in agents:  # The list grows.
+            for other in _find_called_agents(agent):
+                if (guard := guard_of(other)) and guard is not self:
+                    protected.append(guard.protection)
+                elif not guard and id(other) not in seen:
+                    seen.add(id(other))
+                    agents.append(other)
+                    inner.append(_describe(other))
         return Protection(
             OpenAIAgentsAdapter(),
-            {**dict.fromkeys(built_in), **{name: function_of(tool) for name, tool in tools.items()}},
+            own.functions,
             options,
-            gated=[name for name, tool in tools.items() if _needs_the_sdk(tool)],
-            schemas={name: tool.params_json_schema for name, tool in tools.items()},
+            gated=own.gated,
+            schemas=own.schemas,
+            inner=inner,
+            sub_agents=protected,
         )
 
     def _copy(self, original: Agent[Any], copies: dict[int, tuple[Agent[Any], Agent[Any]]]) -> Agent[Any]:
@@ -125,6 +125,29 @@ class Guard:
         if base not in self._classes:
             self._classes[base] = type(base.__name__, (_Protected, base), {"_amends_guard": self})
         return self._classes[base]
+
+
+def _describe(agent: Agent[Any]) -> AgentTools:
+    tools = {tool.qualified_name: tool for tool in agent.tools if isinstance(tool, FunctionTool)}
+    built_in = [
+        tool.name
+        for tool in agent.tools
+        if is_local(tool) or (isinstance(tool, ComputerTool) and getattr(tool, GUARDED, False))
+    ]
+    return AgentTools(
+        {**dict.fromkeys(built_in), **{name: function_of(tool) for name, tool in tools.items()}},
+        {name: tool.params_json_schema for name, tool in tools.items()},
+        [name for name, tool in tools.items() if _needs_the_sdk(tool)],
+    )
+
+
+def _find_called_agents(agent: Agent[Any]) -> Iterator[Agent[Any]]:
+    """Yield each agent that is a tool of `agent`, or that the function of a tool names."""
+    for tool in agent.tools:
+        if isinstance(tool, FunctionTool):
+            for other in (tool._agent_instance, *find_agents(function_of(tool), Agent)):
+                if isinstance(other, Agent):
+                    yield other
 
 
 def _needs_the_sdk(tool: FunctionTool) -> bool:

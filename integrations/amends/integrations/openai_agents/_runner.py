@@ -74,7 +74,7 @@ class _Execution:
         self._caller: Invocation | None = INVOCATION.get()
         outer = SCOPE.get() if self._caller else None
         guard: Any = guard_of(agent) or (outer and outer.guard)
-        protection = guard.sub_agent_protection if outer and outer.guard is guard else guard.protection
+        protection = guard.protect_sub_agent(agent) if outer and outer.guard is guard else guard.protection
         turn = None
         if isinstance(input, RunState):
             stored = input.get_tool_use_tracker_snapshot().get(_STATE_KEY)

@@ -17,9 +17,13 @@ from amends.integrations.agents.subagents.credits import find_credits
 from amends.producers import Story, Succeeded
 from amends.producers.extension.model import TURNED_PHASES
 from amends.schemas.commands import Phase
+from amends.schemas.contract import Effect
 from amends.tools.errors import AlreadyRunning, NotApproved, WorkflowTurned
 
 logger = logging.getLogger(__name__)
+
+# The sub-agent's calls would be undone when its pause expires, long after the run has been reported as a success.
+_PAUSED_SUB_AGENT = "the run ended while a sub-agent was still paused"
 
 
 class RunEnd(RunStart):
@@ -215,7 +219,19 @@ class RunEnd(RunStart):
         missing = tuple(find_missing(calls, toolbox.required())) if settings.requires else ()
         has_reader = error is None and self._result is not None and (settings.keep_open or settings.succeeded)
         text = self._adapter.final_text(self._result) if has_reader else ""
-        return Ending(self._result, calls, unrecovered, self._gave_up if error is None else "", error, text, missing)
+        return Ending(
+            self._result, calls, unrecovered, self._explain_giving_up() if error is None else "", error, text, missing
+        )
+
+    def _explain_giving_up(self) -> str:
+        """Return why the run is unfinished. A sub-agent that has only read answers its caller all the same."""
+        if self._paused_sub_agents:
+            return self._gave_up or _PAUSED_SUB_AGENT
+        if not self._gave_up or not self.is_sub_agent or self._has_children or self._is_resumed():
+            return self._gave_up
+        is_required = self._outer_call is not None and self._toolbox.find(self._outer_call.call).is_required
+        has_effects = any(call._effect is not Effect.NONE for call in self._open().journal.calls())
+        return self._gave_up if is_required or has_effects else ""
 
     def _judge(self, ending: Ending) -> str | None:
         """Apply the end-of-run rule, and return why the run has failed."""

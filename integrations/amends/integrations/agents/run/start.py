@@ -61,6 +61,7 @@ class RunStart(ABC):
         self._adapter, self._settings, self._toolbox = adapter, settings, toolbox
         self.is_sub_agent = settings.outermost is not None
         self._protection: Protection | None = None
+        self._has_children = False
         self._paused_sub_agents: dict[str, str | None] = {}  # workflow id -> task id
         self._calls: Calls | None = None
         self._runtime: Runtime | None = None
@@ -103,6 +104,7 @@ class RunStart(ABC):
             options.setdefault("on_existing", "resume")
         self.workflow_id = workflow_id or own_id
         if outer is not None:
+            outer._has_children = True
             outer._paused_sub_agents.pop(self.workflow_id, None)
         if call is not None and self.is_sub_agent:
             call.sub_agents.add(self.workflow_id)

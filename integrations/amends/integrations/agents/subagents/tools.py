@@ -2,7 +2,8 @@
 
 An adapter marks a control tool by giving one of the stand-ins below as its function, both to `Protection` and in each
 `ToolCall`. It must recognise the tool by its type or its code, because a user's tool can have the same name. The tool
-then needs no contract, is never blocked and is not recorded. If the user has given it a contract, that one applies.
+then needs no contract, is never blocked and is not recorded. A contract with its exact name still applies, but a
+pattern such as `write_*` does not.
 """
 
 from __future__ import annotations
