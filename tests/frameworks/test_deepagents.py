@@ -1,7 +1,6 @@
 """A deep agent needs one `protect`, and no contracts for the tools of deepagents that stay in the graph's state."""
 
 import asyncio
-import logging
 
 import pytest
 
@@ -78,8 +77,8 @@ def test_a_rollback_undoes_sub_agents_and_opens_no_incident_for_the_tools_of_dee
     turns += [*(inner if kind == "general-purpose" else []), call("read_file", file_path="/hotel.txt"), car("Full")]
     middleware = [TodoListMiddleware(), ShowErrors(), create_summarization_tool_middleware(model_of(), StateBackend())]
     agent = deep_agent(*turns, "Sorry.", subagents=[sub_agent("hotels", *inner)], middleware=middleware)
-    with caplog.at_level(logging.WARNING, "amends"), pytest.raises(RolledBack, match="book_car") as raised:
-        agent = protected(agent, unclassified="block")
+    agent = protected(agent, unclassified="block")
+    with pytest.raises(RolledBack, match="book_car") as raised:
         asyncio.run(agent.ainvoke(ASK, THREAD)) if is_async else agent.invoke(ASK, THREAD)
     assert set(raised.value.result["files"]) == {"/notes.txt", "/hotel.txt"}
     assert outcome() == ([], ["flight Rome", "hotel Rome"], 0)
