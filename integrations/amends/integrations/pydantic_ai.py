@@ -6,13 +6,14 @@ import asyncio
 import json
 import traceback
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, TypeVar, Unpack, cast
 
 from pydantic_core import to_jsonable_python
 
 from amends.integrations._extras import needs_extra, require_names
+from amends.integrations._in_place import parse_result
 from amends.integrations._tasks import swap_last_task
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
@@ -101,10 +102,7 @@ class _PydanticAIAdapter(Adapter):
 
     def output(self, result: Any) -> Any:
         value = result.return_value if isinstance(result, ToolReturn) else result
-        if isinstance(value, str) and value.startswith(("{", "[")):
-            with suppress(ValueError):
-                return json.loads(value)
-        return value
+        return parse_result(value) if isinstance(value, str) else value
 
 
 class _ProtectedAgent(WrapperAgent[_Deps, _Output]):

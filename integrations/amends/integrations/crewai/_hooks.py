@@ -30,6 +30,7 @@ from crewai.tools.tool_failure import ToolFailure
 from crewai.utilities.agent_utils import extract_tool_call_info
 from crewai.utilities.string_utils import sanitize_tool_name
 
+from amends.integrations._in_place import parse_result
 from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
 from amends.integrations.crewai._endings import Endings
 
@@ -46,10 +47,7 @@ class CrewAIAdapter(Adapter):
     def output(self, result: Any) -> Any:
         if isinstance(result, ToolFailure):
             return result.as_agent_message()
-        if isinstance(result, str) and result.startswith(("{", "[")):
-            with suppress(ValueError):
-                return json.loads(result)
-        return result
+        return parse_result(result) if isinstance(result, str) else result
 
 
 @dataclass

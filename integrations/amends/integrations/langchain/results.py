@@ -124,6 +124,6 @@ def _parsed(content: Any) -> Any:
         case [{"type": "text", "text": str(text)}] | str(text) if text.lstrip().startswith(("{", "[")):
             try:
                 return json.loads(text)
-            except ValueError:
+            except (ValueError, RecursionError):
                 pass
     return content

@@ -16,6 +16,7 @@ from typing import Any
 from agents import ApplyPatchResult, FunctionTool, ModelBehaviorError
 from agents.tool_context import ToolContext
 
+from amends.integrations._in_place import parse_result
 from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
 
 _Invoke = Callable[[ToolContext[Any], str], Awaitable[Any]]
@@ -82,10 +83,7 @@ class OpenAIAgentsAdapter(Adapter):
             if (structured := _mcp_field(result, "structured_content", "structuredContent")) is not None:
                 return structured
             value = "\n".join(block.text for block in result.mcp_result.content if block.type == "text")
-        if isinstance(value, str) and value.startswith(("{", "[")):
-            with suppress(ValueError):
-                return json.loads(value)
-        return value
+        return parse_result(value) if isinstance(value, str) else value
 
 
 def _mcp_field(invocation: Invocation, name: str, name_before_mcp_2: str) -> Any:
