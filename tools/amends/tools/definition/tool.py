@@ -37,6 +37,7 @@ from amends.tools.arguments.secrets import redact_secrets, revealed, secret_stri
 from amends.tools.arguments.unset_fields import encode_unset_fields
 from amends.tools.calling.call import NO_OPTIONS, NOTHING_UNRECORDED, CallOptions, Unrecorded
 from amends.tools.calling.dispatch import fresh_key, runner_for, secrets_here
+from amends.tools.calling.mismatch import explain_mismatch
 from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition import recording, validation
 from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
@@ -331,7 +332,12 @@ class Tool:
         """Return the arguments by name, and the positional and keyword arguments with which to make the call."""
         calling = self.shape.calling
         lenient = calling.unclear or calling.supplied
-        bound = (self.signature.bind_partial if lenient else self.signature.bind)(*arguments, **keywords)
+        try:
+            bound = (self.signature.bind_partial if lenient else self.signature.bind)(*arguments, **keywords)
+        except TypeError as error:  # a model may read it, and the text from `inspect` does not name the function
+            name = getattr(self.shape.function, "__qualname__", self.name)
+            given_too = arguments if self.shape.self_name is None else (None, *arguments)
+            raise (not lenient and explain_mismatch(name, self.shape.signature, given_too, keywords)) or error from None
         bound.apply_defaults()
         missing = self.shape.required - bound.arguments.keys()
         if not missing:
