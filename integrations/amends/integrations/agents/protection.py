@@ -161,6 +161,11 @@ class Protection:
             OpenTasks(runtime.ledger).claim_to_end(workflow_id, must_be_kept=must_be_kept)
         return Run(self._adapter, settings, self._toolbox, None, None, None, True, workflow_id)
 
+    @property
+    def keeps_tasks_open(self) -> bool:
+        """Whether the agent has a `keep_open` rule."""
+        return self._settings.keep_open is not None
+
     def may_have_effects(self, call: ToolCall) -> bool:
         """Return whether a call may change something, which it may unless its tool is declared to have no effect."""
         known = self._toolbox.find(call)

@@ -153,7 +153,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
         def items() -> Iterator[Any]:
             watcher, lookahead, handoff = RunWatcher(run, self._layout), Lookahead(self._layout.direct_tools), None
-            watched = merge_configs(invocation.config, {"callbacks": [watcher]})
+            watched = merge_configs(invocation.config_for(run), {"callbacks": [watcher]})
             try:
                 with closing(unprotected(with_note(input, run.note), watched, **options)) as stream:
                     for item in stream:
@@ -177,7 +177,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
         async def items() -> AsyncIterator[Any]:
             watcher, lookahead, handoff = RunWatcher(run, self._layout), Lookahead(self._layout.direct_tools), None
-            watched = merge_configs(invocation.config, {"callbacks": [watcher]})
+            watched = merge_configs(invocation.config_for(run), {"callbacks": [watcher]})
             try:
                 async with aclosing(unprotected(with_note(input, run.note), watched, **options)) as stream:
                     async for item in stream:

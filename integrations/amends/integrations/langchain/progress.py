@@ -97,7 +97,7 @@ class Progress:
     def node_ended(self, node: Node, output: Any) -> None:
         """Note a node's state update, which is None if the node raised."""
         graph, error = self._graphs[node.graph], self._model_errors.pop(node, None)
-        messages = _find_messages(output)
+        messages = find_messages(output)
         answer = next((each for each in reversed(messages) if isinstance(each, AIMessage)), None)
         if node.path in self._layout.limits and isinstance(output, Mapping) and output.get("jump_to") == "end":
             graph.reason, graph.failed_node = f"the agent reached the limit of {node.path[-1].rpartition('.')[0]}", None
@@ -125,7 +125,7 @@ class Progress:
         for graph in self._graphs.values():
             if graph.reason and not (graph.path and self._layout.only_reads(graph.path)):
                 return graph.reason
-        messages = _find_messages(state)
+        messages = find_messages(state)
         reason = self._dropped or self._find_call_over_limit(messages) or self._find_unanswered_call(messages)
         return reason or ("" if self._has_answer else _explain_earlier_answer(messages))
 
@@ -191,18 +191,16 @@ def _current_task(messages: list[BaseMessage]) -> list[BaseMessage]:
     return list(takewhile(lambda message: not isinstance(message, HumanMessage), reversed(messages)))
 
 
-def _find_messages(value: Any) -> list[BaseMessage]:
+def find_messages(value: Any) -> list[BaseMessage]:
     """Return the messages in a state or a state update. They are under `messages`, or else under any key."""
     if isinstance(value, Command):
         value = value.update
     if isinstance(value, list | tuple):
-        return [
-            message for part in value if isinstance(part, Command | BaseMessage) for message in _find_messages(part)
-        ]
+        return [message for part in value if isinstance(part, Command | BaseMessage) for message in find_messages(part)]
     if isinstance(value, BaseMessage):
         return [value]
     fields = value if isinstance(value, Mapping) else getattr(value, "__dict__", {})
     parts = [fields["messages"]] if "messages" in fields else fields.values()
     return [
-        message for part in parts if isinstance(part, list | tuple | BaseMessage) for message in _find_messages(part)
+        message for part in parts if isinstance(part, list | tuple | BaseMessage) for message in find_messages(part)
     ]

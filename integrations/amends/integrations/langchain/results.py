@@ -8,11 +8,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from langchain_core.messages import ToolMessage
+from langchain_core.messages import AIMessage, ToolMessage
 from langgraph import errors
 from langgraph.types import Command
 
 from amends.integrations.agents import Adapter, Verdict
+from amends.integrations.langchain.progress import find_messages
 from amends.schemas.contract import Contract
 from amends.tools.arguments.error_results import reported_error
 from amends.tools.arguments.expressions import paths_read
@@ -48,6 +49,10 @@ class LangChainAdapter(Adapter):
         # After a resume value that LangGraph rejects, the graph is still waiting at its interrupt.
         waits = isinstance(error, errors.UnknownInterruptError) or errors.is_invalid_resume(error)
         return Verdict.CONTROL if waits or isinstance(error, errors.GraphBubbleUp) else Verdict.ERROR
+
+    def final_text(self, result: Any) -> str:
+        last = find_messages(result)[-1:]
+        return super().final_text(last) if last and isinstance(last[0], AIMessage) else ""
 
     def output(self, result: ToolResult) -> Any:
         content = _content(result)

@@ -17,6 +17,7 @@ from langgraph.pregel import Pregel
 from langgraph.types import Command
 
 from amends.integrations.agents import Protection, Run
+from amends.integrations.agents.conversation.turns import REASON
 from amends.producers import Runtime, WorkflowReport, look_up, look_up_async, workflow
 from amends.schemas.commands import Phase
 from amends.tools.errors import LedgerUnavailable, WorkflowTurned
@@ -37,7 +38,8 @@ class Invocation:
         self._continues = bool(settings.get(CONFIG_KEY_RESUMING, input is None or isinstance(input, Command)))
         self._adds_work = isinstance(input, Command) and bool(input.goto or input.update)
         position = {"checkpoint_ns": "", "checkpoint_id": settings.get("checkpoint_id")}
-        if CONFIG_KEY_TASK_ID in settings:
+        self._is_subgraph = CONFIG_KEY_TASK_ID in settings
+        if self._is_subgraph:
             position = {"checkpoint_ns": self._subgraph_namespace(settings), "checkpoint_id": None}
         self._latest: RunnableConfig = {"configurable": {**settings, **position}}
 
@@ -52,7 +54,7 @@ class Invocation:
         return f"{namespace}|{number}" if number else namespace
 
     def new_run(self, protection: Protection, runtime: Runtime | None) -> Run | None:
-        """Return the run, or None if the task has succeeded and the graph will only return its state."""
+        """Return the run, or None if the task has succeeded or is kept open, and the graph only returns its state."""
         checkpoint = self._saver.get_tuple(self._latest) if self._saver else None
         while self._saver and (parent := _parent_to_ask(checkpoint)):
             checkpoint = self._saver.get_tuple(parent)
@@ -60,13 +62,15 @@ class Invocation:
         if last is None or not self._continues:
             run = self._start(protection, last)
             if self._may_replace_pause(run):
-                _roll_back_if_paused(run._previous_id, protection, runtime)
+                _roll_back_if_paused(run._previous_id, protection, runtime, self._is_interrupted(checkpoint))
             return run
         run = self._resume(protection, last)
-        if self._is_interrupted(checkpoint) or not _has_succeeded(look_up(run.workflow_id, runtime=runtime)):
+        found = None if self._is_interrupted(checkpoint) else look_up(run.workflow_id, runtime=runtime)
+        if not _has_succeeded(found) and not _is_kept(found):
             return run
-        has_work = self._adds_work or self._graph.get_state(self._latest).tasks
-        return self._start(protection, None) if has_work else None
+        if not self._adds_work and not self._graph.get_state(self._latest).tasks:
+            return None
+        return run if _is_kept(found) else self._start(protection, None)
 
     async def new_run_async(self, protection: Protection, runtime: Runtime | None) -> Run | None:
         """Async version of `new_run`."""
@@ -77,15 +81,24 @@ class Invocation:
         if last is None or not self._continues:
             run = self._start(protection, last)
             if self._may_replace_pause(run):
-                await asyncio.to_thread(_roll_back_if_paused, run._previous_id, protection, runtime)
+                is_interrupted = self._is_interrupted(checkpoint)
+                await asyncio.to_thread(_roll_back_if_paused, run._previous_id, protection, runtime, is_interrupted)
             return run
         run = self._resume(protection, last)
-        if self._is_interrupted(checkpoint) or not _has_succeeded(
-            await look_up_async(run.workflow_id, runtime=runtime)
-        ):
+        found = None if self._is_interrupted(checkpoint) else await look_up_async(run.workflow_id, runtime=runtime)
+        if not _has_succeeded(found) and not _is_kept(found):
             return run
-        has_work = self._adds_work or (await self._graph.aget_state(self._latest)).tasks
-        return self._start(protection, None) if has_work else None
+        if not self._adds_work and not (await self._graph.aget_state(self._latest)).tasks:
+            return None
+        return run if _is_kept(found) else self._start(protection, None)
+
+    def config_for(self, run: Run) -> RunnableConfig:
+        """Return the configuration of a run that has started, and may have continued an earlier task."""
+        if self._is_subgraph:
+            run.forbid_keeping("the graph runs inside another graph, which starts it afresh for each message")
+        elif self._thread is not None and not self._saver:
+            run.forbid_keeping("the graph has no checkpointer, so no message could continue it")
+        return merge_configs(self.config, {"metadata": {TASK_KEY: run.task}})
 
     def _is_interrupted(self, checkpoint: CheckpointTuple | None) -> bool:
         """Return whether the thread waits at an interrupt, in which case its task cannot have succeeded."""
@@ -108,13 +121,16 @@ class Invocation:
         return protection.run(thread=self._thread, task=task, resuming=True)
 
 
-def _roll_back_if_paused(workflow_id: str | None, protection: Protection, runtime: Runtime | None) -> None:
+def _roll_back_if_paused(
+    workflow_id: str | None, protection: Protection, runtime: Runtime | None, is_interrupted: bool
+) -> None:
     """Roll back a pause that new input discards. Otherwise its effects would stand beside those of the new task."""
     assert workflow_id is not None
     # If the ledger is down, the new run fails to start. If the pause has just ended, nothing is left to do.
     with suppress(LedgerUnavailable, WorkflowTurned):
         found = look_up(workflow_id, runtime=runtime)
-        if found is not None and found.pause_reason is not None and not found.rolled_back:
+        is_continued = protection.keeps_tasks_open and _is_kept(found) and not is_interrupted
+        if found is not None and found.pause_reason is not None and not found.rolled_back and not is_continued:
             settings = protection._settings
             options = {**settings.of_workflow, "on_existing": "resume_only", "detached": True}
             options.pop("parent", None)  # the paused task need not have had the new task's parent
@@ -139,6 +155,10 @@ def _parent_to_ask(checkpoint: CheckpointTuple | None) -> RunnableConfig | None:
     if checkpoint is None or _task_of(checkpoint) or checkpoint.metadata.get("source") not in ("update", "fork"):
         return None
     return checkpoint.parent_config
+
+
+def _is_kept(found: WorkflowReport | None) -> bool:
+    return found is not None and not found.rolled_back and (found.pause_reason or "").startswith(REASON)
 
 
 def _has_succeeded(found: WorkflowReport | None) -> bool:

@@ -133,6 +133,11 @@ class RunStart(ABC):
         """The error that stops the run, such as a ledger failure. Every later call raises it, and so does the end."""
         return None if self._calls is None else self._calls.stopped
 
+    def follow(self, previous: str) -> None:
+        """Name the thread's previous task before the start, if that was not known to `Protection.run`."""
+        self._previous = previous
+        self._previous_id = task_workflow_id(self._settings.workflow_id, self._thread, previous, "")
+
     def start(self) -> None:
         """Open the workflow. A new task first waits for the rollback of its thread's stopped and dead tasks.
 
