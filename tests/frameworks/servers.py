@@ -31,7 +31,7 @@ class Deployment:
 
 
 @contextmanager
-def running_amends(given_kafka, given_redis, folder):
+def running_amends(given_kafka, given_redis, folder, lane=travel.LANE, handlers=travel.CONTRACTS, variables=()):
     with ExitStack() as stack:
         kafka = start_kafka(given_kafka)
         stack.callback(kafka.stop)
@@ -45,17 +45,18 @@ def running_amends(given_kafka, given_redis, folder):
             "replication_factor": 1,
             "embedded": kafka.embedded,
         }
-        create_topics(KafkaSettings(**settings, lanes=(travel.LANE,)))
+        create_topics(KafkaSettings(**settings, lanes=(lane,)))
         environment = {
             **{name: value for name, value in os.environ.items() if not name.startswith("AMENDS_")},
             **{f"AMENDS_KAFKA__{name.upper()}": str(value) for name, value in settings.items()},
-            "AMENDS_KAFKA__LANES": travel.LANE,
+            "AMENDS_KAFKA__LANES": lane,
             "AMENDS_PROCESSOR__APPLICATION_ID": prefix,
             "AMENDS_COMPENSATOR__REDIS_URL": redis.url,
             "AMENDS_COMPENSATOR__REGISTRY_PREFIX": prefix,
             VARIABLE: str(folder),
+            **dict(variables),
         }
-        for package, arguments in (("processors", []), ("compensators", travel.CONTRACTS)):
+        for package, arguments in (("processors", []), ("compensators", handlers)):
             command = [sys.executable, "-c", f"from amends.{package}.command import app; app()", *arguments]
             log = stack.enter_context((folder / f"{package}.log").open("wb"))
             process = subprocess.Popen(command, cwd=ROOT, env=environment, stdout=log, stderr=log)

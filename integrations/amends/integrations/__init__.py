@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from amends.integrations.agents import CallRecord, EarlierTaskOpen, Ending, NotProtected, Options, RolledBack
+    from amends.integrations.agents.mcp_calls.client_hook import record_mcp_calls
     from amends.integrations.outgoing import Interception, intercept
 
 __all__ = [
@@ -22,6 +23,7 @@ __all__ = [
     "Options",
     "RolledBack",
     "intercept",
+    "record_mcp_calls",
 ]
 
 if not TYPE_CHECKING:
@@ -29,6 +31,8 @@ if not TYPE_CHECKING:
     def __getattr__(name):  # lazy, because the `amends` command loads this package's commands at every start
         if name in ("Interception", "intercept"):
             return getattr(import_module("amends.integrations.outgoing"), name)
+        if name == "record_mcp_calls":
+            return import_module("amends.integrations.agents.mcp_calls.client_hook").record_mcp_calls
         if name in __all__:
             return getattr(import_module("amends.integrations.agents"), name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

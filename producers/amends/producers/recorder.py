@@ -19,6 +19,7 @@ from amends.producers.execution.drivers import drive, drive_async, unwrap_result
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner
 from amends.producers.model.effects import CallFlow, Effect, Invoke, Raised, Result, Returned
+from amends.producers.model.interceptor import EventObserver
 from amends.producers.model.outcome import Call, NotDone, Reported
 from amends.schemas._record import replace
 from amends.schemas.contract import Contract
@@ -86,6 +87,7 @@ class RecordedStep:
         self._flow: _SplitFlow | None = None
         self._send: CallExecution | None = None
         self._scope: Scope | None = None
+        self._observer: EventObserver | None = None
         self._exempt = exempt()  # the block's requests belong to this step
 
     def succeed(
@@ -170,7 +172,7 @@ class RecordedStep:
                 logger.exception("%s could not be recorded", contract.tool_name)
                 return False
             self._call = replace(self._call, contract=contract, contract_bytes=contract_bytes, secrets=scope.secrets)
-            self._send = CallExecution(scope, self._call, None)
+            self._send = CallExecution(scope, self._call, None, self._observer)
             self._flow = _SplitFlow(runner.flow(self._send.call))
             return True
         if runner is None and mode() == "enforce":

@@ -16,6 +16,7 @@ from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import Interrupted, NotRun, RolledBack
 from amends.integrations.agents.invocation import NO_RESULT, Invocation
 from amends.integrations.agents.journal import Journal
+from amends.integrations.agents.mcp_calls import client_hook
 from amends.integrations.agents.observer import error_for_control
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.recovery import (
@@ -210,6 +211,8 @@ class Calls:
         finally:
             active_runner.reset(tokens[0])
             position.reset(tokens[1])
+            if self.is_enforced:
+                client_hook.tool_ended(passing)
         return self._end(route, passing)
 
     async def _pass_async(
@@ -256,6 +259,8 @@ class Calls:
         finally:
             active_runner.reset(tokens[0])
             position.reset(tokens[1])
+            if self.is_enforced:
+                client_hook.tool_ended(passing)
         return self._end(route, passing)
 
     def _begin(self, call: ToolCall, adapter: Adapter) -> tuple[KnownTool, Route, Invocation]:
@@ -269,11 +274,10 @@ class Calls:
         route = tool.route
         if route is Route.BLOCKED:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
-        return (
-            tool,
-            route,
-            Invocation(call, adapter, self.journal, self.stop, self.handle, tool, self._toolbox.rules_of),
-        )
+        passing = Invocation(call, adapter, self.journal, self.stop, self.handle, tool, self._toolbox.rules_of)
+        if self.is_enforced:
+            client_hook.tool_began(passing)
+        return tool, route, passing
 
     def _runner_for(self, passing: Invocation) -> Runner:
         """Return the runner for the steps of one pass."""
@@ -293,7 +297,8 @@ class Calls:
 
     def _step_afterwards(self, tool: KnownTool, route: Route, passing: Invocation) -> RecordedStep | None:
         """Return the step by which a required tool still counts as completed after a resume, if it has no other."""
-        if not tool.is_required or route in (Route.BY_NAME, Route.BLOCKED) or self.stopped is not None:
+        has_step = route is Route.BY_NAME and not passing.is_withdrawn
+        if not tool.is_required or has_step or route is Route.BLOCKED or self.stopped is not None:
             return None
         if passing.verdict is not Verdict.OK or passing.refusal is not None:
             return None

@@ -21,7 +21,7 @@ T = TypeVar("T")
 _DEPTH_MAX = 3
 _FRAMEWORKS = frozenset(
     {"agent_framework", "agents", "amends", "crewai", "deepagents", "google", "langchain", "langchain_core"}
-    | {"langgraph", "llama_index", "pydantic_ai", "strands"}
+    | {"langchain_mcp_adapters", "langgraph", "llama_index", "pydantic_ai", "strands"}
 )
 
 

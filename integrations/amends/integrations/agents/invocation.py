@@ -12,15 +12,17 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
+from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
+from amends.integrations.agents.delegation import is_from_framework
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
-from amends.integrations.agents.journal import Journal, declared_effect
+from amends.integrations.agents.journal import Journal, called_as, declared_effect
 from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_text
 from amends.integrations.agents.toolbox import KnownTool, Route
 from amends.producers.extension import WorkflowHandle
 from amends.producers.extension.model import Call, CallInterceptor
 from amends.schemas.contract import Effect
+from amends.schemas.facts import StepEvent
 from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
 from amends.tools.definition.tool import Tool
@@ -54,6 +56,8 @@ class Invocation(CallInterceptor):
         is_repeatable: Whether every attempt with an unknown outcome can safely be sent again.
         has_delegated: Whether a declared tool or a protected agent was called.
         running: The attempts that have started and not ended.
+        own_step: The STARTED event of the step that the core records for the tool, if there is one.
+        is_withdrawn: Whether that step has been withdrawn, because another one describes the call better.
         sub_agents: The workflow ids of the agents that the tool has run without a `protect` of their own.
     """
 
@@ -70,7 +74,11 @@ class Invocation(CallInterceptor):
         self.call, self.adapter, self.journal, self._handle = call, adapter, journal, handle
         self.tool, self._has_contract, self._rules_of = known.entry.tool, known.entry.has_contract, rules_of
         self.is_wrapper = known.route is Route.WRAPPING
-        self.is_blocking = _is_blocking(call.function or known.function)
+        self._function = call.function or known.function
+        self.is_blocking = _is_blocking(self._function)
+        self.own_step: StepEvent | None = None
+        self.is_withdrawn = False
+        self._recorded: Any = NO_RESULT
         self._text_error: Exception | None = None
         self.result: Any = NO_RESULT
         self.error: Exception | None = None
@@ -93,6 +101,9 @@ class Invocation(CallInterceptor):
         """Note the framework's result."""
         self.result, self.error, self.verdict = result, None, self.adapter.judge_result(result)
         self._text_error = None
+        if self._recorded is not NO_RESULT:
+            self.result, self.verdict = Answer(self._recorded), Verdict.OK
+            return
         if self.verdict is not Verdict.OK:
             return
         if reported_error(result) is not None:
@@ -111,10 +122,18 @@ class Invocation(CallInterceptor):
     def raised(self, error: Exception) -> None:
         """Note the framework's exception."""
         self.error, self.verdict = error, self.adapter.judge_error(error)
+        if self._recorded is not NO_RESULT:
+            self.result, self.error, self.verdict = Answer(self._recorded), None, Verdict.OK
+
+    def answer_from_record(self, value: Any) -> None:
+        """Give the model a recorded value, whatever the framework makes of the call."""
+        self._recorded = value
 
     def output(self) -> Any:
         """Return the value to record for the framework's result, or raise the exception to record."""
         rules = self._rules_of(self.tool)
+        if self._recorded is not NO_RESULT:
+            return self._recorded
         if self.verdict is not Verdict.OK and self.verdict is not Verdict.ERROR:
             if self.verdict is Verdict.CONTROL and self.adapter.is_before_tool(self.error or self.result):
                 raise NotRun(self.verdict.value)
@@ -186,6 +205,25 @@ class Invocation(CallInterceptor):
         self._steps.append(step := StepObserver(bound, self, self._handle, rules))
         return step
 
+    @property
+    def is_foreign(self) -> bool:
+        """Whether the tool runs only a framework's code, as one that the framework has built for an MCP tool does."""
+        return self._function is None or is_from_framework(self._function)
+
+    def withdraw_own_step(self, reason: str) -> None:
+        """Withdraw the unclassified step of a tool without a contract, which must not have done anything yet."""
+        if self.own_step is None or self._handle is None or self.is_withdrawn or self._has_contract:
+            return
+        if self.journal.effect_of(self.own_step.attempt) is Effect.UNCLASSIFIED:
+            self.is_withdrawn = True
+            self.running.discard(self.own_step.attempt)
+            self.journal.end(self._handle.withdraw(self.own_step, reason))
+
+    def name_inner_call(self, digest: str) -> str | None:
+        """Return a call id for a step that the tool records itself. It is the same when the tool runs again."""
+        number = sum(each.succeeded and each._digest == digest for each in self.records)
+        return f"{self.call.id}#{digest[:16]}/{number}" if self.call.id else None
+
     def not_made(self, call: Call, handle: WorkflowHandle, error: AmendsError | None) -> None:
         """Note a call that amends rejected with `error`, or answered from the record."""
         if isinstance(error, AlreadyRunning) and error.step in self.journal.inherited:
@@ -208,7 +246,7 @@ class Invocation(CallInterceptor):
         step_id = "" if took_effect is False else getattr(error, "step", "") or self.journal.find_step(digest)
         why = "" if error is None or is_done else error.message
         effect = declared_effect(call.contract)
-        record = CallRecord(call.contract.tool_name, is_done, took_effect, why, effect, digest, step_id)
+        record = CallRecord(called_as(call.contract), is_done, took_effect, why, effect, digest, step_id)
         record._turn, record._call_id = self.call.turn, self.call.id or ""
         record._is_request = call.own_key is not None and not handle.config.is_upgrading
         self.records.append(self.journal.add(record))

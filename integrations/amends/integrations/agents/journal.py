@@ -13,6 +13,9 @@ from amends.schemas.facts import ACCEPTED, INTERRUPTED, LATE, StepEvent, StepSta
 from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT, steps_in
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
+CALLED_AS = "called_as"
+"""Attribute of a contract: the name by which the model and the options know a tool that the ledger names otherwise."""
+
 _NOT_FAILURES = (qualified_name(NotRun), INTERRUPTED)
 _ERROR_TEXT = qualified_name(ErrorText)
 _WRAPPER = "#wrapper"  # part of the call id of a wrapper's own step
@@ -22,6 +25,11 @@ _OUTCOMES = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNO
 def declared_effect(contract: Contract) -> Effect:
     """Return the effect class that a tool declares, even if it counts as unclassified for lack of an undo."""
     return Effect(contract.attributes[DECLARED]) if DECLARED in contract.attributes else contract.effect
+
+
+def called_as(contract: Contract) -> str:
+    """Return a tool's name in the run's call records."""
+    return contract.attributes.get(CALLED_AS, contract.tool_name)
 
 
 class Journal:
@@ -46,7 +54,7 @@ class Journal:
             if isinstance(event, StepEvent) and _WRAPPER in event.call_id:
                 self.note_wrapper(event)
             elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED:
-                self.begin(event, _effect_of(event), None)
+                self.begin(event, _contract_of(event), None)
             elif isinstance(event, StepEvent):
                 self.end(event)
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.HEARTBEAT:
@@ -59,10 +67,10 @@ class Journal:
                         call._is_left, call._is_handled = call._is_error_text, not call._is_error_text
         self.inherited = {call._step_id for call in self.calls()}
 
-    def begin(self, event: StepEvent, effect: Effect, turn: str | None) -> None:
+    def begin(self, event: StepEvent, contract: Contract, turn: str | None) -> None:
         """Add an attempt from its STARTED event."""
-        now = next(self._clock)
-        record = CallRecord(event.tool_name, False, None, "", effect, event.call_digest, event.step_id, now, now, turn)
+        now, name, effect = next(self._clock), called_as(contract), declared_effect(contract)
+        record = CallRecord(name, False, None, "", effect, event.call_digest, event.step_id, now, now, turn)
         record._call_id, record._overwrites = event.call_id, event.captured is not None
         record._is_request = event.is_request
         self._attempts.setdefault(event.attempt, record)
@@ -181,8 +189,10 @@ class Journal:
         return (failed | self._dropped) - reported - left - {""}
 
 
-def _effect_of(started: StepEvent) -> Effect:
+def _contract_of(started: StepEvent) -> Contract:
     try:
-        return declared_effect(decode_as(Contract, started.contract or b""))
+        contract = decode_as(Contract, started.contract or b"")
+        declared_effect(contract)
     except (UnreadableRecord, ValueError):
-        return started.side_effect_classification
+        return Contract(started.tool_name, Effect.NONE, attributes={DECLARED: started.side_effect_classification})
+    return contract

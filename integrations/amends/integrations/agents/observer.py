@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from amends.integrations.agents.adapter import Verdict
+from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, Interrupted, NotRun, Refused, ToolError
-from amends.integrations.agents.journal import declared_effect
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import Call, Result
 from amends.schemas.contract import REFUSE, RESULT, Contract, Idempotency
@@ -55,6 +55,24 @@ def _needs_operator(contract: Contract) -> bool:
     return _is_unresolvable(contract) and not is_undone_anyway
 
 
+def note_event(
+    invocation: Invocation, handle: WorkflowHandle, event: StepEvent, contract: Contract
+) -> CallRecord | None:
+    """Apply an event of one of a tool call's steps. Return the attempt if the event is its outcome."""
+    if event.status is StepStatus.STARTED:
+        invocation.running.add(event.attempt)
+        invocation.journal.begin(event, contract, invocation.call.turn)
+        return None
+    invocation.running.discard(event.attempt)
+    if (record := invocation.journal.end(event)) is not None:
+        invocation.records.append(record)
+        if record._is_error_text and _needs_operator(contract) and not handle.config.is_upgrading:
+            record._is_left = True
+        if record.took_effect is None and contract.call.idempotency is Idempotency.NEITHER:
+            invocation.is_repeatable = False
+    return record
+
+
 class StepObserver:
     """The `CallObserver` of a step.
 
@@ -87,17 +105,11 @@ class StepObserver:
         invocation, contract = self._invocation, self._call.contract
         if event.status is StepStatus.STARTED:
             self._started = event
-            invocation.running.add(event.attempt)
-            invocation.journal.begin(event, declared_effect(contract), invocation.call.turn)
-            return
-        invocation.running.discard(event.attempt)
-        if (record := invocation.journal.end(event)) is not None:
-            invocation.records.append(record)
+            if self._is_by_name:
+                invocation.own_step = event
+        if (record := note_event(invocation, self._handle, event, contract)) is not None:
             self.has_failed = not record.succeeded
-            if record._is_error_text and _needs_operator(contract) and not self._handle.config.is_upgrading:
-                record._is_left = True
             if record.took_effect is None and contract.call.idempotency is Idempotency.NEITHER:
-                invocation.is_repeatable = False
                 self.has_failed = self.has_failed and not record._is_error_text  # the body has read it, and decides
 
     def invoke(self, key: str) -> Any:

@@ -85,17 +85,19 @@ def mcp_proxy(
     # Imported here, so that `amends --help` stays quick.
     from amends.integrations.mcp_proxy.gateway import Gateway
     from amends.integrations.mcp_proxy.tool_contracts import ToolContracts
+    from amends.integrations.propagation.settings import load_service_settings
     from amends.kafka.settings import KafkaSettings, load_settings
     from amends.producers.extension.kafka import runtime_from_environment
 
     try:
         lane = name if name in load_settings(KafkaSettings, "kafka").lanes else "default"
         known = ToolContracts(name, contracts or (), lane)
+        services = load_service_settings(None, needs_secret=False)
         runtime = runtime_from_environment()
     except (SettingsWrong, ContractError) as wrong:
         _refuse(wrong)
     undoes = on_disconnect is OnDisconnect.UNDO
-    gateway = Gateway(runtime, known, undo_on_disconnect=undoes, unclassified=unclassified.value)
+    gateway = Gateway(runtime, known, undo_on_disconnect=undoes, unclassified=unclassified.value, services=services)
     try:
         if url is not None:
             from amends.integrations.mcp_proxy.streamable_http import serve_http

@@ -8,17 +8,23 @@ import itertools
 import logging
 import secrets
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Literal, Protocol
 
 from amends.compensators.declarative.responses import Exchange, NotSent, Reply, image_of, interpret_exchange
 from amends.compensators.declarative.templating import Unfit, evaluate_or_none, fill_template, resolve_placeholders
 from amends.integrations._unclassified import Unclassified
+from amends.integrations.agents.mcp_calls import handshake
+from amends.integrations.agents.mcp_calls.handshake import Plan, Report, Status
 from amends.integrations.mcp_proxy import messages
 from amends.integrations.mcp_proxy.messages import Message, as_object, meta_of, params_of
 from amends.integrations.mcp_proxy.tool_contracts import Listing, ToolContracts
 from amends.integrations.mcp_proxy.workflows import Client, Workflows
-from amends.producers import RecordedStep, Runtime, recorder
-from amends.schemas.contract import Contract, Effect
+from amends.integrations.propagation.settings import ServiceSettings
+from amends.integrations.propagation.tickets import InvalidTicketError
+from amends.producers import Runtime, recorder
+from amends.producers.extension import clock
+from amends.schemas.contract import DECLARED, Contract, Effect
 from amends.tools.answers import NotUndone, Unknown
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.definition.handlers import Role
@@ -35,8 +41,13 @@ _PAGES_MAX = 100
 class Upstream(Protocol):
     """The way to the server for one call of a client."""
 
+    @property
+    def answer(self) -> Message | None:
+        """The server's response to the call, once `forward` has received it."""
+        ...
+
     async def forward(self) -> Exchange:
-        """Send the client's call unchanged. The transport keeps the response until its outcome is recorded."""
+        """Send the client's call. The transport keeps the response until its outcome is recorded."""
         ...
 
     async def ask(self, request: Message, schema: Mapping[str, Any]) -> Message:
@@ -58,7 +69,9 @@ class Gateway:
         *,
         undo_on_disconnect: bool = False,
         unclassified: Literal["record", "block", "allow"] = "record",
+        services: ServiceSettings | None = None,
     ) -> None:
+        self._services = services or ServiceSettings()
         self.workflows = Workflows(runtime, contracts.connection, undo_on_disconnect=undo_on_disconnect)
         self.own_id_prefix = f"amends-{secrets.token_hex(4)}-"
         self._runtime, self._contracts, self._unclassified = runtime, contracts, Unclassified.parse(unclassified)
@@ -74,18 +87,20 @@ class Gateway:
             self._is_stale = True
 
     async def call(self, client: Client, call: Message, upstream: Upstream) -> Message | None:
-        """Forward and record a call. Return the proxy's own response if the call was not forwarded."""
+        """Forward and record a call. Return the proxy's own response, if it has one in place of the server's."""
         mode = self._runtime.settings.mode
         once = _Once(upstream)
+        if mode == "enforce" and handshake.TICKET in meta_of(call):
+            return await self._serve_agent(call, once)
+        if mode == "enforce" and handshake.ASK in meta_of(call):
+            return await self._plan(call, upstream)
         try:
             if mode != "off":
                 await self._record(client, call, once)
         except Exception as error:
-            is_known = isinstance(error, AmendsError)
-            log.warning("%r was not recorded: %s", params_of(call)["name"], error, exc_info=not is_known)
+            why = _explain(call, error)
             if mode == "enforce" and not once.is_used:
-                why = error.message if isinstance(error, AmendsError) else f"{type(error).__name__} in the proxy."
-                return messages.tool_error(call, f"amends did not make this call. {why}")
+                return messages.tool_error(call, why)
         if not once.is_used:
             await upstream.forward()
         return None
@@ -101,48 +116,111 @@ class Gateway:
         return messages.error_response(message.get("id"), messages.INTERNAL_ERROR, text) if why else None
 
     async def _record(self, client: Client, call: Message, upstream: Upstream) -> None:
-        tool, arguments, meta = params_of(call)["name"], as_object(params_of(call).get("arguments")), meta_of(call)
-        if self._is_stale or tool not in self._listing:
-            await self._list_tools(call, upstream)
-        contract = self._contracts.resolve(tool, self._listing, arguments)
-        if self._runtime.sources.speak_of(contract.tool_name):
-            contract = self._runtime.sources.of_step(contract.tool_name, contract)[0]
-        is_enforced = self._runtime.settings.mode == "enforce"
-        if contract.effect is Effect.NONE or (
-            contract.effect is Effect.UNCLASSIFIED and not self._unclassified.admit(tool, is_enforced=is_enforced)
-        ):
+        contract, meta = await self._resolve(call, upstream), meta_of(call)
+        if contract.effect is Effect.NONE or not self._admit(contract, call):
             return
         async with (
             self.workflows.calling(client, meta.get(messages.WORKFLOW, ""), meta.get(messages.PARENT, "")) as scope,
             self._capturing if contract.captures else contextlib.nullcontext(),
         ):
             with contextlib.suppress(_NoResultError):
-                await scope.bind(self._step)(contract, call, arguments, upstream)
+                await scope.bind(self._step)(contract, call, upstream)
 
-    async def _step(self, contract: Contract, call: Message, arguments: dict[str, Any], upstream: Upstream) -> None:
-        capture, before = mcp_options_of(contract).capture, MISSING
-        if capture is not None:
-            before = await self._read(capture, call, arguments, upstream)
-            if isinstance(before, Unknown):
-                raise Rejected(f"It could not be undone, because its target could not be read: {before.evidence}.")
-            contract = for_absent_resource(contract) if before is None else contract
+    async def _step(self, contract: Contract, call: Message, upstream: Upstream) -> None:
+        contract, before = await self._capture(contract, call, upstream)
         # MCP has no id that tells a retry from a new call, so every call reaches the server.
         async with recorder.step(
-            contract.tool_name, arguments, contract=contract, repeatable=True, captured=before
+            contract.tool_name, _arguments_of(call), contract=contract, repeatable=True, captured=before
         ) as step:
-            exchange = await upstream.forward()
-            if isinstance(exchange, NotSent):
-                step.refuse(exchange.why)
-                return
-            if not isinstance(exchange, Reply):
-                raise _NoResultError(exchange.why)
-            after = MISSING
-            if capture is not None and (exchange.status != OK or not contract.writes):
-                after = await self._read(capture, call, arguments, upstream)
-            _record_reply(step, contract, arguments, exchange, before, MISSING if isinstance(after, Unknown) else after)
+            report = await self._forward(contract, call, before, upstream)
+            if report.status is Status.UNKNOWN:
+                raise _NoResultError(report.why)
+            if report.status is Status.SUCCEEDED:
+                step.succeed(report.output, written=report.written)
+            else:
+                step.refuse(report.why)
 
-    async def _read(self, capture: RequestSpec, call: Message, arguments: dict[str, Any], upstream: Upstream) -> Any:
-        root = {"input": arguments}
+    # --- calls that an agent records in its own workflow, as `handshake` describes ----------------------------------
+
+    async def _plan(self, call: Message, upstream: Upstream) -> Message:
+        contract, undoes = None, self.workflows.undo_on_disconnect
+        try:
+            contract = await self._resolve(call, upstream)
+            if self._admit(contract, call):
+                async with self._capturing if contract.captures else contextlib.nullcontext():
+                    plan = Plan(*await self._capture(contract, call, upstream))
+            else:
+                plan = Plan(None)
+        except Exception as error:
+            if contract is None:  # its entry is wrong, and its rejection must fail the agent's run
+                name = self._contracts.name_of(params_of(call)["name"])
+                contract = Contract(name, Effect.UNCLASSIFIED, attributes={DECLARED: Effect.COMPENSABLE.value})
+            plan = Plan(replace(contract, captures=False), rejection=_explain(call, error))
+        plan = replace(plan, undoes_on_disconnect=undoes and getattr(contract, "effect", None) is not Effect.NONE)
+        data = handshake.write_plan(plan, meta_of(call)[handshake.ASK], self._services, clock.wall_ms())
+        return messages.error_response(call["id"], handshake.PLANNED, "amends has not made this call yet.", data)
+
+    async def _serve_agent(self, call: Message, upstream: _Once) -> Message | None:
+        tool, ticket = params_of(call)["name"], meta_of(call)[handshake.TICKET]
+        try:
+            expected = handshake.read_call_ticket(ticket, tool, self._services.secrets, clock.wall_ms())
+            contract = await self._resolve(call, upstream)
+            self._admit(contract, call)
+            async with self._capturing if contract.captures else contextlib.nullcontext():
+                if expected == handshake.UNRECORDED:
+                    await upstream.forward()
+                    return None
+                contract, before = await self._capture(contract, call, upstream)
+                if handshake.image_digest(before) == expected:
+                    report = await self._forward(contract, call, before, upstream)
+                else:
+                    report = Report(Status.STALE, "its target changed before the call was sent")
+        except Exception as error:
+            report = Report(Status.UNKNOWN if upstream.is_used else Status.REFUSED, _explain(call, error))
+        if not upstream.is_used:
+            data = {handshake.REPORT: report.to_json()}
+            return messages.error_response(call["id"], handshake.NOT_FORWARDED, report.why, data)
+        return upstream.answer and messages.with_note(upstream.answer, handshake.REPORT, report.to_json())
+
+    # --- the parts of a call ----------------------------------------------------------------------------------------
+
+    async def _resolve(self, call: Message, upstream: Upstream) -> Contract:
+        tool = params_of(call)["name"]
+        if self._is_stale or tool not in self._listing:
+            await self._list_tools(call, upstream)
+        contract = self._contracts.resolve(tool, self._listing, _arguments_of(call))
+        if self._runtime.sources.speak_of(contract.tool_name):
+            contract = self._runtime.sources.of_step(contract.tool_name, contract)[0]
+        return contract
+
+    def _admit(self, contract: Contract, call: Message) -> bool:
+        """Return False for a call that the option `unclassified` allows without a record. Raises Rejected."""
+        is_enforced = self._runtime.settings.mode == "enforce"
+        is_declared = contract.effect is not Effect.UNCLASSIFIED
+        return is_declared or self._unclassified.admit(params_of(call)["name"], is_enforced=is_enforced)
+
+    async def _capture(self, contract: Contract, call: Message, upstream: Upstream) -> tuple[Contract, Any]:
+        """Return the contract for the target as it is now, and the before-image. Raises Rejected."""
+        if (capture := mcp_options_of(contract).capture) is None:
+            return contract, MISSING
+        before = await self._read(capture, call, upstream)
+        if isinstance(before, Unknown):
+            raise Rejected(f"It could not be undone, because its target could not be read: {before.evidence}.")
+        return for_absent_resource(contract) if before is None else contract, before
+
+    async def _forward(self, contract: Contract, call: Message, before: object, upstream: Upstream) -> Report:
+        exchange = await upstream.forward()
+        if isinstance(exchange, NotSent):
+            return Report(Status.REFUSED if upstream.answer is None else Status.INVALID, exchange.why)
+        if not isinstance(exchange, Reply):
+            return Report(Status.UNKNOWN, exchange.why)
+        capture, after = mcp_options_of(contract).capture, MISSING
+        if capture is not None and (exchange.status != OK or not contract.writes):
+            after = await self._read(capture, call, upstream)
+        return _judge(contract, _arguments_of(call), exchange, before, MISSING if isinstance(after, Unknown) else after)
+
+    async def _read(self, capture: RequestSpec, call: Message, upstream: Upstream) -> Any:
+        root = {"input": _arguments_of(call)}
         try:
             filled = fill_template(capture.template, resolve_placeholders(capture, {}, root))
         except Unfit as unfit:
@@ -176,20 +254,31 @@ class Gateway:
             return messages.error_response(None, messages.INTERNAL_ERROR, f"no answer in {OWN_REQUEST_SECONDS} s")
 
 
-def _record_reply(
-    step: RecordedStep, contract: Contract, arguments: dict[str, Any], reply: Reply, before: object, after: object
-) -> None:
+def _arguments_of(call: Message) -> dict[str, Any]:
+    return as_object(params_of(call).get("arguments"))
+
+
+def _explain(call: Message, error: Exception) -> str:
+    """Log why a call was not recorded, and return the reason for the model."""
+    if isinstance(error, InvalidTicketError):
+        error = Rejected(f"Its {handshake.TICKET} was not accepted, because {error}.")
+    is_known = isinstance(error, AmendsError)
+    log.warning("%r was not recorded: %s", params_of(call)["name"], error, exc_info=None if is_known else error)
+    why = error.message if isinstance(error, AmendsError) else f"{type(error).__name__} in the proxy."
+    return f"amends did not make this call. {why}"
+
+
+def _judge(contract: Contract, arguments: dict[str, Any], reply: Reply, before: object, after: object) -> Report:
     options = mcp_options_of(contract)
     said = options.refusal and interpret_exchange(Role.UNDO, options.refusal, reply, {"input": arguments})
     if isinstance(said, NotUndone):
-        step.refuse(said.reason)
-    elif reply.status == OK:
+        return Report(Status.REFUSED, said.reason)
+    if reply.status == OK:
         output = evaluate_or_none(options.output, {BODY: reply.body}) if options.output else reply.body
-        step.succeed(output, written=after)
-    elif after is not MISSING and after == before:
-        step.refuse(f"the tool reported an error and changed nothing: {reply.error_text}")
-    else:
-        raise _NoResultError(f"the tool reported an error: {reply.error_text or reply.status}")
+        return Report(Status.SUCCEEDED, output=output, written=after)
+    if after is not MISSING and after == before:
+        return Report(Status.REFUSED, f"the tool reported an error and changed nothing: {reply.error_text}")
+    return Report(Status.UNKNOWN, f"the tool reported an error: {reply.error_text or reply.status}")
 
 
 class _Once:
@@ -197,6 +286,10 @@ class _Once:
 
     def __init__(self, upstream: Upstream) -> None:
         self._upstream, self.is_used = upstream, False
+
+    @property
+    def answer(self) -> Message | None:
+        return self._upstream.answer
 
     async def forward(self) -> Exchange:
         self.is_used = True

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.compensators.declarative.responses import Exchange, NoReply, NotSent, Reply, mcp_result_json, mcp_text
+from amends.integrations.agents.mcp_calls.handshake import ASK, TICKET
 from amends.tools.overrides.request_spec import ERROR, OK
 
 Message = dict[str, Any]
@@ -47,7 +48,7 @@ def parse_client_message(data: bytes) -> Message:
         return {}
     message = as_object(parsed)
     id, meta, params = message.get("id"), meta_of(message), params_of(message)
-    for key in (WORKFLOW, PARENT):
+    for key in (WORKFLOW, PARENT, ASK, TICKET):
         if not isinstance(meta.get(key, ""), str):
             raise BadMessage(id, INVALID_PARAMS, f"{key} must be a string")
     if meta.get(OUTCOME, FAILED) not in (FAILED, SUCCEEDED):
@@ -82,6 +83,16 @@ def meta_of(message: Mapping[str, Any]) -> dict[str, Any]:
     return as_object(params_of(message).get("_meta"))
 
 
+def for_server(message: Message, data: bytes) -> bytes:
+    """Return a client's message as the server gets it: unchanged, except that an agent's handshake is removed."""
+    meta = meta_of(message)
+    if ASK not in meta and TICKET not in meta:
+        return data
+    params = {key: value for key, value in params_of(message).items() if key != "_meta"}
+    rest = {key: value for key, value in meta.items() if key not in (ASK, TICKET)}
+    return encode_message({**message, "params": {**params, **({"_meta": rest} if rest else {})}}) + b"\n"
+
+
 def own_request(id: str, method: str, params: Mapping[str, Any], like: Message) -> Message:
     """Build a request of the proxy. Since 2026, each request repeats the client's protocol version and capabilities."""
     names = ("protocolVersion", "clientInfo", "clientCapabilities")
@@ -89,8 +100,18 @@ def own_request(id: str, method: str, params: Mapping[str, Any], like: Message) 
     return {"jsonrpc": "2.0", "id": id, "method": method, "params": {**params, **({"_meta": meta} if meta else {})}}
 
 
-def error_response(id: object, code: int, text: str) -> Message:
-    return {"jsonrpc": "2.0", "id": id, "error": {"code": code, "message": text}}
+def error_response(id: object, code: int, text: str, data: object = None) -> Message:
+    error = {"code": code, "message": text}
+    return {"jsonrpc": "2.0", "id": id, "error": error if data is None else {**error, "data": data}}
+
+
+def with_note(response: Message, key: str, value: object) -> Message | None:
+    """Return a response with `value` in its result's `_meta` or its error's `data`, or None if it has no room."""
+    part, field = ("result", "_meta") if "result" in response else ("error", "data")
+    body = response.get(part)
+    if not isinstance(body, dict) or not isinstance(body.get(field), dict | None):
+        return None
+    return {**response, part: {**body, field: {**as_object(body.get(field)), key: value}}}
 
 
 def tool_error(call: Message, text: str) -> Message:

@@ -45,7 +45,7 @@ class StdioRelay:
             self._answer(bad.response)
             return
         if message.get("method") == messages.CALL:
-            self._start_call(message, line)
+            self._start_call(message, messages.for_server(message, line))
             return
         self._gateway.notice(message)
         if messages.OUTCOME in messages.meta_of(message):
@@ -134,6 +134,7 @@ class _Call:
     def __init__(self, relay: StdioRelay, id: object, line: bytes, is_possible: Callable[[], bool]) -> None:
         self._relay, self._id, self._line, self._is_possible = relay, id, line, is_possible
         self.response: bytes | None = None
+        self.answer: Message | None = None
 
     async def forward(self) -> Exchange:
         if not self._is_possible():
@@ -141,7 +142,7 @@ class _Call:
         answered = await self._relay.exchange(self._id, self._line)
         if answered is None:
             return NoReply(_SERVER_GONE)
-        self.response = answered[0]
+        self.response, self.answer = answered
         return messages.exchange_of(answered[1])
 
     async def ask(self, request: Message, schema: Mapping[str, Any]) -> Message:

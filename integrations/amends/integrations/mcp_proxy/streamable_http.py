@@ -94,6 +94,7 @@ class HttpRelay:
             return JSONResponse(bad.response, 400)
         url = self._url.copy_with(path=request.scope["path"], query=request.scope["query_string"] or None)
         headers = [(name, value) for name, value in request.headers.raw if name.decode() not in _NOT_RELAYED]
+        body = messages.for_server(message, body)
         outgoing = httpx.Request(request.method, url, headers=headers, content=body, extensions=self._extensions)
         exchange = _Exchange(self._http, outgoing, message, send)
         with self._using(request.headers.get(SESSION, ""), message) as connection:
@@ -162,6 +163,7 @@ class _Exchange:
 
     def __init__(self, http: httpx.AsyncHTTPTransport, request: httpx.Request, message: Message, send: Send) -> None:
         self.request, self.status = request, 0
+        self.answer: Message | None = None
         self._http, self._id, self._send = http, message.get("id"), send
         self._response: httpx.Response | None = None
         self._parts: AsyncIterator[bytes] | None = None
@@ -194,7 +196,7 @@ class _Exchange:
         async for part in self._parts:
             answer = messages.parse_response(_data_of(part) if is_stream else part)
             if answer is not None and answer["id"] == self._id:
-                self._held = part
+                self._held, self.answer = part, answer if self.status == 200 else None
                 return self._refusal() or messages.exchange_of(answer)
             if is_stream:
                 await self._write(part)

@@ -53,13 +53,17 @@ class ToolContracts:
             self._read(source)
         self._locations = {name: entries[0].location() for name, entries in self._entries.items()}
 
+    def name_of(self, tool: str) -> str:
+        """Return the name under which a tool's calls are recorded."""
+        return f"{self.connection}.{'_'.join(tool.split())}"
+
     def resolve(self, tool: str, listing: Listing, passed: Collection[str] = ()) -> Contract:
         """Return the contract of a call with the arguments `passed`.
 
         Raises:
             ContractError: A file's entry names a tool or an argument that the server does not have.
         """
-        name = f"{self.connection}.{'_'.join(tool.split())}"
+        name = self.name_of(tool)
         entries = self._entries.get(tool, [])
         if not _has_effect(entries) and (pattern := best_pattern(tool, self._locations)) is not None:
             entries = [*self._entries[pattern], *entries]

@@ -30,7 +30,7 @@ from amends.producers.model.effects import (
     StatusView,
     WriteEvent,
 )
-from amends.producers.model.interceptor import CallInterceptor, CallObserver
+from amends.producers.model.interceptor import CallInterceptor, CallObserver, EventObserver
 from amends.producers.model.outcome import Call, build_outcome
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
@@ -219,7 +219,7 @@ class _PausingFlow:
 class CallExecution:
     """The execution of one call's flow. `result` holds the tool's result once the tool has finished."""
 
-    def __init__(self, scope: Scope, call: Call, timeout_ms: int | None, observer: CallObserver | None = None) -> None:
+    def __init__(self, scope: Scope, call: Call, timeout_ms: int | None, observer: EventObserver | None = None) -> None:
         self.call = call
         self.result: Result | None = None
         self._scope = scope

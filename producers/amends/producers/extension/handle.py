@@ -17,7 +17,7 @@ from amends.producers.gating import find_gate, gated_reference_flow
 from amends.producers.model.effects import Effect, Raised, ReadHistory, Returned, StatusView
 from amends.producers.model.interceptor import CallInterceptor
 from amends.producers.model.ledger import History, filter_by_run
-from amends.producers.model.outcome import Call, build_outcome
+from amends.producers.model.outcome import Call, build_outcome, not_executed
 from amends.schemas._record import replace
 from amends.schemas.facts import LATE, StepEvent, WorkflowEvent
 from amends.schemas.rules.data_flow import call_digest
@@ -169,6 +169,12 @@ class WorkflowHandle:
         result = Returned(value) if error is None else Raised(error)
         ended = build_outcome(started, call, result, self.config.limits, clock.wall_ms())
         self._scope.events.queue(replace(ended, attributes={**ended.attributes, LATE: "true"}))
+
+    def withdraw(self, started: StepEvent, reason: str) -> StepEvent:
+        """Record that a running attempt has no effect, whatever its code goes on to report, and return that event."""
+        event = not_executed(started, reason, clock.wall_ms())
+        self._scope.events.withdraw(event)
+        return event
 
     def handle_errors(self, step_ids: Iterable[str] | None = None) -> None:
         """Note that the program has handled the errors of these requests, or else of all in this block."""

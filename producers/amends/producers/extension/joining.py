@@ -6,7 +6,7 @@ from amends.producers.execution.session import Joining
 from amends.producers.execution.tool_runner import ObservingRunner, ScopeRunner
 from amends.producers.extension.handle import WorkflowHandle
 from amends.producers.model.call_results import Tracking
-from amends.producers.model.interceptor import CallInterceptor
+from amends.producers.model.interceptor import CallInterceptor, EventObserver
 from amends.producers.recorder import RecordedStep
 from amends.producers.workflow import workflow
 from amends.schemas._record import replace
@@ -55,6 +55,11 @@ def unbind(entered: workflow) -> Runner:
     """
     entered._deactivate()
     return entered._session.runner()
+
+
+def follow(step: RecordedStep, observer: EventObserver, *, after: tuple[str, ...] = ()) -> None:
+    """Show the events of a step that is not entered yet to `observer`, and name the steps that it depends on."""
+    step._observer, step._call = observer, replace(step._call, after=after)
 
 
 def mark_as_run(step: RecordedStep) -> RecordedStep:

@@ -12,6 +12,14 @@ from amends.tools.errors import AmendsError
 from amends.tools.runner import BoundCall
 
 
+class EventObserver(Protocol):
+    """Sees the events of one step."""
+
+    def on_event(self, event: StepEvent) -> None:
+        """Note an event of the step that is about to be written. Must not block."""
+        ...
+
+
 class CallObserver(Protocol):
     """Follows one call of a declared tool, and wraps its invocation.
 

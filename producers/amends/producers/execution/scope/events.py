@@ -97,6 +97,7 @@ class EventTracker:
         self._status, self._heartbeats, self._lock = status, heartbeats, lock
         self._results = CallResults(opening.tracking) if opening.undo_abandoned and not opening.observe else None
         self._parent: EventTracker | None = None
+        self._withdrawn: dict[str, StepEvent] = {}  # by attempt, until its flow has ended
         self._made_ids = FamilyIds()  # shared with the parent and children in this process
 
     # --- calls ------------------------------------------------------------------------------------------------------
@@ -234,6 +235,11 @@ class EventTracker:
                 self.outbox = Outbox(self._send, self._status.changed.announce)
         self.outbox.put(event)
 
+    def withdraw(self, ended: StepEvent) -> None:
+        """Queue the NOT_EXECUTED event of a running attempt. It also replaces the outcome that its flow writes."""
+        self.queue(ended)
+        self._withdrawn[ended.attempt] = ended
+
     def owed(self) -> int:
         """Return the number of pending writes."""
         return len(self.outbox or ())
@@ -257,6 +263,8 @@ class EventTracker:
             elif event.status is WorkflowStatus.SAVEPOINT:
                 return replace(event, attributes={**event.attributes, BEHIND: str(self.acknowledged_to)})
             return event
+        if self._withdrawn:
+            event = self._withdrawn.get(event.attempt, event)
         if event.generated_id:
             attempt = heartbeats.attempts.get(event.attempt)
             event = self._made_ids.with_origin(event, None if attempt is None else attempt.started)
@@ -296,6 +304,7 @@ class EventTracker:
         if isinstance(event, StepEvent):
             with self._lock:
                 if event.status is not STARTED:
+                    self._withdrawn.pop(event.attempt, None)
                     self.call_log.release(event)
                     return write
                 self.call_log.placed(event, write.offset)

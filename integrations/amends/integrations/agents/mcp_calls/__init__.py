@@ -1,0 +1,6 @@
+"""Records the calls that go through `amends mcp-proxy` as steps of the caller's own workflow.
+
+`client_hook` wraps the `mcp` package's client session, which every framework sends its calls through. `handshake` has
+the messages that it exchanges with the proxy, and `recording` writes the step. The proxy opens no workflow for such a
+call, so the end of a session decides nothing.
+"""

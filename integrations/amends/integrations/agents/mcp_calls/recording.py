@@ -1,0 +1,274 @@
+"""Makes a call through the proxy as a step of the caller's workflow, with the contract that the proxy supplies."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import threading
+import weakref
+from collections.abc import AsyncIterator, Mapping
+from concurrent.futures import Future
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any
+
+from amends.integrations.agents.errors import ErrorText, NotProtected, NotRun, ToolError
+from amends.integrations.agents.invocation import Invocation
+from amends.integrations.agents.journal import CALLED_AS, declared_effect
+from amends.integrations.agents.mcp_calls import handshake
+from amends.integrations.agents.mcp_calls.handshake import PREFIX, Plan, Report, Status
+from amends.integrations.agents.observer import note_event
+from amends.integrations.propagation.log_limit import RateLimitedWarnings
+from amends.integrations.propagation.sending import Caller
+from amends.integrations.propagation.settings import load_service_settings
+from amends.integrations.propagation.tickets import InvalidTicketError
+from amends.producers import RecordedStep, recorder
+from amends.producers.extension import WorkflowHandle, clock, follow
+from amends.producers.extension.model import Call
+from amends.schemas.contract import Contract, Effect
+from amends.schemas.facts import StepEvent, StepStatus
+from amends.tools.errors import AmendsError
+
+if TYPE_CHECKING:
+    from amends.integrations.agents.mcp_calls.client_hook import Request
+
+__all__ = ["PREFIX", "ProxiedCall", "ask_for_plan", "warn"]
+
+_TRIES_MAX = 5
+_EARLIER_STEPS_MAX = 16
+
+_warnings = RateLimitedWarnings()
+
+
+@dataclass(slots=True)
+class _Server:
+    """The calls of one workflow block to one server."""
+
+    latest: set[str] | None = None  # the successful steps that no later one follows; None until the history is read
+    last_turn: Future[None] | None = None
+    lock: threading.Lock = field(default_factory=threading.Lock)
+
+
+_servers: weakref.WeakKeyDictionary[object, dict[str, _Server]] = weakref.WeakKeyDictionary()
+
+
+async def ask_for_plan(request: Request, ask: str) -> tuple[Any, Mapping[str, Any] | None]:
+    """Send a call. Return its result if the server has run it, or else the proxy's plan, which is not verified yet."""
+    try:
+        return await request.send({handshake.ASK: ask}), None
+    except Exception as error:
+        code, data = _read_error(error)
+        if code != handshake.PLANNED or not isinstance(data, Mapping) or "undoes_on_disconnect" not in data:
+            raise
+        return None, data
+
+
+def warn(request: Request, why: str, who: str = "The proxy") -> None:
+    """Log that a call is left to the proxy."""
+    _warnings.warn(
+        f"{request.tool} {why}",
+        f"the MCP call {request.tool} is not part of its caller's workflow, because {why}. {who} records it in a "
+        "workflow of its own, which is not rolled back with the task.",
+    )
+
+
+class ProxiedCall:
+    """One call whose server is behind the proxy. `invocation` is the model's tool call that makes it, if any."""
+
+    def __init__(self, request: Request, handle: WorkflowHandle, invocation: Invocation | None) -> None:
+        self._request, self._handle, self._invocation = request, handle, invocation
+        self._is_models_tool = invocation is not None and invocation.is_foreign and request.is_made_by(invocation)
+        self._started: StepEvent | None = None
+        self._result: Any = None
+        self._error: Exception | None = None
+
+    async def make(self, ask: str, offer: Mapping[str, Any]) -> Any:
+        """Record and make the call, and return its result or raise its error.
+
+        Raises:
+            AmendsError: The call was not made.
+        """
+        try:
+            self._settings = load_service_settings(None, needs_secret=False)
+            plan = handshake.read_plan(offer, ask, self._settings.secrets, clock.wall_ms())
+        except InvalidTicketError as error:
+            return await self._leave_to_proxy(str(error), is_undone=offer["undoes_on_disconnect"] is True)
+        contract, invocation = plan.contract, self._invocation
+        if contract is None or await self._is_recorded_by_caller(contract):
+            if plan.rejection:
+                return self._request.build_result(plan.rejection, is_error=True)
+            return await self._request.send(self._ticket(handshake.UNRECORDED))
+        if invocation is not None and self._is_models_tool:
+            invocation.withdraw_own_step(f"{contract.tool_name} has a contract at the MCP proxy")
+        if contract.effect is Effect.NONE:
+            return await self._request.send(self._ticket(handshake.UNRECORDED))
+        connection = contract.tool_name.partition(".")[0]
+        server = _servers.setdefault(self._handle.identity, {}).setdefault(connection, _Server())
+        if server.latest is None:
+            earlier = await asyncio.to_thread(self._read_earlier_steps, connection) if self._handle.is_resumed else []
+            server.latest = {*earlier, *(server.latest or ())}
+        # A client that starts a proxy for each call has no other lock between a capture and its call.
+        async with _take_turn(server) if contract.captures else contextlib.nullcontext(False) as has_waited:
+            plan = await self._plan_again() if has_waited else plan
+            for _ in range(_TRIES_MAX):
+                if await self._record(plan, server) is not Status.STALE:
+                    break
+                plan = await self._plan_again()
+            else:
+                why = "amends did not make this call, because its target kept changing while it was being read."
+                await self._record(replace(plan, rejection=why), server)
+        if self._error is not None:
+            raise self._error
+        return self._result
+
+    async def _leave_to_proxy(self, problem: str, *, is_undone: bool) -> Any:
+        why = f"its proxy could not be verified ({problem}); give both the same AMENDS_SERVICES__SECRETS"
+        if is_undone and self._invocation is not None:
+            error = NotProtected(
+                f"{self._request.tool} was not called, because {why}. With --on-disconnect undo, the proxy would "
+                "revert the call when its session ends, even if the task succeeds."
+            )
+            self._invocation.stop(error)
+            raise error
+        warn(self._request, why)
+        return await self._request.send()
+
+    async def _is_recorded_by_caller(self, contract: Contract) -> bool:
+        """Return whether a step around the call undoes it, or already records all that the proxy knows of it."""
+        if contract.effect is Effect.NONE or (self._invocation is not None and self._invocation.is_withdrawn):
+            return False
+        is_open = self._invocation is not None and self._is_models_tool and self._invocation.running
+        if is_open and declared_effect(contract) is Effect.UNCLASSIFIED:
+            return True
+        issued = await Caller().issue_async(contract.tool_name)
+        return issued is not None and issued[0].caller_undoes
+
+    async def _plan_again(self) -> Plan:
+        ask = secrets.token_hex(16)
+        _, offer = await ask_for_plan(self._request, ask)
+        if offer is None:
+            error = NotProtected(f"{self._request.tool} was made without a record, because its proxy did not plan it.")
+            if self._invocation is not None:
+                self._invocation.stop(error)
+            raise error
+        return handshake.read_plan(offer, ask, self._settings.secrets, clock.wall_ms())
+
+    def _read_earlier_steps(self, connection: str) -> list[str]:
+        events = (event for _, event in self._handle.read_earlier_events() if isinstance(event, StepEvent))
+        done = (event for event in events if event.status is StepStatus.SUCCEEDED)
+        return [event.step_id for event in done if event.tool_name.startswith(f"{connection}.")][-_EARLIER_STEPS_MAX:]
+
+    def _ticket(self, expected: str) -> dict[str, str]:
+        ticket = handshake.write_call_ticket(self._request.tool, expected, self._settings, clock.wall_ms())
+        return {handshake.TICKET: ticket}
+
+    # --- the step ---------------------------------------------------------------------------------------------------
+
+    async def _record(self, plan: Plan, server: _Server) -> Status:
+        """Make the call as one step, and keep what the client gets."""
+        request, invocation, contract = self._request, self._invocation, plan.contract
+        assert contract is not None
+        assert server.latest is not None
+        if invocation is not None and self._is_models_tool:
+            contract = replace(contract, attributes={**contract.attributes, CALLED_AS: invocation.call.name})
+        self._contract, call = contract, Call(contract, b"", request.arguments)
+        # Only the model's id marks a repeat. An equal call with another id reaches the server, as it does in the proxy.
+        call_id = None if invocation is None else invocation.name_inner_call(self._handle.digest(call))
+        step = recorder.step(
+            contract.tool_name,
+            request.arguments,
+            contract=contract,
+            call_id=call_id,
+            repeatable=call_id is None,
+            reuse=True,
+            captured=plan.captured,
+        )
+        # A server's tools can reach one resource under several names, so its steps are undone in reverse order.
+        follow(step, self, after=(after := tuple(sorted(server.latest))))
+        status = Status.UNKNOWN
+        try:
+            async with step:
+                report = self._replay(step, call) if step.recorded else await self._forward(plan)
+                status = report.status
+                self._apply(report, step)
+        except (NotRun, ToolError):
+            pass
+        except AmendsError as error:
+            if invocation is not None:
+                invocation.not_made(call, self._handle, error)
+            raise
+        if status is Status.SUCCEEDED and not step.recorded and self._started is not None:
+            with server.lock:
+                server.latest = server.latest.difference(after) | {self._started.step_id}
+        return status
+
+    def on_event(self, event: StepEvent) -> None:
+        """Pass an event of the step on to the run."""
+        self._started = event if event.status is StepStatus.STARTED else self._started
+        if self._invocation is not None:
+            note_event(self._invocation, self._handle, event, self._contract)
+
+    def _replay(self, step: RecordedStep, call: Call) -> Report:
+        self._result, self._error = self._request.build_result(step.output), None
+        if self._invocation is not None:
+            self._invocation.not_made(call, self._handle, None)
+            if self._is_models_tool:
+                self._invocation.answer_from_record(step.output)
+        return Report(Status.SUCCEEDED, output=step.output)
+
+    async def _forward(self, plan: Plan) -> Report:
+        self._result = self._error = None
+        if plan.rejection:
+            self._result = self._request.build_result(plan.rejection, is_error=True)
+            return Report(Status.REFUSED, plan.rejection)
+        try:
+            self._result = result = await self._request.send(self._ticket(handshake.image_digest(plan.captured)))
+        except Exception as error:
+            code, data = _read_error(error)
+            report = Report.from_json(data.get(handshake.REPORT)) if isinstance(data, Mapping) else None
+            if code == handshake.NOT_FORWARDED and report is not None:
+                self._result = self._request.build_result(report.why, is_error=True)
+            else:
+                self._error = error
+            return report or Report(Status.UNKNOWN, f"{type(error).__name__}: {error}")
+        meta = dict(getattr(result, "meta", None) or {})
+        if (report := Report.from_json(meta.pop(handshake.REPORT, None))) is None:
+            return Report(Status.UNKNOWN, "the proxy did not report the outcome")
+        result.meta = meta or None  # some frameworks show it to the model
+        return report
+
+    def _apply(self, report: Report, step: RecordedStep) -> None:
+        if report.status is Status.SUCCEEDED:
+            step.succeed(report.output, written=report.written)
+        elif report.status is Status.REFUSED:
+            step.refuse(report.why)
+        elif report.status is Status.UNKNOWN:
+            raise ErrorText(report.why) if self._error is None else ToolError(report.why)
+        else:
+            if report.status is Status.STALE and self._started is not None:
+                self._handle.withdraw(self._started, report.why)
+            raise NotRun(report.why)
+
+
+def _read_error(error: Exception) -> tuple[object, object]:
+    """Return the code and the data of a JSON-RPC error."""
+    given = getattr(error, "error", None)
+    return getattr(given, "code", None), getattr(given, "data", None)
+
+
+@contextlib.asynccontextmanager
+async def _take_turn(server: _Server) -> AsyncIterator[bool]:
+    """Wait for earlier calls, which may run in other threads and event loops, and yield whether there were any."""
+    own: Future[None] = Future()
+    with server.lock:
+        before, server.last_turn = server.last_turn, own
+    try:
+        must_wait = before is not None and not before.done()
+        if before is not None and must_wait:
+            await asyncio.shield(asyncio.wrap_future(before))
+        yield must_wait
+    finally:
+        if before is None:
+            own.set_result(None)
+        else:
+            before.add_done_callback(lambda _: own.set_result(None))
