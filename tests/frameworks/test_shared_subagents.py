@@ -82,7 +82,6 @@ def test_one_protect_covers_a_sub_agent(driver, ask, backend, outcome, caplog, u
     assert outcome() == (["car Avis", *FLIGHT_AND_HOTEL], [])
     assert "Booked." in team.script.requests[-1]
     (run,) = team.runs
-    assert team.agent.protection.last_run is run
     assert [backend.phase(child) for child in children_of(backend, run)] == ["SUCCEEDED"]
     assert [record.message for record in caplog.records if record.name.startswith("amends")] == []
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import functools
+import logging
 import math
+import re
 import uuid
 import weakref
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing
 from typing import Any, TypeVar, Unpack
 
@@ -15,6 +18,16 @@ from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.protection import find_parent
+from amends.integrations.agents.subagents.agent_runs import AgentRuns
+from amends.integrations.agents.subagents.inner_agents import find_inner
+from amends.integrations.agents.subagents.tools import (
+    AgentTools,
+    control_tool,
+    delegating_tool,
+    find_origin,
+)
 
 with needs_extra("strands"):
     from strands import Agent
@@ -29,6 +42,16 @@ __all__ = ["protect"]
 _AgentT = TypeVar("_AgentT", bound=Agent)
 # The key of the task's id in `agent.state`, which a session manager saves.
 _TASK = "amends_task"
+# The tools of Strands that change only the agent's own state, by the place of their code.
+_CONTROL = re.compile(
+    r"strands\.(vended_plugins\.todos\.plugin|vended_tools\.(notebook|stop|handoff_to_user)\.\w+"
+    r"|_context_manager\.modes\.agentic\.agentic_context):.*|strands\.multiagent\.swarm:.*\.handoff_to_agent"
+)
+_SUBAGENT_TOOL = "strands.vended_tools.subagent.subagent:_SubagentTool.stream"
+# The hooks of the agents without a protection that have run as children. Strands cannot remove a hook.
+_INNER: weakref.WeakKeyDictionary[Agent, _Endings] = weakref.WeakKeyDictionary()
+
+logger = logging.getLogger(__name__)
 
 FRAGILE_NAMES = (
     "strands:Agent._background_tasks",
@@ -48,22 +71,25 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     if _in_place.is_protected(agent):
         raise NotProtected(f"This {type(agent).__name__} is already protected. Call protect() once for each agent.")
     require_names("strands", *FRAGILE_NAMES)
+    _protect(agent, options, is_automatic=False)
+    _watch_inner_agents()
+    return agent
+
+
+def _protect(agent: Agent, options: Options, *, is_automatic: bool) -> None:
     if agent._background_tasks is not None:
         raise NotProtected("A background task can outlive its workflow. Build the agent without background_tasks.")
-    tools = agent.tool_registry.registry
-    for tool in tools.values():
-        sub_agent = getattr(tool, "agent", None) if tool.tool_type == "agent" else None
-        if sub_agent is not None and isinstance(sub_agent, Agent) and not _in_place.is_protected(sub_agent):
-            protect(sub_agent, **_in_place.sub_agent_options(options))
+    for tool in agent.tool_registry.registry.values():
+        if isinstance(sub_agent := _agent_of(tool), Agent) and not _in_place.is_protected(sub_agent):
+            _protect(sub_agent, _in_place.sub_agent_options(options), is_automatic=True)
+    own, (inner, sub_agents) = _describe(agent), find_inner(_find_called_agents(agent), _inspect)
     agent_protection = Protection(
-        _Adapter(),
-        {name: _function(tool) for name, tool in tools.items()},
-        options,
-        schemas={name: tool.tool_spec["inputSchema"].get("json") for name, tool in tools.items()},
+        _Adapter(), own.functions, options, schemas=own.schemas, inner=inner, sub_agents=sub_agents
     )
 
     class Protected(type(agent)):  # type: ignore[misc]
         protection = agent_protection
+        _amends_is_automatic = is_automatic
 
         @property
         def last_run(self) -> Run | None:
@@ -73,23 +99,73 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
         def stream_async(self, prompt: Any = None, **kwargs: Any) -> AsyncIterator[Any]:
             return _stream(self, super().stream_async, prompt, kwargs, endings)
 
-    hooks, endings = _Hooks(agent_protection), _Endings(agent_protection)
+    endings = _add_hooks(agent, AgentRuns(_Adapter, agent_protection, is_automatic=is_automatic))
+    _in_place.replace_class(agent, Protected)
+
+
+def _add_hooks(agent: Agent, runs: AgentRuns) -> _Endings:
+    hooks, endings = _Hooks(runs), _Endings(runs)
     agent.hooks.add_callback([BeforeInvocationEvent, BeforeModelCallEvent], endings.note_denial, order=math.inf)
     agent.add_middleware(InvokeModelStage, endings.note_model_error)
     agent.hooks.add_callback(BeforeToolCallEvent, hooks.before)
     agent.hooks.add_callback(AfterToolCallEvent, hooks.after)
     agent.add_middleware(ExecuteToolStage.Input, hooks.enter)
     agent.add_middleware(ExecuteToolStage, hooks.record)
-    _in_place.replace_class(agent, Protected)
-    return agent
+    return endings
+
+
+@functools.cache
+def _watch_inner_agents() -> None:
+    """Run an unprotected agent that a protected agent's tool starts as a child. A tool may build it while it runs."""
+    original = Agent.stream_async
+
+    @functools.wraps(original)
+    def stream_async(agent: Agent, prompt: Any = None, **kwargs: Any) -> Any:
+        if _in_place.is_protected(agent) or not agent.tool_registry.registry or find_parent(_Adapter) is None:
+            return original(agent, prompt, **kwargs)
+        if agent._background_tasks is not None:
+            logger.warning("The inner agent %r has background_tasks, so its calls are not recorded.", agent.name)
+            return original(agent, prompt, **kwargs)
+        if agent not in _INNER:
+            _INNER[agent] = _add_hooks(agent, AgentRuns(_Adapter))
+        return _stream(agent, functools.partial(original, agent), prompt, kwargs, _INNER[agent])
+
+    Agent.stream_async = stream_async
+
+
+def _describe(agent: Agent) -> AgentTools:
+    tools = agent.tool_registry.registry
+    schemas = {name: tool.tool_spec["inputSchema"].get("json") for name, tool in tools.items()}
+    return AgentTools({name: _function(tool) for name, tool in tools.items()}, schemas)
+
+
+def _find_called_agents(agent: Agent) -> Iterator[tuple[str, Agent]]:
+    for name, tool in agent.tool_registry.registry.items():
+        others = [_agent_of(tool)] if tool.tool_type == "agent" else find_agents(_function(tool), Agent)
+        yield from ((name, other) for other in others if isinstance(other, Agent) and other is not agent)
+
+
+def _inspect(agent: Any) -> Protection | tuple[AgentTools, Iterator[tuple[str, Agent]]]:
+    if _in_place.is_protected(agent) and not agent._amends_is_automatic:
+        protection: Protection = agent.protection
+        return protection
+    return _describe(agent), _find_called_agents(agent)
+
+
+def _agent_of(tool: Any) -> Any:
+    return getattr(tool, "agent", None) if tool.tool_type == "agent" else None
 
 
 def _function(tool: Any) -> Callable[..., Any] | None:
-    """Return a function that takes the model's arguments by name, if this kind of tool has one."""
-    if tool.tool_type == "agent" and (sub_agent := getattr(tool, "agent", None)) is not None:
+    """Return a function that takes the model's arguments by name, or a stand-in, if this kind of tool has one."""
+    sub_agent = _agent_of(tool)
+    can_be_child = isinstance(sub_agent, Agent) and sub_agent._background_tasks is None
+    if (can_be_child and not _in_place.is_protected(sub_agent)) or find_origin(tool.stream) == _SUBAGENT_TOOL:
+        return delegating_tool
+    if sub_agent is not None:
         return lambda input: str(sub_agent(input))  # The core finds the sub-agent in the closure.
     function: Callable[..., Any] | None = tool.__wrapped__ if tool.tool_type == "function" else None
-    return function
+    return control_tool if _CONTROL.fullmatch(find_origin(function)) else function
 
 
 class _Adapter(Adapter):
@@ -131,7 +207,7 @@ def _stream(
     if resuming and last_task is None:
         raise NotProtected("This agent has no paused workflow. Resume with the session manager of the paused run.")
     task = last_task if resuming else uuid.uuid4().hex
-    run: Run = agent.protection.run(
+    run = endings.runs.new(
         thread=agent.session_id, task=task, previous=None if resuming else last_task, resuming=resuming
     )
 
@@ -190,8 +266,8 @@ def _finish(run: Run, result: Any, unfinished: str) -> None:
 class _Endings:
     """Watches for the unfinished runs that Strands reports with the normal stop reason."""
 
-    def __init__(self, protection: Protection) -> None:
-        self._protection = protection
+    def __init__(self, runs: AgentRuns) -> None:
+        self.runs = runs
         # Why a run's latest model request has no response, and how many tokens its models had written by then.
         self._unanswered: weakref.WeakKeyDictionary[Run, tuple[str, int]] = weakref.WeakKeyDictionary()
 
@@ -204,7 +280,8 @@ class _Endings:
 
     async def note_model_error(self, context: Any, next_fn: Callable[..., Any]) -> AsyncIterator[Any]:
         """Note a model's error, which the user's middleware may replace with an answer."""
-        self._unanswered.pop(self._protection.current(), None)
+        if (run := self.runs.find()) is not None:
+            self._unanswered.pop(run, None)
         try:
             async with aclosing(next_fn(context)) as events:
                 async for event in events:
@@ -214,7 +291,8 @@ class _Endings:
             raise
 
     def _note(self, reason: str, agent: Any) -> None:
-        self._unanswered[self._protection.current()] = reason, _count_tokens(agent)
+        if (run := self.runs.find()) is not None:
+            self._unanswered[run] = reason, _count_tokens(agent)
 
     def find_reason(self, run: Run, agent: Any) -> str:
         """Return why a run that has ended is unfinished, or "" if it is not."""
@@ -232,24 +310,28 @@ def _count_tokens(agent: Any) -> int:
 
 
 class _Hooks:
-    def __init__(self, protection: Protection) -> None:
-        self._protection = protection
+    """Records an agent's tool calls. For an inner agent that runs by itself again, the hooks do nothing."""
+
+    def __init__(self, runs: AgentRuns) -> None:
+        self._runs = runs
 
     def before(self, event: BeforeToolCallEvent) -> None:
         """Refuse `agent.tool.name()` outside a run. Only this hook's exceptions reach the caller."""
-        self._protection.current()
+        self._runs.find()
 
     def after(self, event: AfterToolCallEvent) -> None:
-        if event.selected_tool is not None:
-            self._protection.current().saw(event.tool_use["toolUseId"], event.tool_use["name"])
+        if event.selected_tool is not None and (run := self._runs.find()) is not None:
+            run.saw(event.tool_use["toolUseId"], event.tool_use["name"])
 
     def enter(self, context: ExecuteToolContext) -> ExecuteToolContext:
         """Account for a call that the user's middleware answers before it reaches `record`."""
-        self._protection.current().skipped(context.tool_use["toolUseId"], context.tool_use["name"])
+        if (run := self._runs.find()) is not None:
+            run.skipped(context.tool_use["toolUseId"], context.tool_use["name"])
         return context
 
     async def record(self, context: ExecuteToolContext, next_fn: Callable[..., Any]) -> AsyncIterator[Any]:
-        if context.tool is None or context.tool.tool_type == "structured_output":
+        run = self._runs.find()
+        if run is None or context.tool is None or context.tool.tool_type == "structured_output":
             async for event in next_fn(context):
                 yield event
             return
@@ -269,7 +351,7 @@ class _Hooks:
         given = use["input"] if isinstance(use["input"], dict) else {"input": use["input"]}
         call = ToolCall(use["name"], given, use["toolUseId"], _function(context.tool), _turn(context.agent))
         # The call has its own task, so that a tool's progress events are passed on while it runs.
-        task = asyncio.create_task(self._protection.current().call_async(call, invoke))
+        task = asyncio.create_task(run.call_async(call, invoke))
         task.add_done_callback(progress.put_nowait)
         try:
             while (event := await progress.get()) is not task:

@@ -63,6 +63,8 @@ class ScriptedClient(FunctionInvocationLayer, ChatMiddlewareLayer, BaseChatClien
 class AgentFrameworkDriver(Driver):
     lacks = {  # noqa: RUF012
         "interrupts": "a tool can only be approved before it starts",
+        "handoffs": "the core package passes control only between the agents of a graph, each with its own run",
+        "sub_agent_pauses": "as_tool turns the approval request of its agent into an error",
         "sync": "Agent.run is only asynchronous",
     }
 
@@ -74,6 +76,14 @@ class AgentFrameworkDriver(Driver):
         agent = Agent(client=ScriptedClient(blueprint.script), name=blueprint.name, tools=tools)
         agent.sessions = blueprint.storage.setdefault("sessions", {})
         return agent
+
+    def build_delegating(self, blueprint, sub_agents):
+        agent = self.build(blueprint)
+        agent.default_options["tools"] += [inner.as_tool(name=name) for name, inner in sub_agents.items()]
+        return agent
+
+    def delegate(self, name, task):
+        return call(name, task=task)
 
     def protect(self, agent, **options):
         return protect(agent, **options)

@@ -15,6 +15,7 @@ from strands.models import Model
 from strands.session import FileSessionManager
 from strands.vended_plugins.goal import GoalLoop
 from tests.frameworks.driver import Driver, EarlyEnding, Reply
+from tests.frameworks.trips import call
 
 from amends.integrations.strands import protect
 
@@ -49,8 +50,8 @@ class ScriptedModel(Model):
 class Conversations:
     """A Strands agent holds one conversation, so there is one agent for each thread."""
 
-    def __init__(self, blueprint):
-        self.blueprint = blueprint
+    def __init__(self, blueprint, sub_agents=()):
+        self.blueprint, self.sub_agents = blueprint, sub_agents
         self.options = None
         self.agents = {}
         self.latest = None
@@ -69,7 +70,7 @@ class Conversations:
             sessions = FileSessionManager(thread, blueprint.storage["sessions"])
         agent = Agent(
             model=ScriptedModel(blueprint.script),
-            tools=[as_tool(function) for function in blueprint.tools],
+            tools=[*map(as_tool, blueprint.tools), *(agent.as_tool() for agent in self.sub_agents)],
             name=blueprint.name,
             callback_handler=None,
             session_manager=sessions,
@@ -144,11 +145,22 @@ def as_tool(function):
 
 
 class StrandsDriver(Driver):
+    lacks = {"handoffs": "only the agents of a Swarm hand off, and each has its own invocation"}  # noqa: RUF012
+
     def early_endings(self):
         return EARLY_ENDINGS
 
     def build(self, blueprint):
         return Conversations(blueprint)
+
+    def build_sub_agent(self, blueprint):
+        return Conversations(blueprint).new_agent(None)
+
+    def build_delegating(self, blueprint, sub_agents):
+        return Conversations(blueprint, list(sub_agents.values()))
+
+    def delegate(self, name, task):
+        return call(name, input=task)
 
     def protect(self, agent, **options):
         if isinstance(agent, Agent):

@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
+import copy
+import functools
 import uuid
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextvars import ContextVar
 from typing import Any, TypeVar, Unpack
 from weakref import WeakKeyDictionary
 
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.protection import find_parent
+from amends.integrations.agents.subagents.agent_runs import AgentRuns
+from amends.integrations.agents.subagents.inner_agents import find_inner
+from amends.integrations.agents.subagents.tools import (
+    AgentTools,
+    control_tool,
+    delegating_tool,
+    find_origin,
+    read_closure,
+)
 
 with needs_extra("agent-framework"):
     from agent_framework import (
@@ -19,6 +33,7 @@ with needs_extra("agent-framework"):
         FunctionInvocationContext,
         FunctionMiddleware,
         FunctionTool,
+        HistoryProvider,
         Message,
         MiddlewareFailure,
         ResponseStream,
@@ -44,6 +59,7 @@ FRAGILE_NAMES = (
 )
 # For the middleware that stays on the agent between runs.
 _ENDINGS: WeakKeyDictionary[Run, Endings] = WeakKeyDictionary()
+_IN_AGENT_TOOL: ContextVar[bool] = ContextVar("amends_agent_framework_agent_tool", default=False)
 
 
 def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
@@ -54,25 +70,28 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     require_names("agent-framework", *FRAGILE_NAMES)
     require_names("agent-framework", "middleware", on=agent)
     require_names("agent-framework", "_wrapped_agent", on=Agent.as_tool(agent, name="probe"))
-    tools = [tool for tool in agent.default_options.get("tools") or () if isinstance(tool, FunctionTool)]
-    for tool in tools:
-        sub_agent = getattr(tool, "_wrapped_agent", None)  # Only the tools from `as_tool` have it.
-        if sub_agent is not None and isinstance(sub_agent, Agent) and not _in_place.is_protected(sub_agent):
-            protect(sub_agent, **_in_place.sub_agent_options(options))
+    _protect(agent, options, is_automatic=False)
+    _watch_inner_agents()
+    return agent
+
+
+def _protect(agent: Agent, options: Options, *, is_automatic: bool) -> None:
+    for tool in _list_tools(agent):
+        if (sub_agent := _agent_of(tool)) is not None and not _in_place.is_protected(sub_agent):
+            _protect(sub_agent, _in_place.sub_agent_options(options), is_automatic=True)
+    own, (inner, sub_agents) = _describe(agent), find_inner(_find_called_agents(agent), _inspect)
     agent_protection = Protection(
-        _Adapter(),
-        {tool.name: _function(tool) for tool in tools},
-        options,
-        gated=[tool.name for tool in tools if tool.approval_mode == "always_require"],
-        schemas={tool.name: tool.parameters() for tool in tools},
+        _Adapter(), own.functions, options, gated=own.gated, schemas=own.schemas, inner=inner, sub_agents=sub_agents
     )
-    outermost = [_Outermost(agent_protection), _OutermostChat(agent_protection)]
+    runs = AgentRuns(_Adapter, agent_protection, is_automatic=is_automatic)
+    outermost = [_Outermost(runs), _OutermostChat(runs)]
 
     def add_middleware(target: Any) -> None:
         target.middleware = [*outermost, *(each for each in target.middleware or () if each not in outermost)]
 
     class Protected(type(agent)):  # type: ignore[misc]
         protection = agent_protection
+        _amends_is_automatic = is_automatic
 
         @property
         def last_run(self) -> Run | None:
@@ -80,19 +99,92 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
 
         def run(self, messages: Any = None, *, stream: bool = False, **kwargs: Any) -> Any:
             add_middleware(self)  # The user may have replaced the list.
-            options = {**self.default_options, **(kwargs.get("options") or {})}
-            invocation = _Invocation(self.protection, super().run, normalize_messages(messages), kwargs, options)
-            return invocation.stream() if stream else invocation.complete()
+            return _run(self, runs, super().run, messages, stream, kwargs)
 
     add_middleware(agent)
     _in_place.replace_class(agent, Protected)
-    return agent
+
+
+def _run(
+    agent: Any, runs: AgentRuns, run_agent: Callable[..., Any], messages: Any, stream: bool, kwargs: dict[str, Any]
+) -> Any:
+    options = {**agent.default_options, **(kwargs.get("options") or {})}
+    new_run = functools.partial(runs.new, _find_gated(agent))
+    invocation = _Invocation(new_run, run_agent, normalize_messages(messages), kwargs, options)
+    return invocation.stream() if stream else invocation.complete()
+
+
+@functools.cache
+def _watch_inner_agents() -> None:
+    """Run an unprotected agent that a protected agent's tool starts as a child. A tool may build it while it runs."""
+    original = Agent.run
+
+    @functools.wraps(original)
+    def run(agent: Agent, messages: Any = None, *, stream: bool = False, **kwargs: Any) -> Any:
+        if _in_place.is_protected(agent) or find_parent(_Adapter) is None or not _may_have_tools(agent, kwargs):
+            return original(agent, messages, stream=stream, **kwargs)
+        child, runs = copy.copy(agent), AgentRuns(_Adapter)
+        child.middleware = [_Outermost(runs), _OutermostChat(runs), *(agent.middleware or ())]
+        return _run(child, runs, functools.partial(original, child), messages, stream, kwargs)
+
+    Agent.run = run
+
+
+def _may_have_tools(agent: Agent, kwargs: dict[str, Any]) -> bool:
+    given = kwargs.get("tools") or (kwargs.get("options") or {}).get("tools")
+    has_provider = not all(isinstance(each, HistoryProvider) for each in agent.context_providers)
+    return bool(given or has_provider or agent.default_options.get("tools") or agent.mcp_tools)
+
+
+def _list_tools(agent: Agent) -> list[FunctionTool]:
+    return [tool for tool in agent.default_options.get("tools") or () if isinstance(tool, FunctionTool)]
+
+
+def _find_gated(agent: Agent) -> list[str]:
+    return [tool.name for tool in _list_tools(agent) if tool.approval_mode == "always_require"]
+
+
+def _describe(agent: Agent) -> AgentTools:
+    tools = _list_tools(agent)
+    schemas = {tool.name: tool.parameters() for tool in tools}
+    return AgentTools({tool.name: _function(tool) for tool in tools}, schemas, _find_gated(agent))
+
+
+def _find_called_agents(agent: Agent) -> Iterator[tuple[str, Agent]]:
+    for tool in _list_tools(agent):
+        others = find_agents(_function(tool), Agent) if (sub_agent := _agent_of(tool)) is None else [sub_agent]
+        yield from ((tool.name, other) for other in others if other is not agent)
+
+
+def _inspect(agent: Any) -> Protection | tuple[AgentTools, Iterator[tuple[str, Agent]]]:
+    if _in_place.is_protected(agent) and not agent._amends_is_automatic:
+        protection: Protection = agent.protection
+        return protection
+    return _describe(agent), _find_called_agents(agent)
+
+
+def _agent_of(tool: FunctionTool) -> Agent | None:
+    agent = getattr(tool, "_wrapped_agent", None)  # Only the tools from `as_tool` have it.
+    return agent if isinstance(agent, Agent) else None
 
 
 def _function(tool: FunctionTool) -> Callable[..., Any] | None:
+    """Return the user's function below a tool, or the stand-in for a tool of the framework."""
     function: Callable[..., Any] | None = tool.func
+    if (sub_agent := _agent_of(tool)) is not None and not _in_place.is_protected(sub_agent):
+        return delegating_tool
+    if _changes_only_the_session(function):
+        return control_tool
     instance = tool._instance
     return function if function is None or instance is None else function.__get__(instance)
+
+
+def _changes_only_the_session(function: object) -> bool:
+    origin = find_origin(function)
+    if origin.startswith("agent_framework._harness._todo:TodoProvider."):
+        store = type(getattr(read_closure(function, "self"), "store", None))
+        return (store.__module__, store.__name__) == ("agent_framework._harness._todo", "TodoSessionStore")
+    return origin.startswith("agent_framework._harness._mode:AgentModeProvider.")
 
 
 class _Adapter(Adapter):
@@ -122,7 +214,7 @@ class _Invocation:
 
     def __init__(
         self,
-        protection: Protection,
+        new_run: Callable[..., Run],
         run_agent: Callable[..., Any],
         messages: list[Message],
         kwargs: dict[str, Any],
@@ -133,7 +225,7 @@ class _Invocation:
         self._state: dict[str, Any] = session.state if session else {}
         self._answers = _answers(messages)
         resumed = self._resumed_task()
-        self._run = protection.run(
+        self._run = new_run(
             thread=session.session_id if session else None,
             task=resumed or uuid.uuid4().hex,
             previous=None if resumed else self._state.get(_TASK),
@@ -201,13 +293,20 @@ class _Invocation:
             answered = content.type == "function_result" and content.exception is None
             if answered and content.call_id in local and not str(content.result).startswith("Error: "):
                 self._run.saw(content.call_id, local[content.call_id])
-        if response.user_input_requests or response.continuation_token is not None:
+        if self._cannot_be_approved(response.user_input_requests):
+            self._run.give_up("it asked for an approval, which an agent that is used as a tool cannot receive")
+        elif response.user_input_requests or response.continuation_token is not None:
             self._label(response.user_input_requests)
             self._state.update({_PAUSED: True, _TURN: self._turns.current})
             self._run.pause("waiting for input" if response.user_input_requests else "background response")
         elif reason := self._endings.find_reason(response):
             self._run.give_up(reason)
         return self._run.finish(response)
+
+    def _cannot_be_approved(self, requests: list[Content]) -> bool:
+        """Return whether `as_tool` will turn these requests into an error, so that nothing can resume the run."""
+        are_approvals = bool(requests) and all(each.type == "function_approval_request" for each in requests)
+        return are_approvals and self._run.is_sub_agent and _IN_AGENT_TOOL.get()
 
     def _label(self, requests: list[Content]) -> None:
         for request in requests:
@@ -231,14 +330,15 @@ def _is_final(update: Any) -> bool:
 class _Outermost(FunctionMiddleware):  # type: ignore[misc]
     """Accounts for calls that the user's middleware answers, and stops a copy of the agent that has no workflow."""
 
-    def __init__(self, protection: Protection) -> None:
-        self._protection = protection
+    def __init__(self, runs: AgentRuns) -> None:
+        self._runs = runs
 
     async def process(self, context: FunctionInvocationContext, call_next: Next) -> None:
         try:
-            run = self._protection.current()
+            run = self._runs.find()
         except NotProtected as error:
             raise MiddlewareFailure(str(error)) from error
+        assert run is not None  # The copy of an inner agent exists only for its run.
         run.skipped(context.metadata.get("call_id"), context.function.name)
         await _ENDINGS[run].around_call(context, call_next)
 
@@ -246,12 +346,12 @@ class _Outermost(FunctionMiddleware):  # type: ignore[misc]
 class _OutermostChat(ChatMiddleware):  # type: ignore[misc]
     """Sees a model request as the tool loop made it, and the response as the user's middleware left it."""
 
-    def __init__(self, protection: Protection) -> None:
-        self._protection = protection
+    def __init__(self, runs: AgentRuns) -> None:
+        self._runs = runs
 
     async def process(self, context: Any, call_next: Next) -> None:
         try:
-            run = self._protection.current()
+            run = self._runs.find()
         except NotProtected:  # A copy of the agent is stopped at its first call.
             run = None
         await (call_next() if run is None else _ENDINGS[run].around_request(context, call_next))
@@ -285,7 +385,11 @@ class _Recorder(FunctionMiddleware):  # type: ignore[misc]
             if is_retry and isinstance(context.arguments, dict):
                 context.arguments.update(arguments)
             context.arguments, is_retry = arguments, True
-            await call_next()
+            token = _IN_AGENT_TOOL.set(_agent_of(tool) is not None)
+            try:
+                await call_next()
+            finally:
+                _IN_AGENT_TOOL.reset(token)
             return context.result
 
         call = ToolCall(tool.name, given, context.metadata.get("call_id"), _function(tool), self._turns.current)

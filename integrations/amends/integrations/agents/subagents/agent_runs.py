@@ -1,0 +1,50 @@
+"""Connects the hooks that stay on an agent to its runs, which can belong to different protections."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+from weakref import WeakSet
+
+from amends.integrations.agents.adapter import Adapter
+from amends.integrations.agents.calls import position
+from amends.integrations.agents.protection import Protection, find_parent
+from amends.integrations.agents.run import Run
+
+
+class AgentRuns:
+    """The runs of one agent.
+
+    Args:
+        own: The agent's protection, or None if it is only ever protected as a child.
+        is_automatic: The user has not protected the agent, so inside another agent it takes that one's options.
+    """
+
+    def __init__(self, adapter: type[Adapter], own: Protection | None = None, *, is_automatic: bool = True) -> None:
+        self.own, self.is_automatic = own, is_automatic
+        self._adapter = adapter
+        self._runs: WeakSet[Run] = WeakSet()
+
+    def __deepcopy__(self, memo: object) -> AgentRuns:
+        return self  # frameworks copy agents together with their hooks
+
+    def new(self, gated: Collection[str] = (), **arguments: Any) -> Run:
+        """Return a run as `Protection.run` does. Without a protection of its own, the agent must have a parent."""
+        parent = find_parent(self._adapter) if self.is_automatic else None
+        protection = self.own if parent is None else parent.for_child(gated)
+        assert protection is not None
+        self._runs.add(run := protection.run(**arguments))
+        if self.own is not None:
+            self.own.last_run = run
+        return run
+
+    def find(self) -> Run | None:
+        """Return the agent's run that the caller is in, or None if the agent is running unprotected.
+
+        Raises:
+            NotProtected: The agent has a protection of its own, and the caller is not in its run.
+        """
+        run: Run | None = (position.get() or (None,))[0]
+        while run is not None and run not in self._runs:
+            run = run._outer
+        return run or (None if self.own is None else self.own.current())

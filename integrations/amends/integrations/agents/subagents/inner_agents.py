@@ -1,0 +1,37 @@
+"""Lists the inner agents that are known before a run, however deeply they are nested."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import TypeVar
+
+from amends.integrations.agents.protection import Protection
+from amends.integrations.agents.subagents.tools import AgentTools
+
+Agent = TypeVar("Agent")
+
+
+def find_inner(
+    called: Iterable[tuple[str | None, Agent]],
+    inspect: Callable[[Agent], Protection | tuple[AgentTools, Iterable[tuple[str | None, Agent]]]],
+) -> tuple[list[AgentTools], list[Protection]]:
+    """Return the `inner` and the `sub_agents` of a `Protection`.
+
+    Args:
+        called: The agents that the outer agent calls, each after the name of the tool that does so.
+        inspect: Returns an agent's protection if the user has given it one, or else its tools and the agents it calls.
+    """
+    inner: list[AgentTools] = []
+    protections: list[Protection] = []
+    agents, seen = list(called), set[tuple[str | None, int]]()
+    for caller, agent in agents:  # The list grows.
+        if (caller, id(agent)) in seen:
+            continue
+        seen.add((caller, id(agent)))
+        if not isinstance(found := inspect(agent), Protection):
+            inner.append(replace(found[0], caller=caller))
+            agents += found[1]
+        elif found not in protections:
+            protections.append(found)
+    return inner, protections
