@@ -76,8 +76,8 @@ def in_a_graph(hotels):
     return Workflow(name="trip", edges=[("START", new_agent(flight(), "Booked."), hotels)])
 
 
-@pytest.mark.parametrize("combine", [by_transfer, as_a_tool, in_a_graph])
-def test_all_agents_of_a_runner_share_its_workflow(backend, world, combine):
+@pytest.mark.parametrize("combine", [by_transfer, in_a_graph])
+def test_agents_that_follow_each_other_share_a_workflow(backend, world, combine):
     with pytest.raises(RolledBack):
         run(protected(combine(new_agent(hotel(), car("Full"), "Sorry.", name="hotels"))))
     assert (world.booked(), world.cancelled()) == ([], ["flight Rome", "hotel Rome"])

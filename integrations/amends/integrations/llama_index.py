@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import functools
 import inspect
 import itertools
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -17,6 +18,9 @@ from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._unfinished import explain_finish_reason
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.protection import find_parent
+from amends.integrations.agents.subagents.tools import AgentTools
 from amends.tools.errors import NotApproved
 
 with needs_extra("llama-index"):
@@ -31,6 +35,7 @@ with needs_extra("llama-index"):
 __all__ = ["protect"]
 
 _AgentT = TypeVar("_AgentT", bound=BaseWorkflowAgent | AgentWorkflow)
+_KINDS = (BaseWorkflowAgent, AgentWorkflow)
 # The key of the ids of the conversation and the task in the store of a Context.
 _IDS = "amends_task"
 FRAGILE_NAMES = (
@@ -42,7 +47,7 @@ FRAGILE_NAMES = (
     *(
         f"llama_index.core.agent.workflow:{kind}.{method}"
         for kind in ("BaseWorkflowAgent", "AgentWorkflow")
-        for method in ("init_run", "run_agent_step", "parse_agent_output", "call_tool", "_call_tool")
+        for method in ("run", "init_run", "run_agent_step", "parse_agent_output", "call_tool", "_call_tool")
     ),
 )
 # LlamaIndex passes a provider's response on as it is. These are its keys for the finish reason, and the way to them.
@@ -58,37 +63,72 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
         raise TypeError(f"protect() needs a LlamaIndex agent or an AgentWorkflow, not {type(agent).__name__}.")
     _in_place.require_unprotected(agent)
     require_names("llama-index", *FRAGILE_NAMES)
-    members = agent.agents.values() if isinstance(agent, AgentWorkflow) else [agent]
-    tools = {tool.metadata.get_name(): tool for member in members for tool in member.tools or ()}
-    protection = Protection(
-        _Adapter(),
-        {name: getattr(tool, "real_fn", None) for name, tool in tools.items()},
-        options,
-        schemas={name: tool.metadata.get_parameters_dict() for name, tool in tools.items()},
-    )
-    _in_place.replace_class(agent, _protected_class(type(agent), protection))
+    for kind in _KINDS:
+        _watch_runs(kind)
+    own, *inner = _describe_tools(agent, set())
+    protection = Protection(_Adapter(), own.functions, options, schemas=own.schemas, inner=inner)
+    _in_place.replace_class(agent, _protected_class(type(agent)))
+    type(agent).protection = protection
     return agent
 
 
-def _protected_class(base: Any, agent_protection: Protection) -> type:
+def _describe_tools(agent: Any, visited: set[int], caller: str | None = None) -> Iterator[AgentTools]:
+    """Yield the tools of an agent, and then those of the unprotected agents that their code names."""
+    visited.add(id(agent))
+    members = agent.agents.values() if isinstance(agent, AgentWorkflow) else [agent]
+    tools = {tool.metadata.get_name(): tool for member in members for tool in member.tools or ()}
+    functions = {name: getattr(tool, "real_fn", None) for name, tool in tools.items()}
+    schemas = {name: tool.metadata.get_parameters_dict() for name, tool in tools.items()}
+    yield AgentTools(functions, schemas, caller=caller)
+    for name, function in functions.items():
+        for inner in (each for kind in _KINDS for each in find_agents(function, kind)):
+            if id(inner) not in visited and not _in_place.is_protected(inner):
+                yield from _describe_tools(inner, visited, name)
+
+
+@functools.cache
+def _watch_runs(kind: Any) -> None:
+    """Make an unprotected agent of this class a child workflow when a protected agent's tool runs it.
+
+    The class is changed because a tool may build its agent when it runs. Elsewhere, `run` behaves as before.
+    """
+    plain_run = kind.run
+
+    @functools.wraps(plain_run)
+    def run(self: Any, *args: Any, **kwargs: Any) -> Any:
+        if _in_place.is_protected(self) or (parent := find_parent(_Adapter)) is None:
+            return plain_run(self, *args, **kwargs)
+        inner = copy.copy(self)  # The agent itself stays unprotected for its other callers.
+        _in_place.replace_class(inner, _child_class(type(self)))
+        return _start(functools.partial(plain_run, inner), parent.for_child(), args, kwargs, is_child=True)
+
+    kind.run = run
+
+
+def _start(
+    run: Callable[..., Any], protection: Protection, args: Any, kwargs: dict[str, Any], *, is_child: bool = False
+) -> Any:
+    ctx = next((each for each in (*args, kwargs.get("ctx")) if isinstance(each, Context)), None)
+    is_new = ctx is None or not ctx.is_running
+    invocation = _Invocation(protection, is_new=is_new, has_context=ctx is not None, is_child=is_child)
+    token = _invocation.set(invocation)  # The tasks that run the steps copy this context.
+    try:
+        return invocation.supervise(run(*args, **kwargs))
+    finally:
+        _invocation.reset(token)
+
+
+def _protected_class(base: Any) -> type:
     # `functools.wraps` copies the attribute that makes a method a step.
     class Protected(base):  # type: ignore[misc]
-        protection: ClassVar[Protection] = agent_protection
+        protection: ClassVar[Protection]
 
         @property
         def last_run(self) -> Run | None:
             return self.protection.last_run
 
         def run(self, *args: Any, **kwargs: Any) -> Any:
-            ctx = next((each for each in (*args, kwargs.get("ctx")) if isinstance(each, Context)), None)
-            invocation = _Invocation(
-                self.protection, is_new=ctx is None or not ctx.is_running, has_context=ctx is not None
-            )
-            token = _invocation.set(invocation)  # The tasks that run the steps copy this context.
-            try:
-                return invocation.supervise(super().run(*args, **kwargs))
-            finally:
-                _invocation.reset(token)
+            return _start(super().run, self.protection, args, kwargs)
 
         @functools.wraps(base.init_run)
         async def init_run(self, ctx: Any, ev: Any) -> Any:
@@ -136,6 +176,9 @@ def _protected_class(base: Any, agent_protection: Protection) -> type:
 
     Protected._step_functions = base._step_functions
     return Protected
+
+
+_child_class = functools.lru_cache(maxsize=64)(_protected_class)
 
 
 def _current() -> _Invocation:
@@ -209,7 +252,8 @@ def _judge(tool: Any, arguments: dict[str, Any], output: ToolOutput) -> Verdict:
 class _Invocation:
     """One call of `run`. It stays alive while a tool waits for an event, so it can pause and resume its workflow."""
 
-    def __init__(self, protection: Protection, *, is_new: bool, has_context: bool) -> None:
+    def __init__(self, protection: Protection, *, is_new: bool, has_context: bool, is_child: bool) -> None:
+        self._is_child = is_child
         self._protection, self._is_new, self._has_context = protection, is_new, has_context
         self._run: Run | None = None
         self._lock = asyncio.Lock()
@@ -234,7 +278,8 @@ class _Invocation:
             if self._run is not None and self._is_open:
                 return self._run
             thread, last_task, last_id = await ctx.store.get(_IDS, default=None) or (uuid.uuid4().hex, None, None)
-            if not new_task and last_task is None:
+            # An earlier release did not record a child, so the Context that it saved for one has no ids.
+            if not new_task and last_task is None and not self._is_child:
                 raise NotProtected("This Context was saved by a run that amends did not protect.")
             task = uuid.uuid4().hex if new_task else last_task
             if new_task:

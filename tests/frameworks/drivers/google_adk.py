@@ -1,5 +1,6 @@
 """Google's Agent Development Kit, with a model that follows a script."""
 
+import dataclasses
 import functools
 import os
 from contextlib import aclosing
@@ -14,13 +15,13 @@ from google.adk.models.base_llm import BaseLlm
 from google.adk.models.llm_response import LlmResponse
 from google.adk.runners import Runner
 from google.adk.sessions import InMemorySessionService
-from google.adk.tools.agent_tool import AgentTool
 from google.adk.tools.function_tool import FunctionTool
 from google.genai import types
 from tests.frameworks.driver import Driver, EarlyEnding, Reply, Script
 from tests.frameworks.trips import ModelDown, call
 
 from amends.integrations.google_adk import protect
+from amends.tools import contract
 
 
 class ScriptedModel(BaseLlm):
@@ -68,7 +69,25 @@ class GoogleAdkDriver(Driver):
         )
         return new_runner(agent, blueprint.storage.setdefault("sessions", InMemorySessionService()))
 
+    def build_delegating(self, blueprint, sub_agents):
+        protected = [_as_function(name, each) for name, each in sub_agents.items() if hasattr(each, "protection")]
+        runner = self.build(dataclasses.replace(blueprint, tools=[*blueprint.tools, *protected]))
+        inner = [each.agent for each in sub_agents.values() if not hasattr(each, "protection")]
+        return _with_sub_agents(runner, [agent.clone({"mode": "single_turn"}) for agent in inner])
+
+    def delegate(self, name, task):
+        return call(name, request=task)
+
+    def build_handing_off(self, blueprint, target):
+        return _with_sub_agents(self.build(blueprint), [self.build(target).agent])
+
+    def hand_off(self, name):
+        return call("transfer_to_agent", agent_name=name)
+
     def protect(self, agent, **options):
+        for tool in getattr(agent.agent, "tools", ()):
+            if hasattr(getattr(tool, "func", None), "runner"):  # A user's own tool that asks an agent needs a contract.
+                options["contracts"] = [*options["contracts"], contract(tool.name, effect="none")]
         return protect(agent, **options)
 
     async def run(self, agent, prompt, thread):
@@ -102,10 +121,6 @@ class GoogleAdkDriver(Driver):
             summary = LlmAgent(name="summary", model=ScriptedModel(script=Script("Done.")))
             return SequentialAgent(name="trip", sub_agents=[agent, summary])
 
-        def as_a_tool(agent):
-            model = ScriptedModel(script=Script(call(agent.name, request="Go."), "Done."))
-            return LlmAgent(name="lead", model=model, tools=[AgentTool(agent)])
-
         return {
             "hidden_model_error": ending(ModelDown(), "failed with ModelDown"),
             "truncated": ending(response("I will now", finish_reason="MAX_TOKENS"), "token limit"),
@@ -114,10 +129,22 @@ class GoogleAdkDriver(Driver):
             "error_code_with_text": ending(response("Sorry.", error_code="OVERLOADED"), "OVERLOADED"),
             "error_code_of_an_earlier_agent": ending(LlmResponse(error_code="BUSY"), "BUSY", then_summarise),
             "hidden_error_of_an_earlier_agent": ending(ModelDown(), "failed with ModelDown", then_summarise),
-            "hidden_error_of_an_agent_tool": ending(ModelDown(), "failed with ModelDown", as_a_tool),
-            "error_code_of_an_agent_tool": ending(LlmResponse(error_code="BUSY"), "BUSY", as_a_tool),
             "code_errors": EarlyEnding(_at_code_error_limit, "error_retry_attempts", True),
         }
+
+
+def _with_sub_agents(runner, sub_agents):
+    fields = {name: getattr(runner.agent, name) for name in ("name", "model", "tools", "on_tool_error_callback")}
+    return new_runner(LlmAgent(**fields, sub_agents=sub_agents), runner.session_service)
+
+
+def _as_function(name, runner):
+    async def ask(request: str) -> str:
+        """Ask another agent."""
+        return (await DRIVER.run(runner, request, name)).text
+
+    ask.__name__, ask.runner = name, runner
+    return ask
 
 
 class Calculator(BaseCodeExecutor):

@@ -1,6 +1,7 @@
 """LlamaIndex's FunctionAgent, with its mock model following a script."""
 
 import asyncio
+import dataclasses
 import functools
 import inspect
 import json
@@ -17,9 +18,10 @@ from llama_index.core.llms.mock import MockFunctionCallingLLM
 from llama_index.core.workflow import Context, HumanResponseEvent, InputRequiredEvent, JsonPickleSerializer, StopEvent
 from pydantic import BaseModel
 from tests.frameworks.driver import Driver, EarlyEnding, Reply
-from tests.frameworks.trips import ModelDown
+from tests.frameworks.trips import ModelDown, call
 
 from amends.integrations.llama_index import protect
+from amends.tools import contract
 from amends.tools.errors import NotApproved
 
 # The default serializer leaves out the agent's memory.
@@ -59,7 +61,11 @@ def with_approval(function):
 
 
 class LlamaIndexDriver(Driver):
-    lacks = {"approvals": "a tool waits for an event instead", "sync": "run() needs an event loop"}  # noqa: RUF012
+    lacks = {  # noqa: RUF012
+        "approvals": "a tool waits for an event instead",
+        "sub_agent_pauses": "an inner agent has its own Context, whose events only the calling tool receives",
+        "sync": "run() needs an event loop",
+    }
 
     def __init__(self):
         self.contexts = {}
@@ -70,7 +76,28 @@ class LlamaIndexDriver(Driver):
         self.contexts[id(agent)] = blueprint.storage.setdefault("contexts", {})
         return agent
 
+    def build_delegating(self, blueprint, sub_agents):
+        tools = [_as_function(name, agent) for name, agent in sub_agents.items()]
+        return self.build(dataclasses.replace(blueprint, tools=[*blueprint.tools, *tools]))
+
+    def delegate(self, name, task):
+        return call(f"ask_{name}_agent", task=task)
+
+    def build_handing_off(self, blueprint, target):
+        members = [self.build(blueprint), self.build(target)]
+        for member in members:
+            member.description = member.name
+        team = AgentWorkflow(members, root_agent=blueprint.name)
+        self.contexts[id(team)] = blueprint.storage["contexts"]
+        return team
+
+    def hand_off(self, name):
+        return call("handoff", to_agent=name, reason="It knows more.")
+
     def protect(self, agent, **options):
+        # LlamaIndex has no delegation tool, so users write and declare their own.
+        if any(tool.metadata.name.endswith("_agent") for tool in getattr(agent, "tools", ())):
+            options["contracts"] = [*options["contracts"], contract("ask_*_agent", effect="none")]
         return protect(agent, **options)
 
     def _context(self, agent, thread):
@@ -118,6 +145,15 @@ class LlamaIndexDriver(Driver):
             "guardrail_bedrock": ending("filtered", {"messageStop": {"stopReason": "guardrail_intervened"}}),
             "hidden_error_of_structured_output": EarlyEnding(_without_structured_output, "structured output"),
         }
+
+
+def _as_function(name, agent):
+    async def ask(task: str) -> str:
+        """Ask another agent."""
+        return str(await agent.run(task))
+
+    ask.__name__ = f"ask_{name}_agent"
+    return ask
 
 
 async def _at_max_iterations(blueprint, protect, *, enough=False, as_team=False):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import functools
 import uuid
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeVar, Unpack
 from weakref import WeakKeyDictionary
@@ -13,8 +13,12 @@ from weakref import WeakKeyDictionary
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.protection import find_parent
+from amends.integrations.agents.subagents.tools import AgentTools
 
 with needs_extra("google-adk"):
+    from google.adk.agents import BaseAgent
     from google.adk.agents.context import Context
     from google.adk.agents.run_config import RunConfig
     from google.adk.code_executors.code_execution_utils import CodeExecutionResult
@@ -27,7 +31,7 @@ with needs_extra("google-adk"):
     from google.adk.workflow._errors import NodeInterruptedError
     from google.genai import types
 
-    from amends.integrations.google_adk import _code
+    from amends.integrations.google_adk import _code, _own_tools, _runners
     from amends.integrations.google_adk._endings import Endings
 
 __all__ = ["protect"]
@@ -36,14 +40,17 @@ _RunnerT = TypeVar("_RunnerT", bound=Runner)
 _PLUGIN = "amends"
 # The key of the task's id in the custom metadata of every event, which the session service saves.
 _TASK = "amends_task"
-# ADK's own tools, which only steer the run.
-_STEERING = frozenset({"transfer_to_agent", "exit_loop", "set_model_response", "finish_task", "adk_handle_model_error"})
+# Releases in which sub-agents were not child workflows did not set this key there.
+_CHILDREN = "amends_child_workflows"
 # What ADK returns in place of calling a tool that needs a confirmation or credentials.
 _REQUESTS = ("This tool call requires confirmation", "Pending User Authorization", "Needs your authorization")
 # The private names that the adapter uses, and the public ones whose loss would raise no error.
 FRAGILE_NAMES = (
     "google.adk.runners:Runner.plugin_manager",
     "google.adk.runners:Runner.run_async",
+    "google.adk.runners:Runner.run",
+    "google.adk.agents.context:Context.run_node(node)",
+    "google.adk.tools.base_tool:BaseTool._defers_response",
     "google.adk.agents.context:Context.get_invocation_context",
     "google.adk.agents:BaseAgent.sub_agents",
     "google.adk.agents:LlmAgent.tools",
@@ -67,16 +74,18 @@ def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
         raise TypeError(f"protect() needs the Runner of an ADK agent, not {type(runner).__name__}.")
     _in_place.require_unprotected(runner)
     require_names("google-adk", *FRAGILE_NAMES)
-    nodes = list(_nodes(runner.agent, set()))
-    tools = {tool.name: tool for node in nodes for tool in _tools(node) if _is_recorded(tool)}
+    _runners.watch_runners(_Adapter, _invoke_as_child)
+    nodes = list(_own_tools.find_nodes(runner.agent))
+    tools = {tool.name: tool for node in nodes for tool in _tools(node) if _is_local(tool)}
     code = {_code.TOOL: _code.SCHEMA} if _code.TOOL not in tools and any(map(_code.find_executor, nodes)) else {}
     runner_protection = Protection(
         _Adapter(),
-        {name: getattr(tool, "func", None) for name, tool in tools.items()} | dict.fromkeys(code),
+        {name: _own_tools.find_function(tool) for name, tool in tools.items()} | dict.fromkeys(code),
         options,
         gated=[name for name, tool in tools.items() if isinstance(tool, FunctionTool) and tool._require_confirmation],
         unblocked=list(code),
         schemas={name: _schema(tool) for name, tool in tools.items()} | code,
+        inner=list(_describe_inner_agents(tools.values(), set(map(id, nodes)))),
     )
     plugin = _Plugin(runner_protection)
 
@@ -100,16 +109,16 @@ def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
     return runner
 
 
-def _nodes(node: Any, visited: set[int]) -> Iterator[Any]:
-    """Yield an agent or a graph, and all agents and nodes below it."""
-    if id(node) in visited:
-        return
-    visited.add(id(node))
-    below = [*getattr(node, "sub_agents", ()), *getattr(getattr(node, "graph", None), "nodes", ())]
-    below += [tool.agent for tool in getattr(node, "tools", ()) if isinstance(tool, AgentTool)]
-    yield node
-    for child in below:
-        yield from _nodes(child, visited)
+def _describe_inner_agents(tools: Iterable[BaseTool], visited: set[int]) -> Iterator[AgentTools]:
+    """Yield the tools of the unprotected runners and agents that the code of `tools` names."""
+    for caller in tools:
+        function = getattr(caller, "func", None)
+        runners = [each for each in find_agents(function, Runner) if not _in_place.is_protected(each)]
+        for agent in (*(each.agent for each in runners), *find_agents(function, BaseAgent)):
+            own = [tool for node in _own_tools.find_nodes(agent, visited) for tool in _tools(node)]
+            own = [tool for tool in own if type(tool).run_async is not BaseTool.run_async]
+            yield AgentTools({tool.name: _own_tools.find_function(tool) for tool in own}, caller=caller.name)
+            yield from _describe_inner_agents(own, visited)
 
 
 def _tools(node: Any) -> Iterator[BaseTool]:
@@ -128,15 +137,20 @@ def _schema(tool: BaseTool) -> Any:
     return declaration.parameters.json_schema.model_dump(mode="json", by_alias=True, exclude_none=True)
 
 
-def _is_recorded(tool: BaseTool) -> bool:
-    """Return whether calls of `tool` are steps. The calls that a sub-agent makes are, but the sub-agent is not."""
-    if isinstance(tool, AgentTool):
-        if not tool.include_plugins:
-            raise NotProtected(f"amends cannot see the calls of the AgentTool {tool.name}. Set include_plugins=True.")
-        return False
-    if type(tool).run_async is BaseTool.run_async:  # The provider runs it.
-        return False
-    return not (tool.name in _STEERING and getattr(tool, "func", tool).__module__.startswith("google.adk."))
+def _is_local(tool: BaseTool) -> bool:
+    """Return whether a tool runs in this process, and not at the provider."""
+    if isinstance(tool, AgentTool) and not tool.include_plugins:
+        raise NotProtected(f"amends cannot see the calls of the AgentTool {tool.name}. Set include_plugins=True.")
+    return type(tool).run_async is not BaseTool.run_async
+
+
+def _invoke_as_child(
+    runner: Any, parent: Protection, run_async: Callable[..., Any], kwargs: dict[str, Any]
+) -> AsyncIterator[Event]:
+    """Run the runner of an `AgentTool`, or one that a user's tool has, as a child workflow."""
+    plugin, manager = _Plugin(parent.for_child()), runner.plugin_manager
+    manager.plugins = [plugin, *(each for each in manager.plugins if not isinstance(each, _Plugin))]
+    return _invoke(runner, plugin, run_async, kwargs)
 
 
 async def _invoke(
@@ -158,17 +172,18 @@ async def _invoke(
         ]
     )
     task = resumed or uuid.uuid4().hex
-    run = runner.protection.run(
+    run = plugin.protection.run(
         thread=kwargs["session_id"],
         task=task,
         previous=None if resumed else _last_task(history),
         resuming=bool(resumed),
     )
-    endings = plugin.endings[run] = Endings(kwargs["session_id"])
+    endings = plugin.endings[run] = Endings()
+    is_agent_tool = type(runner).__module__ == AgentTool.__module__
 
     async def events() -> AsyncIterator[Event]:
         config = kwargs.get("run_config") or RunConfig()
-        metadata = {**(config.custom_metadata or {}), _TASK: run.task}
+        metadata = {**(config.custom_metadata or {}), _TASK: run.task, _CHILDREN: True}
         changed = {**kwargs, "run_config": config.model_copy(update={"custom_metadata": metadata})}
         if run.note and message is not None:
             parts = [types.Part(text=run.note), *(message.parts or ())]
@@ -179,6 +194,8 @@ async def _invoke(
             async with aclosing(run_async(**changed)) as stream:
                 async for event in stream:
                     waiting |= event.long_running_tool_ids or set()
+                    if is_agent_tool:  # It takes a long-running tool's first response for the answer.
+                        waiting -= {reply.id for reply in event.get_function_responses()}
                     _account_for(event, run)
                     endings.on_event(event)
                     last = event if event.content or event.error_code else last
@@ -189,17 +206,26 @@ async def _invoke(
         run.finish(last)
         if (signal := kwargs.get("abort_signal")) is not None and signal.is_set():
             run.note_cancellation()
-            raise RuntimeError("The agent stopped before it finished its task: aborted.")
-        if waiting:
+            _stop(run, "aborted")
+        elif waiting and is_agent_tool:
+            run.give_up("it waits for a function response, which an AgentTool cannot receive")
+        elif waiting:
             run.pause("waiting for a function response")
         elif last is not None and last.error_code and not last.content and endings.is_from_agent(last):
-            raise RuntimeError(f"The agent stopped before it finished its task: {last.error_code}.")
+            _stop(run, last.error_code)
         elif reason := endings.find_reason():
             run.give_up(reason)
 
     async with aclosing(run.stream_async(events, is_final=_is_final)) as stream:
         async for event in stream:
             yield event
+
+
+def _stop(run: Run, why: str) -> None:
+    """Fail a run. Only the outermost one raises, because an exception from a sub-agent would end its caller too."""
+    if not run.is_sub_agent:
+        raise RuntimeError(f"The agent stopped before it finished its task: {why}.")
+    run.give_up(f"the agent stopped before it finished its task ({why})")
 
 
 def _last_task(events: list[Event]) -> str | None:
@@ -277,6 +303,37 @@ class _Plugin(BasePlugin):  # type: ignore[misc]
         super().__init__(_PLUGIN)
         self.protection = protection
         self.endings: WeakKeyDictionary[Run, Endings] = WeakKeyDictionary()
+        # For each child that runs as a node, the run whose stream has its events.
+        self.readers: WeakKeyDictionary[Run, Run] = WeakKeyDictionary()
+
+    def current_reader(self) -> Run:
+        run = self.protection.current()
+        return self.readers.get(run, run)
+
+    @contextmanager
+    def running_nodes_as_children(self, context: Any) -> Iterator[list[Exception]]:
+        """Make each agent that a tool runs with `context.run_node` a child workflow, and collect their errors."""
+        plain, errors = context.run_node, list[Exception]()
+
+        async def run_node(node: Any, *args: Any, **kwargs: Any) -> Any:
+            if not _own_tools.has_agent(node) or find_parent(_Adapter) is None or _began_without_children(context):
+                return await plain(node, *args, **kwargs)
+            child = self.protection.for_child().run()
+            self.endings[child], self.readers[child] = Endings(), self.current_reader()
+            try:
+                async with child:
+                    output = await plain(node, *args, **kwargs)
+                    child.give_up(self.endings[child].find_reason())
+                    return child.finish(output)
+            except Exception as error:
+                errors.append(error)
+                raise
+
+        context.run_node = run_node
+        try:
+            yield errors
+        finally:
+            del context.run_node
 
     def current_endings(self) -> Endings:
         return self.endings[self.protection.current()]
@@ -286,13 +343,11 @@ class _Plugin(BasePlugin):  # type: ignore[misc]
         if executor := _code.find_executor(agent):
             _code.record(executor, _PLUGIN)
 
-    def record_code(self, invocation_context: Any, call: ToolCall, execute: Callable[[], Any]) -> Any:
+    def record_code(self, call: ToolCall, execute: Callable[[], Any]) -> Any:
         def invoke(_: dict[str, Any]) -> _Result:
             result = execute()
             return _Result(result, Verdict.ERROR if result.stderr else Verdict.OK)  # as ADK judges it
 
-        if self.protection.may_have_effects(call):
-            self.current_endings().on_effect(Context(invocation_context))
         return self.protection.current().call(call, invoke)
 
     async def after_model_callback(self, *, callback_context: Any, llm_response: Any) -> None:
@@ -309,8 +364,8 @@ class _Plugin(BasePlugin):  # type: ignore[misc]
 
     async def before_tool_callback(self, *, tool: BaseTool, tool_args: dict[str, Any], tool_context: Any) -> None:
         # A later callback or a pending confirmation may answer the call, so that the tool does not run.
-        self.protection.current().skipped(tool_context.function_call_id, tool.name)
-        if _is_recorded(tool) and not hasattr(tool, "_amends_records"):
+        self.current_reader().skipped(tool_context.function_call_id, tool.name)
+        if _is_local(tool) and not _own_tools.is_steering(tool) and not hasattr(tool, "_amends_records"):
             tool_class: type = type(tool)
             _in_place.replace_class(tool, _recording(tool_class))
 
@@ -334,28 +389,41 @@ def _recording(tool_class: type) -> type:
                 return await run_tool(args=args, tool_context=tool_context)
 
             async def invoke(arguments: dict[str, Any]) -> _Result:
-                value = await run_tool(args=arguments, tool_context=tool_context)
+                with plugin.running_nodes_as_children(tool_context) as errors:
+                    value = await run_tool(args=arguments, tool_context=tool_context)
+                if errors and isinstance(self, AgentTool):  # A single-turn agent's exception becomes text.
+                    return _Result(value, Verdict.ERROR)
                 return _Result(value, _judge(value, tool_context), _is_own_request(value))
 
             call_id = tool_context.function_call_id
-            function = getattr(self, "func", None)
+            function = _own_tools.find_function(self)
             call = ToolCall(self.name, args, call_id, function, _turn(tool_context), tool_context.agent_name)
             call.has_paused = lambda: _judge(None, tool_context) is Verdict.CONTROL
-            if plugin.protection.may_have_effects(call):
-                plugin.current_endings().on_effect(tool_context)
             reply = await plugin.protection.current().call_async(call, invoke)
             if not isinstance(reply, Answer):
                 return reply.value
             if reply.is_error:
+                if isinstance(self, AgentTool):  # The caller's model must learn that the work was undone.
+                    tool_context.actions.skip_summarization = False
                 return {"error": reply.text}
             return {"result": reply.value, "note": reply.note} if reply.note else reply.value
 
     return Recording
 
 
-def _turn(context: Any) -> str | None:
-    """Return the id of the event in which the model made this call."""
+def _find_response(context: Any) -> Event | None:
+    """Return the event in which the model made this call."""
     for event in reversed(context.session.events):
         if any(call.id == context.function_call_id for call in event.get_function_calls()):
-            return str(event.id)
+            return event
     return None
+
+
+def _turn(context: Any) -> str | None:
+    return None if (event := _find_response(context)) is None else str(event.id)
+
+
+def _began_without_children(context: Any) -> bool:
+    """Return whether an earlier release paused this call. Its agent's steps so far are in the caller's workflow."""
+    metadata = getattr(_find_response(context), "custom_metadata", None) or {}
+    return _TASK in metadata and _CHILDREN not in metadata

@@ -42,7 +42,7 @@ def _recording(executor_class: type, plugin_name: str) -> type:
             plugin = invocation_context and invocation_context.plugin_manager.get_plugin(plugin_name)
             if plugin is None:
                 return execute()
-            reply = plugin.record_code(invocation_context, ToolCall(TOOL, {"code": code_execution_input.code}), execute)
+            reply = plugin.record_code(ToolCall(TOOL, {"code": code_execution_input.code}), execute)
             if not isinstance(reply, Answer):
                 return reply.value
             return CodeExecutionResult(**{"stderr" if reply.is_error else "stdout": reply.text})

@@ -19,10 +19,9 @@ _RAISED = object()
 
 
 class Endings:
-    """Follows the agents of one invocation. `context` is always the context of a callback."""
+    """Follows the agents of one workflow. `context` is always the context of a callback."""
 
-    def __init__(self, session_id: str) -> None:
-        self._session_id = session_id.strip()  # as the session services do
+    def __init__(self) -> None:
         self._team = Team()
         self._errors: dict[Hashable, str] = {}
         self._agents: set[str] = set()
@@ -38,9 +37,6 @@ class Endings:
     def on_agent(self, name: str) -> None:
         self._agents.add(name)
 
-    def on_effect(self, context: Any) -> None:
-        self._team.add_effect(self._job(context))
-
     def on_request(self, context: Any) -> None:
         self._agents.add(context.agent_name)
         self._errors.pop(self._job(context), None)
@@ -49,10 +45,7 @@ class Endings:
 
     def on_error(self, context: Any, error: Exception) -> None:
         reason = self._errors[self._job(context)] = explain_model_error(error)
-        if self._is_delegated(context):
-            self._report(context, reason)
-        else:
-            self._team.report(_RAISED, reason)
+        self._team.report(_RAISED, reason)
 
     def on_response(self, context: Any, response: Any) -> None:
         if response.partial:
@@ -68,7 +61,7 @@ class Endings:
             self._report(context, "its code was not run, because its code executor reached error_retry_attempts")
 
     def on_event(self, event: Any) -> None:
-        """Follow an event of the invocation's own stream, which leaves out those of an `AgentTool`."""
+        """Follow an event of the runner's stream, unless it comes from the agent of a child workflow."""
         if event.partial or not self.is_from_agent(event):
             return
         if event.error_code or (event.error_message and not event.content):
@@ -77,16 +70,13 @@ class Endings:
         elif event.content or event.output is not None:
             self._team.report(event.author, "")
 
-    def _is_delegated(self, context: Any) -> bool:
-        return bool(context.session.id != self._session_id)  # An AgentTool runs its agent in a new session.
-
     def _job(self, context: Any) -> Hashable:
         # The branch tells apart parallel runs of one agent.
-        return context.agent_name, self._is_delegated(context) or context.get_invocation_context().branch
+        return context.agent_name, context.get_invocation_context().branch
 
     def _report(self, context: Any, reason: str) -> None:
         reason = reason and f"{context.agent_name} stopped: {reason}"
-        self._team.report(self._job(context), reason, is_delegated=self._is_delegated(context))
+        self._team.report(self._job(context), reason)
 
 
 def _explain(response: Any) -> str:
