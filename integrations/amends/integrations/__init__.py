@@ -10,11 +10,25 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from amends.integrations.agents import CallRecord, EarlierTaskOpen, Ending, NotProtected, Options, RolledBack
+    from amends.integrations.agents import (
+        ApprovalPending,
+        ApprovalRequest,
+        CallRecord,
+        EarlierTaskOpen,
+        Ending,
+        NotProtected,
+        Options,
+        RolledBack,
+        wait_for_approvals,
+        wait_for_approvals_async,
+        watch_approvals,
+    )
     from amends.integrations.agents.mcp_calls.client_hook import record_mcp_calls
     from amends.integrations.outgoing import Interception, intercept
 
 __all__ = [
+    "ApprovalPending",
+    "ApprovalRequest",
     "CallRecord",
     "EarlierTaskOpen",
     "Ending",
@@ -24,6 +38,9 @@ __all__ = [
     "RolledBack",
     "intercept",
     "record_mcp_calls",
+    "wait_for_approvals",
+    "wait_for_approvals_async",
+    "watch_approvals",
 ]
 
 if not TYPE_CHECKING:

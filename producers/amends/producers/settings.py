@@ -47,7 +47,8 @@ class ProducerSettings(Section):
         approvals: Which calls need an operator's approval. `declared` covers tools that declare it; `irreversible` adds
             every irreversible call.
         approval_within_ms: How long a call waits for approval before it raises `NotApproved`. The operator can still
-            decide later, and the agent then repeats the call.
+            decide later, and the agent then repeats the call. Unless this is set, a protected agent that can pause
+            does so at once.
         outside: What a tool with side effects does when called outside a workflow: `refuse` raises an error, and
             `single-step` runs it as a workflow of its own. Takes effect once `use(default_runtime())` has been called.
         encryption_key: The public key (PEM) used to encrypt secret arguments that an undo needs. Without it, calls with

@@ -338,6 +338,8 @@ def memory_runtime(settings: ProducerSettings | None = None) -> Iterator[Memory]
     chosen = settings or ProducerSettings(
         standing_within_ms=500, owed_within_ms=500, confirm_within_ms=500, approval_within_ms=500
     )
+    if settings is None:  # it counts as a default, so that a protected agent still pauses at once
+        chosen.model_fields_set.discard("approval_within_ms")
     ledger = MemoryLedger()
     runtime = Runtime(chosen, ledger)
     runtime.encrypter = runtime.encrypter or (lambda payload, purpose: "")  # no undo runs, so nothing decrypts it

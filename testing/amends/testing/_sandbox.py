@@ -68,6 +68,8 @@ class Sandbox:
         connections: Mapping[str, Connection | Mapping[str, Any]] | None = None,
     ) -> None:
         self._settings = settings or ProducerSettings(approval_within_ms=APPROVAL_WITHIN_MS)
+        if settings is None:  # it counts as a default, so that a protected agent still pauses at once
+            self._settings.model_fields_set.discard("approval_within_ms")
         self._connections = {name: Connection.model_validate(each) for name, each in (connections or {}).items()}
         self._tools = SeenTools()
         self._faults = FaultPlan()

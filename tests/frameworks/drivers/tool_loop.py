@@ -11,7 +11,8 @@ from pydantic import validate_call
 from pydantic_core import to_jsonable_python
 from tests.frameworks.driver import Blueprint, Driver, EarlyEnding, Reply
 
-from amends.integrations.agents import Protection
+from amends.integrations.agents import ApprovalPending, Protection
+from amends.integrations.agents.calls import position
 from amends.integrations.tool_loop import ProtectedTools, ToolResult, protect
 
 
@@ -21,6 +22,7 @@ class Conversation:
 
     messages: list = field(default_factory=list)
     state: str | None = None
+    pending: list = field(default_factory=list)
 
 
 class PlainTools:
@@ -94,14 +96,27 @@ class Loop:
                 chat.messages += [(result.id, result.text) for result in task.call_tools(turn, parallel=True)]
         return Reply()
 
-    async def events(self, prompt, thread, approved=None):
+    async def events(self, prompt, thread, approved=None, declines=False):
         """Yield None for each step, and then the reply. `approved` holds the calls with which a pause is resumed."""
         chat = self.conversation(thread)
+        try:
+            async with aclosing(self._events(chat, prompt, thread, approved, declines)) as events:
+                async for event in events:
+                    yield event
+        except ApprovalPending:
+            if position.get() is not None:  # A loop inside a tool leaves the pause to its parent.
+                raise
+            yield Reply(pause=chat.pending)
+
+    async def _events(self, chat, prompt, thread, approved, declines):
         earlier = {"previous" if approved is None else "resume": chat.state}
         reply, turn = Reply(), approved or []
         async with self.tools.task(thread=thread, **earlier) as task:
             chat.messages += [task.note, prompt]
+            if declines:
+                await task.run.decline_async(*(id for _, _, id in turn))
             for _ in range(self.steps):
+                chat.pending = turn
                 chat.messages += [
                     (result.id, result.text) for result in await task.call_tools_async(turn, parallel=True)
                 ]
@@ -144,7 +159,7 @@ class ToolLoopDriver(Driver):
     async def resume(self, agent, pause, thread, *, approve):
         approved = [call for call in pause if approve or call[0] not in agent.blueprint.needs_approval]
         answer = "The user approved." if approve else "The user rejected this call."
-        return [event async for event in agent.events(answer, thread, approved)][-1]
+        return [event async for event in agent.events(answer, thread, approved, not approve)][-1]
 
     def bypass_hook(self, agent, monkeypatch):
         raise NotImplementedError

@@ -145,6 +145,7 @@ class NotApproved(_AboutStep):
     whose_fault = Fault.POLICY
     effect = CallEffect.NOT_CALLED
     what_to_do = ""
+    _is_undecided = False  # the request is open, as opposed to a grant that was not accepted
 
     def __init__(self, message: str, *, step: str = "", rejected: bool = False, by: str = "", reason: str = "") -> None:
         super().__init__(message, step=step)

@@ -24,6 +24,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
+from amends.schemas.rules.approvals import is_withdrawal
 from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, decision_word
 from amends.schemas.rules.lane_reports import UNSERVED, WITHDRAWN
 from amends.schemas.rules.operator_actions import Action, action_of
@@ -143,7 +144,9 @@ def _writer(party: Party, name: str) -> str:
 
 
 def _step(event: StepEvent, tools: Mapping[str, str]) -> str:
-    said = f"{tools.get(event.step_id, event.tool_name)} {_STEP[event.status]}"
+    is_withdrawn = event.approval is not None and is_withdrawal(event.approval)
+    what = "was declined, so its approval request is withdrawn" if is_withdrawn else _STEP[event.status]
+    said = f"{tools.get(event.step_id, event.tool_name)} {what}"
     said += _ORIGIN.get(event.origin, "")
     if event.external_resource_ids:
         said += " (" + ", ".join(f"{name}={value}" for name, value in event.external_resource_ids.items()) + ")"

@@ -5,6 +5,9 @@ through `Run.call`, and reports how the invocation ended.
 """
 
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
+from amends.integrations.agents.approvals.held_calls import ApprovalPending
+from amends.integrations.agents.approvals.requests import ApprovalRequest
+from amends.integrations.agents.approvals.waiting import wait_for_approvals, wait_for_approvals_async, watch_approvals
 from amends.integrations.agents.ending import CallRecord, Ending
 from amends.integrations.agents.errors import EarlierTaskOpen, NotProtected, RolledBack
 from amends.integrations.agents.options import Options
@@ -14,6 +17,8 @@ from amends.integrations.agents.run import Run
 __all__ = [
     "Adapter",
     "Answer",
+    "ApprovalPending",
+    "ApprovalRequest",
     "CallRecord",
     "EarlierTaskOpen",
     "Ending",
@@ -24,4 +29,7 @@ __all__ = [
     "Run",
     "ToolCall",
     "Verdict",
+    "wait_for_approvals",
+    "wait_for_approvals_async",
+    "watch_approvals",
 ]

@@ -73,6 +73,10 @@ class ToolCall:
             be unique only within it. Calls of one response never recover each other.
         branch: Names the subgraph or agent, if one run can have several whose responses are in progress at once.
         has_paused: Tells whether the tool has asked to pause the run, if a tool does that and then returns a value.
+        can_pause: Whether the adapter pauses the run if `Run.call` raises `ApprovalPending`. If not, the call waits for
+            the operator in place, and that error stops the run.
+        is_confirmed: Whether the application has given the framework's own approval. `Run.waiting_calls` keeps this
+            for a framework that cannot tell that approval from the answer to an operator's pause.
     """
 
     name: str
@@ -82,6 +86,8 @@ class ToolCall:
     turn: str | None = None
     branch: str = ""
     has_paused: Callable[[], bool] | None = None
+    can_pause: bool = False
+    is_confirmed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

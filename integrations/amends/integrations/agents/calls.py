@@ -61,6 +61,8 @@ class Calls:
     ) -> None:
         self.journal = Journal()
         self._stopped: AmendsError | None = None
+        self.must_wait = False  # the user has set how long a call waits for an approval
+        self.parent_pauses = False  # the run is a child, and its parent pauses for an approval
         self.runner = runner
         self.handle = handle_of(opened)  # None in off mode
         self.is_enforced = self.handle is not None and self.handle.is_enforced
@@ -275,6 +277,7 @@ class Calls:
         if route is Route.BLOCKED:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
         passing = Invocation(call, adapter, self.journal, self.stop, self.handle, tool, self._toolbox.rules_of)
+        passing.may_wait = self.must_wait or not (call.can_pause or self.parent_pauses)
         if self.is_enforced:
             client_hook.tool_began(passing)
         return tool, route, passing
@@ -300,7 +303,7 @@ class Calls:
         has_step = route is Route.BY_NAME and not passing.is_withdrawn
         if not tool.is_required or has_step or route is Route.BLOCKED or self.stopped is not None:
             return None
-        if passing.verdict is not Verdict.OK or passing.refusal is not None:
+        if passing.verdict is not Verdict.OK or passing.refusal is not None or passing.pending is not None:
             return None
         name, records = tool.entry.tool.name, passing.records
         names = {name, *(each.name for each in tool.tools)}
@@ -314,7 +317,7 @@ class Calls:
 
     def _escaped(self, passing: Invocation, error: Exception) -> None:
         """Handle an exception from recording. If it only stands for the framework's own outcome, drop it."""
-        if isinstance(error, NotRun | Interrupted):
+        if isinstance(error, NotRun | Interrupted) or (isinstance(error, NotApproved) and passing.pending is not None):
             return
         if passing.verdict is not Verdict.OK or (passing.refusal is not None and isinstance(error, AmendsError)):
             return
@@ -325,6 +328,8 @@ class Calls:
     def _end(self, route: Route, passing: Invocation) -> Invocation:
         if isinstance(passing.error, OutsideWorkflow):
             self.stop(passing.error)
+        if passing.pending is not None and isinstance(self.stopped, NotApproved | None):
+            raise passing.pending
         if self.stopped is not None:
             raise self.stopped
         if route is Route.BLOCKED:

@@ -13,16 +13,20 @@ from dataclasses import replace
 from typing import Any
 
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
+from amends.integrations.agents.approvals.held_calls import ApprovalPending, Held, build_pending
+from amends.integrations.agents.approvals.requests import HeldStep
 from amends.integrations.agents.delegation import is_from_framework
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
 from amends.integrations.agents.journal import Journal, called_as, declared_effect
 from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_text
 from amends.integrations.agents.toolbox import KnownTool, Route
-from amends.producers.extension import WorkflowHandle
+from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import Call, CallInterceptor
 from amends.schemas.contract import Effect
 from amends.schemas.facts import StepEvent
+from amends.schemas.payload.codec import decode_payload, encode_payload
+from amends.schemas.rules.approvals import ApprovalState
 from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
 from amends.tools.definition.tool import Tool
@@ -56,6 +60,8 @@ class Invocation(CallInterceptor):
         is_repeatable: Whether every attempt with an unknown outcome can safely be sent again.
         has_delegated: Whether a declared tool or a protected agent was called.
         running: The attempts that have started and not ended.
+        may_wait: Whether a call waits in place for an operator's approval.
+        pending: The error for the steps and child workflows that wait for an operator, if any do.
         own_step: The STARTED event of the step that the core records for the tool, if there is one.
         is_withdrawn: Whether that step has been withdrawn, because another one describes the call better.
         sub_agents: The workflow ids of the agents that the tool has run without a `protect` of their own.
@@ -93,6 +99,9 @@ class Invocation(CallInterceptor):
         self.children = 0
         self.sub_agents: set[str] = set()
         self.stop = stop
+        self.may_wait = True
+        self.pending: ApprovalPending | None = None
+        self._holds: list[Held] = []  # appending is thread-safe
         self._steps: list[StepObserver] = []
 
     # --- the framework's side ---------------------------------------------------------------------------------------
@@ -134,6 +143,8 @@ class Invocation(CallInterceptor):
         rules = self._rules_of(self.tool)
         if self._recorded is not NO_RESULT:
             return self._recorded
+        if self.pending is not None:
+            raise error_for_control(Verdict.CONTROL, rules, self._handle)
         if self.verdict is not Verdict.OK and self.verdict is not Verdict.ERROR:
             if self.verdict is Verdict.CONTROL and self.adapter.is_before_tool(self.error or self.result):
                 raise NotRun(self.verdict.value)
@@ -224,6 +235,16 @@ class Invocation(CallInterceptor):
         number = sum(each.succeeded and each._digest == digest for each in self.records)
         return f"{self.call.id}#{digest[:16]}/{number}" if self.call.id else None
 
+    def hold(self, held: Held, *, has_waited: bool) -> ApprovalPending:
+        """Note steps that wait for an operator. Unless the adapter pauses the run for them, the run stops."""
+        assert self._handle is not None
+        self._holds.append(held)
+        steps = {step: request for each in self._holds for step, request in each.items()}
+        self.pending = pending = build_pending(self._handle.config.workflow_id, steps, has_waited=has_waited)
+        if has_waited or not self.call.can_pause:
+            self.stop(pending)
+        return pending
+
     def not_made(self, call: Call, handle: WorkflowHandle, error: AmendsError | None) -> None:
         """Note a call that amends rejected with `error`, or answered from the record."""
         if isinstance(error, AlreadyRunning) and error.step in self.journal.inherited:
@@ -235,6 +256,9 @@ class Invocation(CallInterceptor):
             isinstance(error, NotApproved) and error.rejected
         ):
             self.refusal = error
+        elif isinstance(error, NotApproved) and (step := _find_waiting_step(handle, error)) is not None:
+            request = step.describe(call.contract.tool_name, decode_payload(encode_payload(dict(call.arguments))))
+            self.hold({step: request}, has_waited=call.approval_within_ms != 0)
         elif error is not None:
             self.stop(error)
             return
@@ -255,6 +279,17 @@ class Invocation(CallInterceptor):
 def is_already_done(error: AmendsError) -> bool:
     """Return whether a call was rejected because an equal one has succeeded."""
     return isinstance(error, AlreadyDone) or (isinstance(error, Rejected) and error.which == "result not kept")
+
+
+def _find_waiting_step(handle: WorkflowHandle, error: NotApproved) -> HeldStep | None:
+    """Return the step of an error if it waits for an operator, and None if its grant was not accepted."""
+    status = handle.status
+    assert status is not None
+    published = next((each for each in status.approvals if each.step_id == error.step), None)
+    # The flow renews an expired request, but may then still see the old grant.
+    is_renewed = published and (published.state == ApprovalState.REQUESTED or published.until_ms <= clock.wall_ms())
+    is_waiting = error._is_undecided or is_renewed
+    return HeldStep(handle.config.workflow_id, status.workflow_offset, error.step) if is_waiting else None
 
 
 def _is_equal(one: BoundCall, other: BoundCall) -> bool:

@@ -16,7 +16,7 @@ from amends.schemas.contract import REFUSE, RESULT, Contract, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.tools.arguments.error_results import Source, find_text, reported_error
 from amends.tools.definition.agent_rules import AgentRules
-from amends.tools.errors import AmendsError
+from amends.tools.errors import AmendsError, NotApproved
 from amends.tools.runner import BoundCall
 
 if TYPE_CHECKING:
@@ -98,8 +98,13 @@ class StepObserver:
             own = journal.id_of_rewrite(call.tool_call_id, self._handle.digest(call))
         if own is None and call.tool_call_id and journal.has_error_text and _may_follow_error_text(contract):
             own = journal.id_after_error_text(call.tool_call_id, self._handle.digest(call), self._invocation.call.turn)
+        if call.approval_within_ms is None and not self._invocation.may_wait and self._needs_approval(call):
+            call = replace(call, approval_within_ms=0)
         self._call = call if own is None else replace(call, call_id=own, tool_call_id=None)
         return self._call
+
+    def _needs_approval(self, call: Call) -> bool:
+        return self._handle.config.approval_ms(call.contract) is not None
 
     def on_event(self, event: StepEvent) -> None:
         invocation, contract = self._invocation, self._call.contract
@@ -165,6 +170,9 @@ class StepObserver:
     def _check_control(self, error: Exception) -> None:
         if isinstance(error, NotRun | Interrupted | Refused | ErrorText):
             return
+        if isinstance(error, NotApproved) and self._invocation.pending is not None:
+            self._control = error
+            raise error_for_control(Verdict.CONTROL, self._rules, self._handle) from None
         if self._call.contract.probe is None and self._invocation.adapter.is_refusal(error):
             self._control = error
             raise Refused(str(error)) from None

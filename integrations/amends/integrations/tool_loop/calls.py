@@ -12,7 +12,7 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any
 
-from amends.integrations.agents import Protection, Run, ToolCall
+from amends.integrations.agents import ApprovalPending, Protection, Run, ToolCall
 from amends.integrations.tool_loop.arguments import InvalidCallError, Parameters, parse_arguments
 from amends.integrations.tool_loop.results import ToolResult, build_error, build_refusal, build_result
 
@@ -54,6 +54,7 @@ class Dispatcher:
         """Answer the calls in this thread, or each in a thread of its own."""
         checked = self._check_all(calls, turn)
         _refuse_coroutines_in_event_loop(checked)
+        run.decline(*_find_left_out(run, checked))
         if not parallel or len(checked) < 2:
             return [_make(run, each) for each in checked]
         with ThreadPoolExecutor(_THREADS_MAX) as pool:
@@ -63,6 +64,7 @@ class Dispatcher:
     async def call_async(self, run: Run, calls: Iterable[Any], turn: str, *, parallel: bool) -> list[ToolResult]:
         """Async version of `call`."""
         checked = self._check_all(calls, turn)
+        await run.decline_async(*_find_left_out(run, checked))
         if not parallel or len(checked) < 2:
             return [await _make_async(run, each) for each in checked]
         # An error that stops the run waits for the other calls, so that their outcomes are recorded.
@@ -83,7 +85,7 @@ class Dispatcher:
             uses[id or ""] += 1
             own_id = id if id and uses[id] == 1 else f"{id or 'call'}~{uses[id or '']}"
             try:
-                call = ToolCall(name, self._check(name, arguments), own_id, turn=turn)
+                call = ToolCall(name, self._check(name, arguments), own_id, turn=turn, can_pause=True)
             except InvalidCallError as reason:
                 checked.append(build_refusal(id, name, reason))
             else:
@@ -96,6 +98,11 @@ class Dispatcher:
         arguments = parse_arguments(given)
         self._parameters[name].check(arguments, self._keys[name])
         return arguments
+
+
+def _find_left_out(run: Run, checked: list[_ValidCall | ToolResult]) -> set[str]:
+    """Return the calls that waited for an operator and that the application no longer makes."""
+    return run.find_left_out([each.call.id or "" for each in checked if isinstance(each, _ValidCall)])
 
 
 def _make(run: Run, valid: _ValidCall | ToolResult) -> ToolResult:
@@ -122,6 +129,8 @@ async def _make_async(run: Run, valid: _ValidCall | ToolResult) -> ToolResult:
 
 def _answer_error(run: Run, valid: _ValidCall, error: Exception) -> ToolResult:
     run.check()
+    if isinstance(error, ApprovalPending) and valid.call.id in run.waiting_calls:
+        raise error
     logger.info("%s raised %s, which the model is told", valid.call.name, type(error).__name__)
     return build_error(valid.id, error)
 

@@ -58,6 +58,8 @@ class Task:
             parallel: Whether the calls run at the same time, instead of one after another.
 
         Raises:
+            ApprovalPending: A call waits for an operator. Let it leave the block, which pauses the task. Resume the
+                task with the same calls. To decline that call, first pass its id to `run.decline`, or leave it out.
             AmendsError: The task must stop, for example because the ledger is unreachable. Let it leave the block.
         """
         turn = self._begin_response()

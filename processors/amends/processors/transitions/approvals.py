@@ -2,7 +2,7 @@
 
 A step that was REQUESTED but never STARTED has no effect, so it neither keeps the workflow open nor contradicts a
 reported success. An `approval` incident is open while a request waits for an operator. It closes when the operator
-decides, when a new request replaces an expired one, or when the epoch ends.
+decides, when the agent withdraws the request, when a new request replaces an expired one, or when the epoch ends.
 """
 
 from __future__ import annotations
@@ -122,6 +122,12 @@ def _apply_request(workflow: Workflow, step: Step, event: StepEvent, offset: int
     if terms is None or event.epoch != header.epoch or header.phase is not Phase.RUNNING:
         return step
     before = step.approval
+    if approvals.is_withdrawal(terms):
+        if before is None or before.argument_digest != terms.argument_digest:
+            return step
+        after = approvals.request_approval(before, terms, header.agent_id, event.epoch, offset, at_ms)
+        step = replace(step, approval=after)
+        return call_attempts.without_incident(step, APPROVAL_INCIDENT, at_ms, "withdrawn by the agent")
     if before is not None and before.state is ApprovalState.USED:
         sent = _sent_for_another(workflow, step, event.attempt)
         if sent:  # the requester missed that send; one step cannot be approved for a second call

@@ -235,12 +235,14 @@ def intent_not_processed(subject: str, waited_ms: int) -> AmendsError:
 
 
 def not_approved_yet(subject: str, step_id: str, waited_ms: int) -> AmendsError:
-    return NotApproved(
+    error = NotApproved(
         f"{subject}: approval was requested (step {step_id}), but no operator decided within {waited_ms} ms. "
         "Nothing was called. Once it is approved (see `amends approvals list`), repeat the call here or in a "
         "process that resumes the workflow. Use `wf.leave_open(...)` to keep the workflow open until then.",
         step=step_id,
     )
+    error._is_undecided = True
+    return error
 
 
 def not_approved(subject: str, step_id: str, approval: ToldApproval) -> AmendsError:

@@ -13,6 +13,8 @@
 - A grant is valid for one call until it expires. If two agents of one workflow wait for it and the service is not
   idempotent, the first STARTED uses it, and the other agent learns which attempt did. If the service is idempotent, the
   second call is a re-send of the same step.
+- The agent withdraws a request, and any unused grant, with a request that is open for no time. Both then count as
+  expired, so an equal call has to ask again.
 - Expiry is judged by the broker's append time of the STARTED.
 - A rollback voids an unused grant. A rejection holds in every epoch, and for every step that requests the same tool
   with the same arguments.
@@ -23,9 +25,10 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import NamedTuple
 
+from amends.schemas._record import replace
 from amends.schemas.commands import ToldApproval
 from amends.schemas.contract import ENDLESS_MS
-from amends.schemas.facts import ApprovalTerms, Decision, Resolution
+from amends.schemas.facts import ApprovalTerms, Decision, Resolution, StepEvent
 from amends.schemas.rules.incident_decisions import is_same_person
 
 APPROVAL_INCIDENT = "approval"
@@ -56,12 +59,26 @@ class Approval(NamedTuple):
     refused: str = ""  # why the last decision or use was ignored
 
 
+def build_withdrawal(request: StepEvent, at_ms: int) -> StepEvent:
+    """Build the event that withdraws the request which a REQUESTED event made."""
+    assert request.approval is not None
+    return replace(request, approval=replace(request.approval, stands_ms=0), timestamp_ms=at_ms)
+
+
+def is_withdrawal(terms: ApprovalTerms) -> bool:
+    """Return whether a REQUESTED event with these terms withdraws the step's request."""
+    return terms.stands_ms == 0
+
+
 def request_approval(
     before: Approval | None, terms: ApprovalTerms, agent_id: str, epoch: int, offset: int, at_ms: int
 ) -> Approval:
     """Apply a request. An earlier request with the same arguments is kept if it is still valid or was rejected."""
     if before is not None and before.argument_digest == terms.argument_digest:
         stands = before.state in (ApprovalState.REQUESTED, ApprovalState.GRANTED)
+        if is_withdrawal(terms):
+            withdrawn = before._replace(state=ApprovalState.REQUESTED, until_ms=0, by="", reason="", refused="")
+            return withdrawn if stands else before
         if before.state is ApprovalState.REJECTED or (stands and before.epoch == epoch and at_ms < before.until_ms):
             return before
     return Approval(

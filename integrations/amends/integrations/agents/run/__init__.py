@@ -10,6 +10,7 @@ from typing import Any, Self, TypeVar
 
 from amends.integrations.agents import streams
 from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.approvals.held_calls import ApprovalPending
 from amends.integrations.agents.calls import position
 from amends.integrations.agents.errors import RepeatedWorkflowId
 from amends.integrations.agents.run.end import RunEnd
@@ -54,19 +55,29 @@ class Run(RunEnd):
         unless recovery was tried.
 
         Raises:
+            ApprovalPending: The call waits for an operator. Unless the run has `stopped`, the adapter pauses it, and
+                makes the call again or declines it when the run is resumed.
             AmendsError: The run must stop. See `stopped`.
         """
-        call = self._admit(call)
+        id, call = call.id or "", self._admit(call)
         if self._must_settle_before(call):
             self._settle_running_tasks()
-        return self._open().make(call, invoke)
+        try:
+            return self._check_waiting(id, call) or self._open().make(call, invoke)
+        except ApprovalPending as pending:
+            self._hold(id, call, pending)
+            raise
 
     async def call_async(self, call: ToolCall, invoke: Callable[[dict[str, Any]], Awaitable[Any]]) -> Any:
         """Async version of `call`."""
-        call = self._admit(call)
+        id, call = call.id or "", self._admit(call)
         if self._must_settle_before(call):
             await asyncio.to_thread(self._settle_running_tasks)
-        return await self._open().make_async(call, invoke)
+        try:
+            return self._check_waiting(id, call) or await self._open().make_async(call, invoke)
+        except ApprovalPending as pending:
+            self._hold(id, call, pending)
+            raise
 
     def _admit(self, call: ToolCall) -> ToolCall:
         """Return the call with an id that no other response of the workflow has used."""
@@ -74,7 +85,7 @@ class Run(RunEnd):
         if self._has_repeated_id and self._may_have_effects(call):
             why = REPEATED_ID.format(self.workflow_id, "has succeeded")
             self._open().stop(RepeatedWorkflowId(f"{why} {call.name} was not called."))
-        return self._names.rename(call)
+        return self._names.rename(self._limit_pausing(call))
 
     def _must_settle_before(self, call: ToolCall) -> bool:
         return self._earlier is not None and self._earlier.has_running and self._may_have_effects(call)

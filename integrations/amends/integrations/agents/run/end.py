@@ -12,13 +12,14 @@ from amends.integrations.agents.conversation.turns import ask_rule, may_keep_aft
 from amends.integrations.agents.ending import Ending, find_missing, find_unrecovered, why_failed
 from amends.integrations.agents.errors import NotProtected, RolledBack
 from amends.integrations.agents.identity import task_workflow_id
-from amends.integrations.agents.run.start import REPEATED_ID, RunStart
+from amends.integrations.agents.run.approvals import RunApprovals
+from amends.integrations.agents.run.start import REPEATED_ID
 from amends.integrations.agents.subagents.credits import find_credits
 from amends.producers import Story, Succeeded
 from amends.producers.extension.model import TURNED_PHASES
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
-from amends.tools.errors import AlreadyRunning, NotApproved, WorkflowTurned
+from amends.tools.errors import AlreadyRunning, WorkflowTurned
 
 logger = logging.getLogger(__name__)
 
@@ -26,7 +27,7 @@ logger = logging.getLogger(__name__)
 _PAUSED_SUB_AGENT = "the run ended while a sub-agent was still paused"
 
 
-class RunEnd(RunStart):
+class RunEnd(RunApprovals):
     """The part of a `Run` that ends its workflow."""
 
     def end(self, error: BaseException | None = None) -> None:
@@ -43,6 +44,7 @@ class RunEnd(RunStart):
             if self._needs_verdict(cause):
                 try:
                     if cause is None:
+                        self.decline(*self.waiting_calls)  # the run has gone on without them
                         self._calls.resolve()
                     cause = self._decide(cause)
                 except Exception as own:  # from the ledger or the user's rule
@@ -75,6 +77,7 @@ class RunEnd(RunStart):
             if self._needs_verdict(cause):
                 try:
                     if cause is None:
+                        await self.decline_async(*self.waiting_calls)
                         await self._calls.resolve_async()
                     cause = self._decide(cause)
                 except Exception as own:  # from the ledger or the user's rule
@@ -125,9 +128,11 @@ class RunEnd(RunStart):
         if error is not None and not isinstance(error, Exception):
             cause: BaseException | None = error
         else:
-            cause = self.stopped or error or self._find_bypass()
-        self._stop_parent(cause)
-        if isinstance(cause, NotApproved) and not cause.rejected:
+            cause = self.stopped or error or self._find_bypass() or self._find_unreported_pause()
+        awaits_operator = self._awaits_operator(cause)
+        if not (awaits_operator and self._hold_in_parent()):
+            self._stop_parent(cause)
+        if awaits_operator:
             self._pause_reason = "waiting for an operator's approval"
         elif isinstance(cause, Exception):
             self._pause_reason = None
@@ -137,6 +142,8 @@ class RunEnd(RunStart):
         is_resumable = self._pause_reason is not None or not (cause is None or isinstance(cause, Exception))
         if is_resumable and self._runtime is not None:
             self._runtime.run_outside_collection(self._names.save)
+            if self._held is not None:
+                self._runtime.run_outside_collection(self._held.save)
         if self._pause_reason is not None:
             self.paused = True
             if self._outer is not None and self.is_sub_agent:

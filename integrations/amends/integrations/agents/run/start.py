@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
 from amends.integrations.agents.adapter import Adapter
+from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls, position
 from amends.integrations.agents.conversation.call_names import CallNames
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
@@ -66,6 +67,7 @@ class RunStart(ABC):
         self._calls: Calls | None = None
         self._runtime: Runtime | None = None
         self._earlier: EarlierTasks | None = None
+        self._held: HeldCalls | None = None
         self._names = CallNames()
         self._thread, self._resuming, self._is_first = thread, resuming, is_first
         self._previous, self._may_be_unsaved = previous, may_be_unsaved
@@ -108,6 +110,7 @@ class RunStart(ABC):
             outer._paused_sub_agents.pop(self.workflow_id, None)
         if call is not None and self.is_sub_agent:
             call.sub_agents.add(self.workflow_id)
+        self._is_child = is_child
         self._is_new_task = not resuming and not (outer is not None and is_child)
         self._id_form = find_id_form(self.workflow_id, thread, task)
         is_meant_to_resume = resuming or "on_existing" in settings.of_workflow
@@ -258,6 +261,11 @@ class RunStart(ABC):
         if self._runtime is not None and handle is not None:
             thread = self._thread if self._is_new_task or self._resuming else None
             self._earlier = EarlierTasks(handle, self._runtime.ledger, thread, self._settings.report_within)
+            self._held = HeldCalls(handle, self._runtime.ledger, self._settings)
+            self._calls.must_wait = "approval_within_ms" in self._runtime.settings.model_fields_set
+            self._calls.parent_pauses = bool(self._is_child and self._outer_call and not self._outer_call.may_wait)
+        if self._outer is not None and self._outer._held is not None:
+            self._outer._held.release(self.workflow_id)
         self._has_repeated_id = self._may_repeat_id and self._workflow.status() in (Phase.FINISHING, Phase.SUCCEEDED)
 
     def _is_resumed(self) -> bool:
@@ -268,8 +276,11 @@ class RunStart(ABC):
         """Learn the calls of earlier processes, because their failures and successes count too."""
         calls = self._open()
         if calls.handle is not None and self._is_resumed():
-            events = [event for _, event in calls.handle.read_earlier_events()]
+            history = calls.handle.read_earlier_events()
+            events = [event for _, event in history]
             calls.journal.load(events)
+            if self._held is not None:
+                self._held.load(history)
             if self._resuming:  # a run that begins again cannot recognise its responses, so their ids must match
                 self._names.ids.load(events)
                 self._names.message = Turns(events).continued

@@ -1,0 +1,192 @@
+"""The calls of one run that wait for an operator, including those of the run that it resumes."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from amends.integrations.agents.approvals.requests import (
+    ApprovalRequest,
+    HeldCall,
+    HeldStep,
+    RecordedRequest,
+    build_list,
+    find_list,
+    find_requests,
+)
+from amends.producers import workflow
+from amends.producers.extension import WorkflowHandle, clock
+from amends.producers.extension.model import (
+    NEWEST,
+    Acknowledged,
+    AwaitProcessed,
+    History,
+    Ledger,
+    filter_by_run,
+    not_written,
+    workflow_event,
+)
+from amends.schemas._record import replace
+from amends.schemas.commands import Phase
+from amends.schemas.facts import WorkflowStatus
+from amends.schemas.rules.approvals import ApprovalState, build_withdrawal
+from amends.tools.errors import NotApproved, WorkflowTurned
+
+if TYPE_CHECKING:
+    from amends.integrations.agents.options import Settings
+
+Held = Mapping[HeldStep, ApprovalRequest]
+
+
+class ApprovalPending(NotApproved):
+    """A protected agent's call waits for an operator's approval, so its task is paused.
+
+    Attributes:
+        workflow_id: The id of the paused workflow, for `wait_for_approvals`.
+        approvals: The requests of this call. `Run.approvals` has those of all calls.
+    """
+
+    def __init__(self, message: str, *, workflow_id: str = "", held: Held | None = None) -> None:
+        self._held = dict(held or {})
+        super().__init__(message, step=next((step.step_id for step in self._held), ""))
+        self.workflow_id = workflow_id
+        self.approvals = tuple(self._held.values())
+
+
+def build_pending(workflow_id: str, held: Held, *, has_waited: bool) -> ApprovalPending:
+    """Return the error for calls that wait."""
+    calls = " and ".join(f"{each.tool} (request {each.id[:8]})" for each in dict.fromkeys(held.values()))
+    message = (
+        f"workflow {workflow_id!r} is paused, because no operator has approved {calls} yet. That call was not made. "
+        f"Wait for the decision with `amends.integrations.wait_for_approvals({workflow_id!r})`, and then resume the "
+        "task."
+    )
+    if has_waited:
+        message += (
+            " If the agent cannot resume a run, let the call wait longer with AMENDS_PRODUCER__APPROVAL_WITHIN_MS, or "
+            'protect the agent with a fixed `workflow_id` and on_existing="resume" and run it again.'
+        )
+    return ApprovalPending(message, workflow_id=workflow_id, held=held)
+
+
+def read_requests(ledger: Ledger, steps: Iterable[HeldStep], known: Mapping[str, History]) -> list[RecordedRequest]:
+    """Return the requests of those steps that have not withdrawn them. Blocks, to read the histories not `known`."""
+    found, requests = list[RecordedRequest](), {id: find_requests(history) for id, history in known.items()}
+    for step in dict.fromkeys(steps):
+        id, first = step.workflow_id, step.workflow_offset
+        if id not in requests:
+            requests[id] = find_requests(filter_by_run(ledger.history(id, first, NEWEST), first))
+        if (latest := requests[id].get(step.step_id)) is not None:
+            found.append(RecordedRequest(step, *latest))
+    return found
+
+
+class HeldCalls:
+    """The waiting calls of an open run, by the model's tool-call id. Thread-safe."""
+
+    def __init__(self, handle: WorkflowHandle, ledger: Ledger, settings: Settings) -> None:
+        self._handle, self._ledger, self._settings = handle, ledger, settings
+        self._fresh: dict[str, HeldCall] = {}  # held by this run
+        self._inherited: dict[str, HeldCall] = {}  # held by an earlier run, and not yet made again or declined
+        self._postponed: set[str] = set()
+        self._declined: set[str] = set()
+        self._recorded: dict[HeldStep, RecordedRequest] = {}
+        self._has_list = False
+        self._lock = threading.RLock()  # the garbage collector may end a run at any point
+
+    def load(self, history: History) -> None:
+        """Learn the calls that waited when the workflow was last paused. Blocks."""
+        listed = find_list(history)
+        found = read_requests(self._ledger, listed.steps(), {self._handle.config.workflow_id: history})
+        self._recorded = {each.step: each for each in found}
+        self._declined, self._has_list = set(listed.declined), listed.offset >= 0
+        for id, own_id, is_confirmed, steps in listed.calls:
+            if held := {step: self._recorded[step].describe() for step in steps if step in self._recorded}:
+                self._inherited[id] = HeldCall(own_id, is_confirmed, held)
+
+    @property
+    def fresh(self) -> Held:
+        """The steps that have asked in this run, and still wait."""
+        with self._lock:
+            return {step: request for call in self._fresh.values() for step, request in call.steps.items()}
+
+    def calls(self) -> dict[str, HeldCall]:
+        """Return all calls that wait."""
+        with self._lock:
+            return {**self._inherited, **self._fresh}
+
+    def hold(self, id: str, call: HeldCall) -> None:
+        """Note that a call waits. Calls without an id share an entry."""
+        with self._lock:
+            before = self._fresh.get(id, call)
+            self._fresh[id] = call._replace(steps={**before.steps, **call.steps})
+
+    def release(self, id: str) -> HeldCall | None:
+        """Forget that a call waits, and return it."""
+        with self._lock:
+            inherited = self._inherited.pop(id, None)
+            return self._fresh.pop(id, inherited)
+
+    def postpone(self, id: str) -> None:
+        """Let a call go on waiting when it is made again, whatever the operator has decided."""
+        self._postponed.add(id)
+
+    def admit(self, id: str, own_id: str) -> bool:
+        """Note that a call is being made, and return False if it has been declined.
+
+        Raises:
+            ApprovalPending: It has been postponed.
+        """
+        if (call := self.release(id)) is not None and id in self._postponed:
+            self._postponed.discard(id)
+            raise build_pending(self._handle.config.workflow_id, call.steps, has_waited=False)
+        return not own_id or own_id not in self._declined
+
+    def decline(self, id: str) -> None:
+        """Withdraw a call's requests and any grants, and roll back the child workflows that wait for them. Blocks.
+
+        Raises:
+            LedgerUnavailable, LedgerUncertain: The ledger cannot be read or written.
+        """
+        if (call := self.release(id)) is None:
+            return
+        self._declined.add(call.own_id)
+        for child in dict.fromkeys(step.child for step in call.steps if step.child):
+            self._fail_child(child)
+        own = [step for step in call.steps if not step.child and self._may_be_open(step)]
+        unread = read_requests(self._ledger, (step for step in own if step not in self._recorded), {})
+        for request in (*unread, *(self._recorded[step] for step in own if step in self._recorded)):
+            self._withdraw(request)
+
+    def save(self) -> None:
+        """Record which calls wait, for a process that waits for their decisions or resumes the run. Never waits."""
+        config, status, calls = self._handle.config, self._handle.status, self.calls()
+        if (calls or self._declined or self._has_list) and status is not None and status.phase is Phase.RUNNING:
+            beat = workflow_event(config, status, WorkflowStatus.HEARTBEAT, clock.wall_ms(), instance=config.instance)
+            self._handle.queue(replace(beat, attributes=build_list(calls, self._declined)))
+
+    def _may_be_open(self, step: HeldStep) -> bool:
+        """Return whether a step's request can still lead to a call. A new one may not be in the status yet."""
+        approvals = () if self._handle.status is None else self._handle.status.approvals
+        state = next((each.state for each in approvals if each.step_id == step.step_id), None)
+        return state in (ApprovalState.REQUESTED, ApprovalState.GRANTED) or (not state and step not in self._recorded)
+
+    def _withdraw(self, request: RecordedRequest) -> None:
+        event = request.event
+        if not isinstance(write := self._ledger.write(build_withdrawal(event, clock.wall_ms())), Acknowledged):
+            subject = f"withdrawal of the approval request for {event.tool_name}"
+            raise not_written(subject, write, "REQUESTED", "The tool was not called.")
+        # Otherwise an equal call could take the old request for its own.
+        self._handle.run(_await_processed(write.offset, self._handle.config.standing_within_ms))
+
+    def _fail_child(self, id: str) -> None:
+        runtime = self._settings.of_workflow.get("runtime")
+        resumed = workflow(id, on_existing="resume_only", undo_abandoned=True, detached=True, runtime=runtime)
+        with suppress(WorkflowTurned), resumed:  # its pause may have expired
+            resumed.fail("the call that waited for its approval was declined", within=self._settings.report_within)
+
+
+def _await_processed(offset: int, within_ms: int) -> Generator[AwaitProcessed, Any, None]:
+    yield AwaitProcessed(offset, within_ms)

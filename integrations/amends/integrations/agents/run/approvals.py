@@ -1,0 +1,118 @@
+"""The calls of a run that wait for an operator's approval, and the application's answers when it resumes the run."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection
+from dataclasses import replace
+
+from amends.integrations.agents.adapter import Answer, ToolCall
+from amends.integrations.agents.approvals.held_calls import ApprovalPending, build_pending
+from amends.integrations.agents.approvals.interrupts import parse_answer
+from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
+from amends.integrations.agents.run.start import RunStart
+from amends.tools.errors import AmendsError, NotApproved
+
+logger = logging.getLogger(__name__)
+
+
+class RunApprovals(RunStart):
+    """The part of a `Run` that concerns a contract's `approval=`."""
+
+    @property
+    def approvals(self) -> tuple[ApprovalRequest, ...]:
+        """The requests for an operator's approval that the run waits for. `wait_for_approvals` gives their states."""
+        calls = () if self._has_ended and not self.paused else self.waiting_calls.values()
+        return tuple(dict.fromkeys(request for call in calls for request in call.steps.values()))
+
+    @property
+    def waiting_calls(self) -> dict[str, HeldCall]:
+        """The calls that wait for an operator, by tool-call id, including those from before a resume."""
+        return {} if self._held is None else self._held.calls()
+
+    def decline(self, *ids: str) -> None:
+        """Decline those of the calls with these tool-call ids that wait for an operator. Blocks.
+
+        A call's request is withdrawn, even if it has been granted, and a sub-agent that made it is rolled back. If the
+        call is made again, the model is told that it was declined.
+
+        Raises:
+            AmendsError: The run must stop. See `stopped`.
+        """
+        try:
+            for id in ids:
+                if self._held is not None:
+                    self._held.decline(id)
+        except AmendsError as error:
+            self._open().stop(error)
+            raise
+
+    async def decline_async(self, *ids: str) -> None:
+        """Async version of `decline`."""
+        if not self.waiting_calls.keys().isdisjoint(ids):
+            await asyncio.to_thread(self.decline, *ids)
+
+    def find_left_out(self, kept: Collection[str] = ()) -> set[str]:
+        """Return the ids of the waiting calls that the run goes on without, given those that it still has.
+
+        A run that begins again instead of resuming leaves nothing out, because its model may yet repeat a call.
+        """
+        return self.waiting_calls.keys() - set(kept) if self._resuming else set()
+
+    def take_answer(self, id: str, answer: object) -> None:
+        """Apply the application's answer to a call's interrupt, before the framework makes the call again. Blocks.
+
+        True, "yes" or "approve" leaves the call to the operator's decision, and False, "no" or "reject" declines it.
+        After None or any other answer, the call pauses the run again.
+        """
+        if self._held is None or id not in self.waiting_calls:
+            return
+        continues = parse_answer(answer)
+        if continues is False:
+            self.decline(id)
+        elif continues is None:
+            self._held.postpone(id)
+            if answer is not None:
+                logger.warning(
+                    'workflow %r stays paused, because the answer to an approval is neither "approve" nor "reject"',
+                    self.workflow_id,
+                )
+
+    def _check_waiting(self, id: str, call: ToolCall) -> Answer | None:
+        """Return the answer to a call that has been declined. Raise `ApprovalPending` if it has been postponed."""
+        if self._held is None or self.stopped is not None or self._held.admit(id, call.id or ""):
+            return None
+        return Answer(note=f"{call.name} was not run, because the user declined it.", is_error=True)
+
+    def _limit_pausing(self, call: ToolCall) -> ToolCall:
+        """Keep a child from pausing by itself, because the tool that runs it would take the pause for an answer."""
+        is_in_tool = self._is_child and self._outer_call is not None
+        return replace(call, can_pause=False) if is_in_tool and call.can_pause else call
+
+    def _hold(self, id: str, call: ToolCall, pending: ApprovalPending) -> None:
+        if self._held is not None and pending.workflow_id == self.workflow_id:
+            self._held.hold(id, HeldCall(call.id or "", call.is_confirmed, pending._held))
+
+    def _find_unreported_pause(self) -> ApprovalPending | None:
+        """Return the error for a run that would end although a call waits, as when middleware swallows an interrupt."""
+        if self._held is None or self._pause_reason is not None or not (held := self._held.fresh):
+            return None
+        return build_pending(self.workflow_id, held, has_waited=False)
+
+    def _awaits_operator(self, cause: BaseException | None) -> bool:
+        if cause is None:
+            return self._held is not None and bool(self._held.fresh)
+        return isinstance(cause, NotApproved) and not cause.rejected
+
+    def _hold_in_parent(self) -> bool:
+        """Let the parent wait for a child's requests too. Return False if there is no parent or no request."""
+        outer, call = self._outer, self._outer_call
+        if outer is None or outer._held is None or not self._is_child or self._held is None or not self._held.fresh:
+            return False
+        steps = {step._replace(child=self.workflow_id): request for step, request in self._held.fresh.items()}
+        if call is None:  # the child is a node of its parent's graph
+            outer._held.hold(self.workflow_id, HeldCall("", False, steps))
+        else:
+            call.hold(steps, has_waited=call.may_wait)
+        return True
