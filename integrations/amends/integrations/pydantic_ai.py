@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
 import traceback
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, TypeVar, Unpack, cast
@@ -17,12 +18,16 @@ from amends.integrations._in_place import parse_result
 from amends.integrations._tasks import swap_last_task
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.protection import find_parent
+from amends.integrations.agents.subagents.inner_agents import find_inner
+from amends.integrations.agents.subagents.tools import AgentTools, control_tool
 from amends.tools.calling.copies import copy_arguments
 
 with needs_extra("pydantic-ai"):
     from pydantic_ai import ApprovalRequired, CallDeferred, DeferredToolRequests, ModelRetry, RunContext
     from pydantic_ai._function_schema import FunctionSchema
-    from pydantic_ai.agent import AbstractAgent, WrapperAgent
+    from pydantic_ai.agent import AbstractAgent, Agent, WrapperAgent
     from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
     from pydantic_ai.exceptions import ToolFailed
     from pydantic_ai.messages import ModelMessage, ModelResponse, ToolReturn, ToolReturnPart, UserPromptPart
@@ -38,6 +43,8 @@ _Output = TypeVar("_Output")
 _METADATA_KEY = "amends"
 # How Pydantic AI answers a call that it drops, because the same response holds the final output.
 _DROPPED = "Tool not executed"
+# The tools with which a model finds further tools and capabilities.
+_CONTROL_KINDS = ("tool-search", "capability-load")
 
 # A hook that was renamed would never be called.
 _HOOKS = (
@@ -63,7 +70,71 @@ def protect(agent: AbstractAgent[_Deps, _Output], **options: Unpack[Options]) ->
     if isinstance(agent, _ProtectedAgent):
         raise NotProtected("This agent is already protected. Pass all options to one protect() call.")
     require_names("pydantic-ai", *FRAGILE_NAMES)
-    return _ProtectedAgent(agent, options)
+    own, (inner, sub_agents) = _describe(agent), find_inner(_find_called_agents(agent), _inspect)
+    protection = Protection(
+        _PydanticAIAdapter(),
+        own.functions,
+        options,
+        gated=own.gated,
+        schemas=own.schemas,
+        inner=inner,
+        sub_agents=sub_agents,
+    )
+    _watch_inner_agents()
+    return _ProtectedAgent(agent, protection)
+
+
+def _describe(agent: AbstractAgent[Any, Any]) -> AgentTools:
+    tools: dict[str, Any] = {}
+    gated: set[str] = set()
+    for toolset in agent.toolsets:
+        guarded = isinstance(toolset, ApprovalRequiredToolset)
+        plain = toolset.wrapped if isinstance(toolset, ApprovalRequiredToolset) else toolset
+        for name, tool in plain.tools.items() if isinstance(plain, FunctionToolset) else ():
+            tools[name] = tool
+            if guarded or tool.requires_approval or tool.takes_ctx or tool.prepare:
+                gated.add(name)
+    schemas = {name: tool.function_schema.json_schema for name, tool in tools.items()}
+    return AgentTools({name: tool.function for name, tool in tools.items()}, schemas, gated)
+
+
+def _find_called_agents(agent: AbstractAgent[Any, Any]) -> Iterator[tuple[str, Any]]:
+    kind: type[Any] = AbstractAgent
+    for name, function in _describe(agent).functions.items():
+        yield from ((name, other) for other in find_agents(function, kind) if other is not agent)
+
+
+def _inspect(agent: Any) -> Protection | tuple[AgentTools, Iterator[tuple[str, Any]]]:
+    return agent.protection if isinstance(agent, _ProtectedAgent) else (_describe(agent), _find_called_agents(agent))
+
+
+@functools.cache
+def _watch_inner_agents() -> None:
+    """Run an unprotected agent that a protected agent's tool starts as a child. A tool may build it while it runs."""
+
+    def watch(owner: type, name: str) -> None:
+        original = getattr(owner, name)
+
+        @functools.wraps(original)
+        def start(agent: Any, user_prompt: Any = None, **options: Any) -> Any:
+            parent = None if _has_recorder(options) else find_parent(_PydanticAIAdapter)
+            if parent is None or not _may_have_tools(agent, options):
+                return original(agent, user_prompt, **options)
+            child = _ProtectedAgent(agent, parent.for_child(_describe(agent).gated))
+            return getattr(child, name)(user_prompt, **options)
+
+        setattr(owner, name, start)
+
+    watch(Agent, "iter")
+    watch(AbstractAgent, "run_stream")
+
+
+def _may_have_tools(agent: AbstractAgent[Any, Any], options: dict[str, Any]) -> bool:
+    added = (
+        not isinstance(each, AbstractCapability) or each.get_toolset() for each in options.get("capabilities") or ()
+    )
+    toolsets = [*agent.toolsets, *(options.get("toolsets") or ())]
+    return any(added) or any(not isinstance(each, FunctionToolset) or each.tools for each in toolsets)
 
 
 class _PydanticAIAdapter(Adapter):
@@ -108,24 +179,9 @@ class _PydanticAIAdapter(Adapter):
 class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
     """Every way to run an agent goes through `iter`."""
 
-    def __init__(self, agent: AbstractAgent[_Deps, _Output], options: Options) -> None:
+    def __init__(self, agent: AbstractAgent[_Deps, _Output], protection: Protection) -> None:
         super().__init__(agent)
-        tools: dict[str, Any] = {}
-        gated: set[str] = set()
-        for toolset in agent.toolsets:
-            guarded = isinstance(toolset, ApprovalRequiredToolset)
-            plain = toolset.wrapped if isinstance(toolset, ApprovalRequiredToolset) else toolset
-            for name, tool in plain.tools.items() if isinstance(plain, FunctionToolset) else ():
-                tools[name] = tool
-                if guarded or tool.requires_approval or tool.takes_ctx or tool.prepare:
-                    gated.add(name)
-        self.protection = Protection(
-            _PydanticAIAdapter(),
-            {name: tool.function for name, tool in tools.items()},
-            options,
-            gated=gated,
-            schemas={name: tool.function_schema.json_schema for name, tool in tools.items()},
-        )
+        self.protection = protection
 
     @property
     def last_run(self) -> Run | None:
@@ -220,6 +276,10 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
 
     def realtime(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise NotProtected("amends does not protect realtime sessions. Use run(), run_stream() or iter().")
+
+
+def _has_recorder(options: dict[str, Any]) -> bool:
+    return any(isinstance(each, _Recorder) for each in options.get("capabilities") or ())
 
 
 def _add_recorder(options: dict[str, Any]) -> _Recorder:
@@ -328,7 +388,8 @@ class _RecordingToolset(WrapperToolset[Any]):
                 arguments = copy_arguments(tool_args) if is_same else tool.args_validator.validate_python(arguments)
             return await self.wrapped.call_tool(name, arguments, ctx, tool)
 
-        function = schema and schema.function
+        is_control = schema is None and tool.tool_def.tool_kind in _CONTROL_KINDS
+        function = control_tool if is_control else schema and schema.function
         call = ToolCall(name, requested, ctx.tool_call_id, function, _turn(ctx))
         reply = await self.recorder.run.call_async(call, execute)
         if not isinstance(reply, Answer):

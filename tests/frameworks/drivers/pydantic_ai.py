@@ -2,13 +2,17 @@
 
 import asyncio
 import json
+from dataclasses import replace
+from typing import Any
 
 from pydantic_ai import (
     Agent,
     AgentRunResult,
     AgentRunResultEvent,
+    ApprovalRequired,
     DeferredToolRequests,
     DeferredToolResults,
+    RunContext,
     Tool,
     UsageLimitExceeded,
     UsageLimits,
@@ -20,6 +24,7 @@ from pydantic_ai.result import FinalResult
 from pydantic_ai.toolsets import WrapperToolset
 from pydantic_graph import End
 from tests.frameworks.driver import Driver, EarlyEnding, Reply
+from tests.frameworks.trips import call
 
 from amends.integrations import pydantic_ai as adapter
 
@@ -126,7 +131,32 @@ EARLY_ENDINGS = {
 }
 
 
+def delegating_to(name, agent, storage):
+    """Return a tool that runs an agent, and that asks for an approval when the agent does."""
+
+    async def delegate(ctx: RunContext[Any], task: str) -> str:
+        """Book a part of the trip."""
+        if ctx.tool_call_approved:
+            messages, pending = storage[ctx.tool_call_id]
+            result = await agent.run(
+                message_history=ModelMessagesTypeAdapter.validate_json(messages),
+                deferred_tool_results=DeferredToolResults(approvals=dict.fromkeys(pending, True)),
+            )
+        else:
+            result = await agent.run(task)
+        if isinstance(result.output, DeferredToolRequests):
+            pending = [each.tool_call_id for each in result.output.approvals]
+            storage[ctx.tool_call_id] = result.all_messages_json(), pending
+            raise ApprovalRequired
+        return result.output
+
+    delegate.__name__ = name
+    return delegate
+
+
 class PydanticAIDriver(Driver):
+    lacks = {"handoffs": "the application runs the next agent itself"}  # noqa: RUF012
+
     def early_endings(self):
         return EARLY_ENDINGS
 
@@ -140,6 +170,16 @@ class PydanticAIDriver(Driver):
             output_type=[str, DeferredToolRequests],
             capabilities=[ShowErrors()],
         )
+
+    def build_delegating(self, blueprint, sub_agents):
+        tools = [delegating_to(name, agent, blueprint.storage) for name, agent in sub_agents.items()]
+        return self.build(replace(blueprint, tools=[*blueprint.tools, *tools]))
+
+    def delegate(self, name, task):
+        return call(name, task=task)
+
+    def contracts_for_delegation(self, names):
+        return [{"tools": {name: {"effect": "none"} for name in names}}]
 
     def protect(self, agent, **options):
         return adapter.protect(agent, **options)
