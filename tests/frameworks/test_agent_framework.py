@@ -10,10 +10,13 @@ from agent_framework import (
     Agent,
     AgentExecutor,
     AgentLoopMiddleware,
+    AgentModeProvider,
     ChatResponseUpdate,
     Content,
     Message,
     MiddlewareTermination,
+    TodoFileStore,
+    TodoProvider,
     WorkflowBuilder,
     chat_middleware,
     function_middleware,
@@ -202,3 +205,29 @@ def test_an_error_that_middleware_hides_in_the_middle_of_a_stream_fails_the_run(
     with pytest.raises(RolledBack, match="a model request failed"):
         asyncio.run(run_to_end(agent, True))
     assert world.cancelled() == ["flight Rome"]
+
+
+def test_a_sub_agent_whose_approval_nothing_can_answer_is_rolled_back_at_once(world):
+    tools = [travel.book_car, tool(travel.book_flight, approval_mode="always_require")]
+    inner = new_agent(car("Avis"), flight(), tools=tools, name="cars")
+    agent = protected(hotel(), call("cars", task="Go."), "Only the hotel.", tools=[travel.book_hotel, inner.as_tool()])
+    assert asyncio.run(agent.run("Go.")).text == "Only the hotel."
+    assert (world.booked(), world.cancelled()) == (["hotel Rome"], ["car Avis"])
+
+
+def test_a_sub_agent_that_shares_the_session_leaves_the_task_of_its_parent_in_it():
+    inner = new_agent(hotel(), "Booked.", name="hotels").as_tool(propagate_session=True)
+    agent = protected(call("hotels", task="Go."), "Done.", tools=[inner])
+    asyncio.run(agent.run("Go.", session=(session := agent.create_session())))
+    assert session.state["amends_task"] == agent.last_run.task
+
+
+@pytest.mark.parametrize("in_files", [False, True])
+def test_a_to_do_list_needs_no_contract_if_it_is_in_the_session(backend, tmp_path, in_files):
+    providers = [TodoProvider(store=TodoFileStore(tmp_path) if in_files else None), AgentModeProvider()]
+    turns = call("todos_add", todos=[{"title": "Book"}]), call("mode_set", mode="execute"), ModelDown()
+    agent = protected(*turns, context_providers=providers)
+    with pytest.raises(ModelDown):
+        asyncio.run(agent.run("Go.", session=agent.create_session()))
+    backend.settle()
+    assert len(backend.incidents()) == in_files

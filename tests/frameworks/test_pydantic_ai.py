@@ -20,6 +20,7 @@ from pydantic_ai import (
 )
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.exceptions import ModelAPIError
+from pydantic_ai.messages import ModelResponse, TextPart
 from pydantic_ai.toolsets import FunctionToolset
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
@@ -288,3 +289,84 @@ def test_captured_messages_continue_an_open_task_much_later_and_in_a_stream(back
     asyncio.run(converse())
     backend.advance("2d")
     assert (len(backend.workflows()), world.booked()) == (1, ["flight Rome", "hotel Rome"])
+
+
+# Sub-agents
+
+
+def with_inner(run_inner, *turns):
+    """Return a protected agent that calls `run_inner(ctx)` from a tool, and then gives the responses `turns`."""
+
+    async def delegate(ctx: RunContext) -> str:
+        return str(await run_inner(ctx))
+
+    agent = Agent(scripted_model(Script(call("delegate"), *turns)), tools=[delegate])
+    return protect(agent, contracts=[*travel.CONTRACTS, contract("delegate", effect="none")])
+
+
+def hotel_agent(*turns, **options):
+    return Agent(scripted_model(Script(*turns)), **{"tools": [travel.book_hotel, travel.book_car], **options})
+
+
+@pytest.mark.parametrize("read", [with_run_stream, with_run_stream_left_unread])
+def test_a_streamed_inner_agent_is_a_child_that_succeeds(backend, world, read):
+    asyncio.run(with_inner(lambda _: read(hotel_agent(car("Avis"), "Booked.")), "Done.").run("Go."))
+    backend.advance("10m")
+    assert world.booked() == ["car Avis"]
+    assert [backend.phase(each) for each in backend.workflows()] == ["SUCCEEDED"] * 2
+
+
+def test_an_inner_agent_that_continues_the_messages_of_its_parent_has_a_workflow_of_its_own(backend, world):
+    inner = hotel_agent(car("Avis"), "Booked.")
+    agent = with_inner(
+        lambda ctx: inner.run(message_history=ctx.messages[:-1]) if len(ctx.messages) > 2 else asyncio.sleep(0),
+        call("delegate"),
+        "Done.",
+    )
+    assert asyncio.run(agent.run("Go.")).output == "Done."
+    backend.settle()
+    assert world.booked() == ["car Avis"]
+    assert [backend.phase(each) for each in backend.workflows()] == ["SUCCEEDED"] * 2
+
+
+def test_an_inner_agent_without_tools_is_no_workflow(backend):
+    asyncio.run(with_inner(lambda _: hotel_agent("A summary.", tools=[]).run("Sum up."), "Done.").run("Go."))
+    assert len(backend.workflows()) == 1
+
+
+@pytest.mark.parametrize("has_booked", [False, True])
+def test_a_truncated_inner_agent_fails_only_if_it_has_had_an_effect(backend, world, has_booked):
+    inner = hotel_agent(*[car("Avis")] * has_booked, ModelResponse([TextPart("Rome has")], finish_reason="length"))
+    result = asyncio.run(with_inner(lambda _: inner.run("Go."), "Done.").run("Go."))
+    assert ("Rome has" in str(result.all_messages())) is not has_booked
+    assert world.booked() == []
+
+
+def test_a_run_does_not_succeed_while_its_inner_agent_is_paused(backend, world):
+    tools = [travel.book_car, Tool(travel.book_flight, requires_approval=True)]
+    inner = hotel_agent(car("Avis"), flight(), tools=tools, output_type=[str, DeferredToolRequests])
+    with pytest.raises(RolledBack, match="sub-agent was still paused"):
+        asyncio.run(with_inner(lambda _: inner.run("Go."), "Done.").run("Go."))
+    backend.settle()
+    assert world.cancelled() == ["car Avis"]
+
+
+def test_the_undo_of_a_tool_covers_the_agent_that_it_runs(backend, world):
+    inner = hotel_agent(call("send_postcard", city="Rome"), "Sent.", tools=[travel.send_postcard])
+
+    async def book_tour(city: str) -> dict:
+        await inner.run("Go.")
+        return {"id": world.find("postcard Rome")}
+
+    with pytest.raises(ModelDown):
+        asyncio.run(protected(call("book_tour", city="Rome"), ModelDown(), tools=[book_tour]).run("Go."))
+    backend.settle()
+    assert (world.cancelled(), backend.incidents(), len(backend.workflows())) == (["postcard Rome"], [], 1)
+
+
+def test_searching_for_tools_needs_no_contract(backend, world):
+    turns = call("search_tools", queries=["flight"]), flight(), ModelDown()
+    with pytest.raises(ModelDown):
+        asyncio.run(protected(*turns, tools=[Tool(travel.book_flight, defer_loading=True)]).run("Go."))
+    backend.settle()
+    assert (world.cancelled(), backend.incidents()) == (["flight Rome"], [])

@@ -9,7 +9,10 @@ pytest.importorskip("strands")
 from strands import Agent, ToolContext, tool
 from strands.hooks import BeforeToolCallEvent
 from strands.middleware import ExecuteToolStage, ToolResultEvent
-from strands.multiagent import GraphBuilder
+from strands.multiagent import GraphBuilder, Status, Swarm
+from strands.vended_plugins.todos import Todos
+from strands.vended_tools.notebook import notebook
+from strands.vended_tools.subagent import make_subagent
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
 from tests.frameworks.drivers.strands import ScriptedModel
@@ -18,6 +21,7 @@ from tests.frameworks.trips import call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
 from amends.integrations.strands import protect
+from amends.producers import workflow
 from amends.tools import ContractError, contract
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -147,3 +151,48 @@ def test_a_sub_agents_interrupt_pauses_both_workflows(backend, world):
 def test_a_contract_that_names_a_missing_argument_is_refused():
     with pytest.raises(ContractError, match="request_id"):
         protect(new_agent(), contracts=[contract("book_flight", effect="irreversible", key_argument="request_id")])
+
+
+def test_the_tools_of_strands_for_planning_and_delegating_need_no_contract(backend, world):
+    todos = call("todo_write", todos=[{"content": "Book", "activeForm": "Booking", "status": "pending"}])
+    turns = todos, call("notebook", mode="create"), call("subagent", task="A car."), car("Avis"), "Booked."
+    agent = new_agent(*turns, car("Full"), "Sorry.", tools=[notebook, make_subagent()], plugins=[Todos()])
+    with pytest.raises(RolledBack):
+        protect(agent, contracts=travel.CONTRACTS)("Go.")
+    backend.settle()
+    assert (world.cancelled(), backend.incidents(), len(backend.workflows())) == (["car Avis"], [], 2)
+
+
+def test_the_hand_off_of_a_swarm_needs_no_contract(backend, world):
+    first = protected(flight(), call("handoff_to_agent", agent_name="cars", message="A car."), "Over.")
+    swarm = Swarm([first, protected(car("Full"), "Sorry.", name="cars")])
+    with workflow("trip") as trip:
+        assert swarm("Go.").status is Status.FAILED
+        trip.fail("the swarm did not finish")
+    backend.settle()
+    assert (world.cancelled(), backend.incidents()) == (["flight Rome"], [])
+
+
+def test_a_tool_can_answer_the_interrupt_of_its_inner_agent(backend, world):
+    @tool
+    def delegate() -> str:
+        """Book a hotel and a car."""
+        inner = new_agent(hotel(), car("Avis"), "Booked.")
+        inner.hooks.add_callback(
+            BeforeToolCallEvent, lambda event: event.tool_use["name"] == "book_car" and event.interrupt("approval")
+        )
+        [interrupt] = inner("Go.").interrupts
+        return str(inner([{"interruptResponse": {"interruptId": interrupt.id, "response": "yes"}}]))
+
+    protected(call("delegate"), "Done.", tools=[delegate])("Go.")
+    backend.advance("2d")
+    assert (world.booked(), len(backend.workflows())) == (["car Avis", "hotel Rome"], 2)
+
+
+def test_a_shared_sub_agent_takes_the_options_of_the_agent_that_runs_it(world):
+    cars = new_agent(car("Busy"), "Booked.", name="cars")
+    protected(tools=[cars.as_tool()])
+    agent = new_agent(call("cars", input="A car."), "Done.", tools=[cars.as_tool()])
+    protect(agent, contracts=travel.CONTRACTS, retries=1, retry_delay="1ms")("Go.")
+    assert world.booked() == ["car Busy"]
+    assert cars.last_run.workflow_id.startswith(agent.last_run.workflow_id)

@@ -120,7 +120,7 @@ def _watch_inner_agents() -> None:
             parent = None if _has_recorder(options) else find_parent(_PydanticAIAdapter)
             if parent is None or not _may_have_tools(agent, options):
                 return original(agent, user_prompt, **options)
-            child = _ProtectedAgent(agent, parent.for_child(_describe(agent).gated))
+            child = _ProtectedAgent(agent, parent.for_child(_describe(agent).gated), is_child=True)
             return getattr(child, name)(user_prompt, **options)
 
         setattr(owner, name, start)
@@ -179,9 +179,9 @@ class _PydanticAIAdapter(Adapter):
 class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
     """Every way to run an agent goes through `iter`."""
 
-    def __init__(self, agent: AbstractAgent[_Deps, _Output], protection: Protection) -> None:
+    def __init__(self, agent: AbstractAgent[_Deps, _Output], protection: Protection, *, is_child: bool = False) -> None:
         super().__init__(agent)
-        self.protection = protection
+        self.protection, self._is_child = protection, is_child
 
     @property
     def last_run(self) -> Run | None:
@@ -241,6 +241,10 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
     async def _start(self, recorder: _Recorder, agent_run: Any, prompt: Any, continuing: bool, is_named: bool) -> None:
         messages = agent_run.all_messages()
         earlier, thread = _last_marker(messages), agent_run.conversation_id
+        if self._is_child:  # A tool may pass on its own conversation, whose tasks are those of the outer agents.
+            parent, thread = self.protection.current().workflow_id, None
+            if earlier and f"{parent}/".startswith(f"{earlier['workflow_id']}/"):
+                earlier = {}
         if continuing or (prompt is None and earlier and _is_unfinished(messages[-1])):
             if not earlier:
                 raise NotProtected(

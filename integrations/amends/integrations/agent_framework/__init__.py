@@ -51,6 +51,7 @@ _AgentT = TypeVar("_AgentT", bound=Agent)
 _TASK = "amends_task"
 _PAUSED = "amends_paused"
 _TURN = "amends_turn"
+_INNER = "amends_inner"
 FRAGILE_NAMES = (
     "agent_framework:Agent.default_options",
     "agent_framework:Agent.run(middleware)",
@@ -110,7 +111,11 @@ def _run(
 ) -> Any:
     options = {**agent.default_options, **(kwargs.get("options") or {})}
     new_run = functools.partial(runs.new, _find_gated(agent))
-    invocation = _Invocation(new_run, run_agent, normalize_messages(messages), kwargs, options)
+    session = kwargs.get("session")
+    state: dict[str, Any] = session.state if session else {}
+    if runs.is_automatic and find_parent(_Adapter) is not None:
+        state = state.setdefault(_INNER, {})  # The session may be that of the outer agent.
+    invocation = _Invocation(new_run, state, run_agent, normalize_messages(messages), kwargs, options)
     return invocation.stream() if stream else invocation.complete()
 
 
@@ -215,14 +220,14 @@ class _Invocation:
     def __init__(
         self,
         new_run: Callable[..., Run],
+        state: dict[str, Any],
         run_agent: Callable[..., Any],
         messages: list[Message],
         kwargs: dict[str, Any],
         options: dict[str, Any],
     ) -> None:
         self._run_agent, self._messages, self._kwargs = run_agent, messages, kwargs
-        session = kwargs.get("session")
-        self._state: dict[str, Any] = session.state if session else {}
+        session, self._state = kwargs.get("session"), state
         self._answers = _answers(messages)
         resumed = self._resumed_task()
         self._run = new_run(
