@@ -95,6 +95,7 @@ class Toolbox:
         self._tools = {name: self._resolve(name, function) for name, function in functions.items()}
         self._namesakes: dict[tuple[str, object], KnownTool] = {}
         self.listed = [(name, schemas.get(name), function) for name, function in functions.items()]
+        self.stopped_callers: list[str] = []  # the tools whose inner agent a run would stop
         for agent in inner:
             self._add_inner(agent)
         self._warn_of_unclassified(self._all())
@@ -105,6 +106,7 @@ class Toolbox:
 
     def _add_inner(self, agent: AgentTools) -> None:
         if (caller := self._tools.get(agent.caller or "")) and declares_effects(caller.entry.contract):
+            self.stopped_callers += [caller.entry.name] if agent.needs_child and agent.functions else []
             return
         self.add_gated(agent.gated)
         for name, function in agent.functions.items():

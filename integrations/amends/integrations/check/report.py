@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from amends.integrations.agents import Protection
 from amends.integrations.agents.delegation import is_from_framework
-from amends.integrations.check.framework_tools import FrameworkTool
-from amends.integrations.check.protected_agents import delegates_of, tools_of_protection
+from amends.integrations.agents.subagents.tools import is_stand_in
+from amends.integrations.agents.toolbox import KnownTool, Route
+from amends.integrations.check.protected_agents import CheckedAgent, find_protected_agents, inspect_protection
 from amends.schemas.contract import COMPARE, NO_RESEND, Effect, Idempotency, lane_of
 from amends.tools.contracts.catalog import Catalog, ToolEntry
 from amends.tools.contracts.patterns import is_pattern
@@ -31,27 +33,46 @@ class ToolReport:
     docs: str | None = None  # for a ready-made contract: the vendor's page
 
 
-def report_on_agent(catalog: Catalog, tools: Iterable[FrameworkTool], seen: set[object]) -> list[ToolReport]:
-    """Return a row for each tool of an agent, and of its sub-agents that are not in `seen`. Raises ContractError."""
-    rows = []
-    for tool in tools:
-        entry = catalog.resolve(tool.name, tool.schema, tool.function)
-        if tool.is_opaque and entry.effect is not Effect.NONE:
+@dataclass(frozen=True, slots=True)
+class Stopped:
+    """A tool or an agent that `protect` would not let run. Its fields are keys of the JSON output."""
+
+    name: str
+    reason: str
+
+
+def report_on_agent(agent: CheckedAgent, seen: set[Protection]) -> Iterator[ToolReport | Stopped]:
+    """Yield the findings for an agent, and for its sub-agents that are not in `seen`. Raises ContractError."""
+    seen.add(agent.protection)
+    sub_agents = list(agent.protection.sub_agents)
+    for tool in agent.tools:
+        known = agent.resolve(tool)
+        if known.route is Route.BLOCKED and not tool.is_opaque:
+            yield Stopped(tool.name, 'it has no contract, and unclassified="block"')
+        if known.route in (Route.DELEGATING, Route.WRAPPING):
+            sub_agents += find_protected_agents(tool)
+            called = [each for each in known.tools if each is not known.entry.tool]
+            yield from (_row(agent.catalog.resolve(each.name, None, each.wrapper)) for each in called)
+        if tool.is_opaque and known.entry.effect is not Effect.NONE:
             why = (
                 f"{tool.name} runs at the provider or lists its tools only at run time, so it cannot be checked: if it "
                 "changes nothing, declare it read_only"
             )
-            rows.append(ToolReport(tool.name, Effect.UNCLASSIFIED.value, needs_operator=(why,)))
-            continue
-        inner, agents = delegates_of(tool) if not entry.has_contract or entry.effect is Effect.NONE else ([], [])
-        if not (inner or agents) or not (entry.has_contract or is_from_framework(tool.function)):
-            rows.append(_row(entry))
-        rows += [_row(catalog.resolve(each.name, None, each.wrapper)) for each in inner]
-        for agent in set(agents) - seen:
-            seen.add(agent)
-            their_tools, their_catalog = tools_of_protection(agent)
-            rows += report_on_agent(their_catalog, their_tools, seen)
-    return rows
+            yield ToolReport(tool.name, Effect.UNCLASSIFIED.value, needs_operator=(why,))
+        elif _has_own_row(known):
+            yield _row(known.entry)
+    for name in agent.list_refused_callers():
+        yield Stopped(name, 'it calls an unprotected agent. Protect that agent, or declare the tool with effect="none"')
+    for protection in sub_agents:
+        if protection not in seen:
+            yield from report_on_agent(inspect_protection(protection), seen)
+
+
+def _has_own_row(known: KnownTool) -> bool:
+    """Return false for a framework's control tool, and for a tool that is known to do nothing but delegate."""
+    if is_stand_in(known.function):
+        return known.entry.effect is not Effect.NONE
+    return known.route is not Route.DELEGATING or not (known.entry.has_contract or is_from_framework(known.function))
 
 
 def report_on_declarations(catalog: Catalog, decorated: Sequence[Tool]) -> list[ToolReport]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import functools
+import inspect
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Any
 
 from langgraph.pregel import Pregel
@@ -23,18 +25,18 @@ AnyGraph = Pregel[Any, Any, Any, Any]
 def find_inner(copier: GraphCopier) -> tuple[list[AgentTools], list[Protection]]:
     """Return the tools of the unprotected graphs that a copied graph is known to call, and the others' protections."""
     inner: list[AgentTools] = []
-    protections, seen, copiers = list(copier.protections), set[int](), [copier]
+    protections, seen, copiers = list(copier.protections), set[tuple[str | None, int]](), [copier]
     for each in copiers:  # The list grows.
         for caller, graph in _find_called_graphs(each):
-            if id(graph) in seen:
+            if (caller, id(graph)) in seen:  # It can be the child of one tool, and be stopped in another.
                 continue
-            seen.add(id(graph))
+            seen.add((caller, id(graph)))
             copiers.append(other := GraphCopier())
             if is_protected(graph):
                 protections.append(graph.protection)
             else:
                 other.copy_graph(graph)
-                inner.append(other.describe(caller))
+                inner.append(replace(other.describe(caller), needs_child=True))
                 protections += other.protections
     return inner, protections
 
@@ -43,7 +45,7 @@ def _find_called_graphs(copier: GraphCopier) -> Iterator[tuple[str | None, Any]]
     yield from ((None, graph) for graph in copier.called_graphs)
     for name, tool in copier.tools.items():
         function = body_of(tool)
-        graphs = [*list_sub_agents(function), *find_agents(function, Pregel)]
+        graphs = [*list_sub_agents(function), *find_agents(inspect.unwrap(function), Pregel)]
         yield from ((name, graph) for graph in graphs if isinstance(graph, Pregel))
 
 

@@ -77,7 +77,7 @@ def check(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     files = {"trip_tools.py": TOOLS, "trip_agent.py": AGENT, "c.yaml": CONTRACTS, "broken.py": "1 / 0", "empty.py": ""}
-    files["trip_protected.py"] = PROTECTED
+    files |= {"trip_protected.py": PROTECTED, "trip_graphs.py": ""}
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     yield lambda *arguments: CliRunner().invoke(app, arguments)
@@ -174,3 +174,30 @@ def test_bad_input_exits_with_2(check, sources, message):
     result = check(*sources)
     assert result.exit_code == 2
     assert message in result.stderr
+
+
+GRAPHS = """
+from langgraph.graph import START, MessagesState, StateGraph
+from trip_agent import agent
+
+without_tool_node = StateGraph(MessagesState).add_node("only", lambda state: {}).add_edge(START, "only").compile()
+several = [agent, without_tool_node]
+"""
+
+
+@pytest.mark.parametrize("name", ["without_tool_node", "several"])
+def test_an_agent_that_protect_refuses_fails_the_check(check, tmp_path, name):
+    pytest.importorskip("langchain")
+    (tmp_path / "trip_graphs.py").write_text(GRAPHS)
+    result = check(f"trip_graphs:{name}", "c.yaml")
+    assert result.exit_code == 1
+    assert f"- trip_graphs:{name}: The graph 'LangGraph' has no ToolNode" in result.stdout
+
+
+def test_a_refusal_while_a_module_is_imported_is_named(check, tmp_path):
+    pytest.importorskip("langchain")
+    protecting = "from amends.integrations.langchain import protect\nprotect(without_tool_node)"
+    (tmp_path / "trip_graphs.py").write_text(GRAPHS + protecting)
+    result = check("trip_graphs:several")
+    assert result.exit_code == 2
+    assert "protect() refused an agent while trip_graphs was imported: The graph" in result.stderr

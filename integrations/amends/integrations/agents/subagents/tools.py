@@ -19,12 +19,14 @@ class AgentTools:
     """The tools of one inner agent. The fields are the `tools`, `schemas` and `gated` of `Protection`.
 
     `caller` names the tool that runs the agent. If it declares side effects, the agent is no child, and is left out.
+    `needs_child` says that the adapter then stops the agent's tools with `NotProtected`.
     """
 
     functions: Mapping[str, Callable[..., Any] | None]
     schemas: Mapping[str, Any] = field(default_factory=dict)
     gated: Collection[str] = ()
     caller: str | None = None
+    needs_child: bool = False
 
 
 def control_tool(**arguments: Any) -> None:
