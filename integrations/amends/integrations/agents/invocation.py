@@ -15,7 +15,6 @@ from typing import Any
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, Held, build_pending
 from amends.integrations.agents.approvals.requests import HeldStep
-from amends.integrations.agents.delegation import is_from_framework
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
 from amends.integrations.agents.journal import Journal, called_as, declared_effect
@@ -49,6 +48,7 @@ class Invocation(CallInterceptor):
 
     Attributes:
         tool: The declaration of the tool that the model called.
+        function: The function below the framework's tool, if it has one.
         is_wrapper: Whether the tool is recorded as unclassified, beside the calls that it makes.
         is_blocking: Whether the tool is a synchronous function, which async frameworks run in a thread.
         result: What the framework returned, or NO_RESULT.
@@ -80,8 +80,8 @@ class Invocation(CallInterceptor):
         self.call, self.adapter, self.journal, self._handle = call, adapter, journal, handle
         self.tool, self._has_contract, self._rules_of = known.entry.tool, known.entry.has_contract, rules_of
         self.is_wrapper = known.route is Route.WRAPPING
-        self._function = call.function or known.function
-        self.is_blocking = _is_blocking(self._function)
+        self.function = call.function or known.function
+        self.is_blocking = _is_blocking(self.function)
         self.own_step: StepEvent | None = None
         self.is_withdrawn = False
         self._recorded: Any = NO_RESULT
@@ -216,11 +216,6 @@ class Invocation(CallInterceptor):
         self._steps.append(step := StepObserver(bound, self, self._handle, rules))
         return step
 
-    @property
-    def is_foreign(self) -> bool:
-        """Whether the tool runs only a framework's code, as one that the framework has built for an MCP tool does."""
-        return self._function is None or is_from_framework(self._function)
-
     def withdraw_own_step(self, reason: str) -> None:
         """Withdraw the unclassified step of a tool without a contract, which must not have done anything yet."""
         if self.own_step is None or self._handle is None or self.is_withdrawn or self._has_contract:
@@ -231,9 +226,9 @@ class Invocation(CallInterceptor):
             self.journal.end(self._handle.withdraw(self.own_step, reason))
 
     def name_inner_call(self, digest: str) -> str | None:
-        """Return a call id for a step that the tool records itself. It is the same when the tool runs again."""
+        """Return a call id for an MCP call that the tool makes. It is the same when the tool runs again."""
         number = sum(each.succeeded and each._digest == digest for each in self.records)
-        return f"{self.call.id}#{digest[:16]}/{number}" if self.call.id else None
+        return f"{self.call.id}#mcp/{digest[:16]}/{number}" if self.call.id else None
 
     def hold(self, held: Held, *, has_waited: bool) -> ApprovalPending:
         """Note steps that wait for an operator. Unless the adapter pauses the run for them, the run stops."""

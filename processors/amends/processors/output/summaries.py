@@ -9,6 +9,7 @@ from amends.processors.model.state import (
     CLOSED_UNDO,
     PRESENT,
     UNDO_DUE,
+    AttemptState,
     CallStatus,
     Header,
     Step,
@@ -17,7 +18,7 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import call_status, is_marked, outstanding_status
 from amends.schemas.commands import Phase
-from amends.schemas.contract import Contract, Idempotency
+from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Origin
 from amends.schemas.keys import undo_key
 from amends.schemas.rules.incident_decisions import command_for, decisions_for
@@ -91,6 +92,19 @@ def _is_gone(step: Step) -> bool:
     return step.undo.state in (UndoState.UNDONE, UndoState.NOTHING)
 
 
+def _is_withdrawn(workflow: Workflow, step: Step) -> bool:
+    """Whether a step was never sent, and another step may stand for the same tool call, as with an MCP proxy.
+
+    That applies to an unclassified step and to a try of a proxied call. "Did not happen" would mislead the model.
+    """
+    if not step.attempts or any(attempt.state is not AttemptState.NOT_EXECUTED for attempt in step.attempts):
+        return False
+    if call_status(step) is not ABSENT or step.number in workflow.outstanding:
+        return False
+    contract = workflow.contract_of(step)
+    return "#mcp/" in step.call_id or (contract is not None and contract.effect is Effect.UNCLASSIFIED)
+
+
 def reported_steps(workflow: Workflow) -> list[Step]:
     """Return the steps that a report lists, newest first.
 
@@ -103,6 +117,7 @@ def reported_steps(workflow: Workflow) -> list[Step]:
     if not (lists_all or header.rollbacks):
         return []
     newest_first = [workflow.steps[number] for _, number in reversed(workflow.order)]
+    newest_first = [step for step in newest_first if not _is_withdrawn(workflow, step)]
     if lists_all:
         return newest_first
     before = header.rollbacks[:-1]

@@ -12,6 +12,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from importlib import import_module
 from typing import Any
 
+from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.delegation import is_from_framework
 from amends.integrations.agents.errors import NotProtected
 from amends.integrations.agents.invocation import Invocation
 from amends.producers.extension import WorkflowHandle, find_handle, find_interceptor
@@ -97,9 +99,22 @@ class Request:
         inner = self._inner.model_copy(update={"params": params})
         return await self._send(inner if self._inner is self._request else type(self._request)(inner))
 
-    def is_made_by(self, invocation: Invocation) -> bool:
-        """Return whether the model's tool has this tool's name, to which frameworks may add the server's."""
-        return _letters(invocation.call.name).endswith(_letters(self.tool))
+    def has_name_of(self, call: ToolCall) -> bool:
+        """Return whether the model's call has this tool's name, to which frameworks may add the server's."""
+        return _letters(call.name).endswith(_letters(self.tool))
+
+    def has_arguments_of(self, call: ToolCall) -> bool:
+        """Return whether the model's call has these arguments. Frameworks add and drop those that are None."""
+        own, given = ({k: v for k, v in each.items() if v is not None} for each in (self.arguments, call.arguments))
+        return own == given
+
+    def is_all_of(self, invocation: Invocation) -> bool:
+        """Return whether the model's tool is one that a framework has built to send this call and do nothing else."""
+        call, function = invocation.call, invocation.function
+        if function is None:
+            return self.has_name_of(call)
+        # CrewAI cuts a long name short.
+        return is_from_framework(function) and (self.has_name_of(call) or self.has_arguments_of(call))
 
     @staticmethod
     def build_result(value: Any, *, is_error: bool = False) -> Any:
@@ -153,7 +168,7 @@ def _find_caller() -> tuple[WorkflowHandle | None, Invocation | None]:
 
 
 def _is_source(request: Request, invocation: Invocation) -> bool:
-    return request.is_made_by(invocation) and request.arguments == invocation.call.arguments
+    return request.has_name_of(invocation.call) and request.has_arguments_of(invocation.call)
 
 
 def _letters(name: str) -> str:

@@ -77,7 +77,7 @@ class ProxiedCall:
 
     def __init__(self, request: Request, handle: WorkflowHandle, invocation: Invocation | None) -> None:
         self._request, self._handle, self._invocation = request, handle, invocation
-        self._is_models_tool = invocation is not None and invocation.is_foreign and request.is_made_by(invocation)
+        self._is_models_tool = invocation is not None and request.is_all_of(invocation)
         self._started: StepEvent | None = None
         self._result: Any = None
         self._error: Exception | None = None
