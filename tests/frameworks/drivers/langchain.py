@@ -85,7 +85,7 @@ def asking(prompt):
 
 def reply(state):
     if interrupts := state.get("__interrupt__"):
-        return Reply(pause=len(interrupts[0].value["action_requests"]))
+        return Reply(pause={each.id: len(each.value["action_requests"]) for each in interrupts})
     return Reply(text=state["messages"][-1].text)
 
 
@@ -244,8 +244,9 @@ class LangChainDriver(Driver):
                 yield last.text if isinstance(last, AIMessage) and not last.tool_calls else None
 
     async def resume(self, agent, pause, thread, *, approve):
-        decisions = [{"type": "approve" if approve else "reject"}] * pause
-        return reply(await agent.ainvoke(Command(resume={"decisions": decisions}), in_thread(thread)))
+        answers = {id: {"decisions": [{"type": "approve" if approve else "reject"}] * n} for id, n in pause.items()}
+        answer = answers if len(answers) > 1 else answers.popitem()[1]
+        return reply(await agent.ainvoke(Command(resume=answer), in_thread(thread)))
 
     def bypass_hook(self, agent, monkeypatch):
         node = agent.nodes["tools"].bound

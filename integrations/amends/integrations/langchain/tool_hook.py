@@ -20,6 +20,7 @@ from langchain_core.tools import BaseTool
 from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
 
 from amends.integrations.agents import Answer, NotProtected, Protection, Run, ToolCall
+from amends.integrations.langchain.approvals import add_interrupts, can_pause, interrupting
 from amends.integrations.langchain.own_tools import find_stand_in
 from amends.integrations.langchain.results import ToolResult, content_of_record
 from amends.tools.calling.copies import copy_arguments
@@ -74,6 +75,7 @@ def hooked_node(original: ToolNode, protection: Callable[[], Protection]) -> Too
             return _checked(hooked, await execute_async(redirected(request), *rest, **options))
 
     node._execute_tool_sync, node._execute_tool_async = execute_hooked, execute_hooked_async
+    add_interrupts(node, protection)
     return node  # type: ignore[no-any-return]
 
 
@@ -90,6 +92,7 @@ def _executing(protection: Protection, request: ToolCallRequest) -> Iterator[Hoo
         # `update_state` moves a paused response to a later step, so the step serves only if there is no message id.
         turn=f"{graph}:{_find_response(request) or metadata.get('langgraph_step')}",
         branch=f"{graph}:{metadata.get('langgraph_node')}",
+        can_pause=can_pause(request.runtime.config),
     )
     hooked = HookedCall(protection, protection.current(), call)
     token = HOOKED_CALL.set(hooked)
@@ -142,7 +145,8 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
         def invoke(arguments: Mapping[str, Any]) -> Any:
             return for_core(hooked, tool._run(*args, **_for_body(hooked.call, validated, arguments)))
 
-        return for_tool(hooked.call, hooked.run.call(hooked.call, invoke))
+        with interrupting(hooked.call.id):
+            return for_tool(hooked.call, hooked.run.call(hooked.call, invoke))
 
     @functools.wraps(tool._arun)
     async def run_body_async(*args: Any, **validated: Any) -> Any:
@@ -151,7 +155,8 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
         async def invoke(arguments: Mapping[str, Any]) -> Any:
             return for_core(hooked, await tool._arun(*args, **_for_body(hooked.call, validated, arguments)))
 
-        return for_tool(hooked.call, await hooked.run.call_async(hooked.call, invoke))
+        with interrupting(hooked.call.id):
+            return for_tool(hooked.call, await hooked.run.call_async(hooked.call, invoke))
 
     hooked_tool = copy.copy(tool)
     vars(hooked_tool).update(_run=run_body, _arun=run_body_async)

@@ -66,7 +66,7 @@ class RunApprovals(RunStart):
         True, "yes" or "approve" leaves the call to the operator's decision, and False, "no" or "reject" declines it.
         After None or any other answer, the call pauses the run again.
         """
-        if self._held is None or id not in self.waiting_calls:
+        if self._held is None or self._is_in_tool or id not in self.waiting_calls:
             return
         continues = parse_answer(answer)
         if continues is False:
@@ -87,8 +87,11 @@ class RunApprovals(RunStart):
 
     def _limit_pausing(self, call: ToolCall) -> ToolCall:
         """Keep a child from pausing by itself, because the tool that runs it would take the pause for an answer."""
-        is_in_tool = self._is_child and self._outer_call is not None
-        return replace(call, can_pause=False) if is_in_tool and call.can_pause else call
+        return replace(call, can_pause=False) if call.can_pause and self._is_in_tool else call
+
+    @property
+    def _is_in_tool(self) -> bool:
+        return self._is_child and self._outer_call is not None
 
     def _hold(self, id: str, call: ToolCall, pending: ApprovalPending) -> None:
         if self._held is not None and pending.workflow_id == self.workflow_id:
