@@ -14,7 +14,7 @@ if not importlib.util.find_spec("crewai"):  # The driver must switch telemetry o
 
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
-from tests.frameworks.drivers.crewai import as_coworker, build_agent, build_crew
+from tests.frameworks.drivers.crewai import build_agent, build_crew
 from tests.frameworks.environments import CHECKOUT
 from tests.frameworks.trips import call, car, flight, hotel
 
@@ -64,14 +64,6 @@ def test_crewai_does_not_repeat_a_failed_call_of_a_model_without_native_tool_cal
         protected(build_crew(agent(*turns, native=False))).kickoff(INPUTS)
     assert world.requests() == ["car Slow", "hotel Rome", "tour Rome"]
     assert world.booked() == []
-
-
-def test_the_calls_of_a_coworker_belong_to_the_crews_workflow(backend, world):
-    delegation = call("delegate_work_to_coworker", task="A flight.", context="To Rome.", coworker="flights")
-    lead = agent(delegation, car("Full"), "Sorry.", allow_delegation=True)
-    with pytest.raises(RolledBack):
-        protected(build_crew(lead, agent(flight(), "Booked.", role="flights"))).kickoff(INPUTS)
-    assert (world.booked(), world.cancelled(), backend.incidents()) == ([], ["flight Rome"], [])
 
 
 def test_a_tool_class_that_returns_a_failure_is_rolled_back(backend, world):
@@ -132,8 +124,7 @@ def test_a_manager_and_asynchronous_tasks_are_protected(backend, world):
     manager = build_agent(Script(delegation, "Sorry."), [], role="manager")
     worker = agent(flight(), car("Full"), "Sorry.")
     task = Task(description="Book.", expected_output="A trip.", async_execution=True)
-    with pytest.raises(RolledBack):
-        protected(Crew(agents=[worker], tasks=[task], process=Process.hierarchical, manager_agent=manager)).kickoff()
+    protected(Crew(agents=[worker], tasks=[task], process=Process.hierarchical, manager_agent=manager)).kickoff()
     assert (world.booked(), world.cancelled()) == ([], ["flight Rome"])
 
 
@@ -185,19 +176,6 @@ def test_a_release_that_does_not_report_how_agents_end_stops_the_run(backend, wo
     with pytest.raises(NotProtected, match="cannot be judged"):
         protected(build_crew(agent(flight(), "Booked."))).kickoff(INPUTS)
     assert world.booked() == []
-
-
-def test_a_coworker_that_only_read_may_stop_at_its_limit(backend):
-    runs = []
-    reader = agent(call("search", city="Rome"), "Rome is.", max_iter=1)
-    as_coworker(reader, lambda crew: protect(crew, contracts=travel.CONTRACTS, on_end=runs.append))
-    assert [run.report for run in runs] == [None]
-
-
-def test_a_coworker_that_finishes_when_asked_again_has_not_given_up(backend, world):
-    worker = agent(flight(), hotel(), "Out of steps.", car("Avis"), "Booked.", max_iter=2)
-    as_coworker(worker, protected, times=2)
-    assert world.booked() == ["car Avis", "flight Rome", "hotel Rome"]
 
 
 @pytest.mark.parametrize("native", [True, False])

@@ -9,6 +9,7 @@ pytest.importorskip("google.adk")
 from google.adk.agents import LlmAgent, LoopAgent
 from google.adk.apps import App, ResumabilityConfig
 from google.adk.models.llm_response import LlmResponse
+from google.adk.plugins import BasePlugin
 from google.adk.runners import Runner
 from google.adk.sessions import InMemorySessionService
 from google.adk.tools import exit_loop, get_user_choice, load_memory, request_input
@@ -207,6 +208,29 @@ def test_a_single_turn_agent_pauses_and_resumes_with_its_caller(backend, world, 
     backend.settle()
     assert (world.booked(), backend.incidents()) == (booked, [])
     assert world.requests().count("hotel Rome") == world.requests().count("taxi Roma") == 1
+
+
+def test_an_agent_that_an_earlier_release_paused_stays_in_its_callers_workflow(backend, world):
+    class EarlierMetadata(BasePlugin):
+        async def on_event_callback(self, *, invocation_context, event):
+            event.custom_metadata = {"amends_task": event.custom_metadata["amends_task"]}
+
+    sessions = InMemorySessionService()
+    first = paused_team(sessions, [hotel(), call("book_taxi", company="Roma")], [flight(), ask()])
+    first.plugin_manager.register_plugin(EarlierMetadata("earlier"))
+    reply = run(first)
+    second = paused_team(sessions, [car("Full"), "No car."], ["Sorry."])
+    with pytest.raises(RolledBack):
+        asyncio.run(DRIVER.resume(second, reply.pause, "trip", approve=True))
+    assert (world.cancelled(), len(backend.workflows())) == (["flight Rome", "hotel Rome", "taxi Roma"], 1)
+
+
+def test_a_pattern_does_not_apply_to_an_agent_tool(backend, world):
+    inner = new_agent(hotel(), "Booked.", name="stay_agent", tools=[travel.book_hotel])
+    lead = new_agent(call("stay_agent", request="Go."), car("Full"), "Sorry.", name="lead", **agent_tool(inner))
+    with pytest.raises(RolledBack):
+        run(protect(new_runner(lead), contracts=[*travel.CONTRACTS, contract("stay_*", effect="irreversible")]))
+    assert (world.cancelled(), backend.incidents()) == (["hotel Rome"], [])
 
 
 def test_a_task_agent_talks_to_the_user_and_so_shares_the_workflow(backend, world):

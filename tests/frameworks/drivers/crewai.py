@@ -20,6 +20,7 @@ from crewai.events.types.llm_events import LLMCallStartedEvent, LLMCallType, LLM
 from crewai.tools import tool as as_tool
 
 from amends.integrations.crewai import protect
+from amends.tools import contract
 
 
 class ScriptedModel(BaseLLM):
@@ -72,13 +73,32 @@ class CrewAIDriver(Driver):
         "approvals": "a crew cannot pause",
         "interrupts": "a crew cannot pause",
         "pauses": "a crew asks for human input by blocking; only a flow can stop and resume",
+        "handoffs": "an agent cannot pass its task on; the crew assigns the next one",
+        "sub_agent_pauses": "a crew cannot pause",
         "threads": "a kickoff belongs to no conversation",
     }
 
     def build(self, blueprint):
         return build_crew(build_agent(blueprint.script, blueprint.tools, role=blueprint.name))
 
+    def build_delegating(self, blueprint, sub_agents):
+        if not any(hasattr(crew, "protection") for crew in sub_agents.values()):
+            lead = build_agent(blueprint.script, blueprint.tools, role=blueprint.name, allow_delegation=True)
+            return build_crew(lead, *(crew.agents[0] for crew in sub_agents.values()))
+
+        def delegate_work_to_coworker(task: str, context: str, coworker: str) -> str:
+            """Ask a protected crew, which cannot be a coworker."""
+            return sub_agents[coworker].kickoff({"prompt": task}).raw
+
+        return build_crew(build_agent(blueprint.script, [*blueprint.tools, delegate_work_to_coworker]))
+
+    def delegate(self, name, task):
+        return call("delegate_work_to_coworker", task=task, context="", coworker=name)
+
     def protect(self, agent, **options):
+        lead = agent.agents[0] if isinstance(agent, Crew) else agent
+        if any(tool.name == "delegate_work_to_coworker" for tool in lead.tools):  # the user's own tool
+            options["contracts"] = [*options["contracts"], contract("delegate_work_to_coworker", effect="none")]
         return protect(agent, **options)
 
     async def run(self, agent, prompt, thread):
@@ -113,11 +133,9 @@ class CrewAIDriver(Driver):
             "max_iter_without_native_calls": limit(native=False),
             "max_iter_of_a_lone_agent": limit(start=kick_off_alone),
             "max_iter_of_an_earlier_task": limit(start=_then_summarise),
-            "max_iter_of_a_coworker": limit(start=as_coworker),
             "repeated_calls": ending("repeating", *repeats, "Sorry."),
             "truncated": ending("token limit", ("I will now", "length")),
             "filtered_for_a_lone_agent": ending("filtered", ("I will", "content_filter"), start=kick_off_alone),
-            "model_error_of_a_coworker": ending("exception", ModelDown(), start=as_coworker),
             "model_error_in_a_plan": EarlyEnding(_plan_with_model_error, "step 1 of its plan ended in an error"),
             "max_step_iterations": EarlyEnding(_at_max_step_iterations, "max_step_iterations", True),
             "max_replans": EarlyEnding(_at_max_replans, "max_replans", True),
@@ -136,14 +154,6 @@ def _then_summarise(agent, protect):
     writer = build_agent(Script("Done."), [], role="writer")
     tasks = [Task(description="Go.", expected_output="An answer.", agent=each) for each in (agent, writer)]
     protect(Crew(agents=[agent, writer], tasks=tasks)).kickoff()
-
-
-def as_coworker(agent, protect, times=1):
-    delegations = [
-        call("delegate_work_to_coworker", task=f"Part {n}.", context="", coworker="travel") for n in range(times)
-    ]
-    lead = build_agent(Script(*delegations, "Done."), [], role="lead", allow_delegation=True)
-    protect(build_crew(lead, agent)).kickoff({"prompt": "Go."})
 
 
 def _end(turns, start, blueprint, protect, **options):

@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterator
 from typing import Any, NoReturn, TypeVar, Unpack, cast
 
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import NotProtected, Options, Protection, Run
+from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.subagents.tools import AgentTools, delegating_tool
 
 with needs_extra("crewai"):
-    from crewai import Agent, Crew
+    from crewai import Agent, Crew, Process
     from crewai.utilities.agent_utils import is_inside_event_loop
     from crewai.utilities.string_utils import sanitize_tool_name
 
     from amends.integrations.crewai._hooks import CrewAIAdapter, function_of, recording
+    from amends.integrations.crewai._kickoffs import watch_kickoffs
 
 __all__ = ["protect"]
 
 _Target = TypeVar("_Target", Crew, Agent)
+# CrewAI adds these tools when a task starts.
+_DELEGATION_TOOLS = ("delegate_work_to_coworker", "ask_question_to_coworker")
 # The private names that the adapter uses, and the public ones whose loss would raise no error.
 FRAGILE_NAMES = (
     "crewai:Crew.kickoff",
@@ -42,17 +48,33 @@ def protect(agent: _Target, **options: Unpack[Options]) -> _Target:
     if not isinstance(agent, Crew | Agent):
         raise TypeError(f"protect() needs a crewai.Crew or Agent, not {type(agent).__name__}. Protect a flow's crews.")
     require_names("crewai", *FRAGILE_NAMES)
-    members: list[Any] = [*agent.agents, *agent.tasks] if isinstance(agent, Crew) else [agent]
-    if any(isinstance(member, _Protected) for member in (agent, *members)):
+    if any(isinstance(member, _Protected) for member in (agent, *_members(agent))):
         raise NotProtected("This crew or one of its agents is already protected. Call protect() once, on the crew.")
-    tools = {sanitize_tool_name(tool.name): tool for member in members for tool in member.tools or ()}
-    protection = Protection(
-        CrewAIAdapter(),
-        {name: function_of(tool) for name, tool in tools.items()},
-        options,
-        schemas={name: tool.args_schema.model_json_schema() for name, tool in tools.items()},
-    )
+    watch_kickoffs()
+    own, *inner = _describe_tools(agent, set())
+    protection = Protection(CrewAIAdapter(), own.functions, options, schemas=own.schemas, inner=inner)
     return cast("_Target", _attach(agent.model_copy(), protection))
+
+
+def _members(target: Any) -> list[Any]:
+    return [*target.agents, *target.tasks] if isinstance(target, Crew) else [target]
+
+
+def _describe_tools(target: Any, visited: set[int], caller: str | None = None) -> Iterator[AgentTools]:
+    """Yield the tools of a crew or an agent, and then those of the unprotected ones that their code names."""
+    visited.add(id(target))
+    tools = {sanitize_tool_name(tool.name): tool for member in _members(target) for tool in member.tools or ()}
+    functions = {name: function_of(tool) for name, tool in tools.items()}
+    delegates = isinstance(target, Crew) and (
+        target.process == Process.hierarchical or any(each.allow_delegation for each in target.agents)
+    )
+    added = dict.fromkeys(_DELEGATION_TOOLS if delegates else (), delegating_tool)
+    schemas = {name: tool.args_schema.model_json_schema() for name, tool in tools.items()}
+    yield AgentTools(added | functions, schemas, caller=caller)
+    for name, function in functions.items():
+        for inner in (*find_agents(function, Crew), *find_agents(function, Agent)):
+            if id(inner) not in visited and not isinstance(inner, _Protected):
+                yield from _describe_tools(inner, visited, name)
 
 
 def _attach(target: Any, protection: Protection) -> Any:
@@ -95,12 +117,12 @@ class _Protected:
         return _attach(super().copy(), self.protection)  # type: ignore[misc]
 
     def _run_workflow(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        with self.protection.run() as run, recording(run, self):
+        with self.protection.run() as run, recording(run, self.protection, self):
             return run.finish(getattr(super(), method)(*args, **kwargs))
 
     async def _run_workflow_async(self, method: str, *args: Any, **kwargs: Any) -> Any:
         async with self.protection.run() as run:
-            with recording(run, self):
+            with recording(run, self.protection, self):
                 return run.finish(await getattr(super(), method)(*args, **kwargs))
 
 

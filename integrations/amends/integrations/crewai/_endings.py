@@ -23,6 +23,7 @@ from amends.integrations._unfinished import Team, explain_finish_reason
 
 logger = logging.getLogger(__name__)
 
+_RAISED = "it raised an exception"
 _STARTED = (agent_events.AgentExecutionStartedEvent, agent_events.LiteAgentExecutionStartedEvent)
 _COMPLETED = (agent_events.AgentExecutionCompletedEvent, agent_events.LiteAgentExecutionCompletedEvent)
 _FAILED = (agent_events.AgentExecutionErrorEvent, agent_events.LiteAgentExecutionErrorEvent)
@@ -51,7 +52,7 @@ _STEP: ContextVar[int | None] = ContextVar("amends_crewai_step", default=None)
 
 
 class Endings:
-    """Follows the agents of one kickoff of `target`, a crew or an agent."""
+    """Follows the agents of one kickoff of `target`, a crew or an agent. It is None for a delegation."""
 
     def __init__(self, target: Any) -> None:
         self._target = target
@@ -99,7 +100,9 @@ class Endings:
     def on_event(self, source: Any, event: Any) -> None:
         execution = _EXECUTION.get()
         if isinstance(event, _STARTED):
-            _EXECUTION.set(self._start(source, event, execution))
+            _EXECUTION.set(started := self._start(source, event, execution))
+            if self._target is None:  # CrewAI emits no event for some exceptions, and a delegation hides them all.
+                self._team.report(started.job, f"{source.role.strip()} stopped: {_RAISED}", is_delegated=True)
         elif execution is None:
             return
         elif isinstance(event, _COMPLETED + _FAILED):
@@ -120,7 +123,7 @@ class Endings:
             return
         _EXECUTION.set(execution.outer)
         self.has_judged |= execution.executor is not None
-        reason = "it raised an exception" if isinstance(event, _FAILED) else _explain(execution)
+        reason = _RAISED if isinstance(event, _FAILED) else _explain(execution)
         is_models_answer = not reason and execution.executor is not None and not execution.is_answered_by_tool
         if is_models_answer and self._has_effects and execution.finish_reason is None:
             _warn_of_silent_model(type(agent.llm))

@@ -32,10 +32,18 @@ from crewai.utilities.string_utils import sanitize_tool_name
 
 from amends.integrations._in_place import parse_result
 from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents.subagents.tools import control_tool, delegating_tool
 from amends.integrations.crewai._endings import Endings
 
 # When a provider gives no id, CrewAI uses a memory address, which a later call can have too.
 _INVENTED_ID = re.compile(r"call_\d{9,}")
+# The classes of the tools that CrewAI adds to load something into the model's context.
+_READERS = frozenset(
+    {
+        *("AddImageTool", "DeferredToolResultReader", "LoadSkillTool", "ReadFileTool", "RecallMemoryTool"),
+        *("InspectSpreadsheetTool", "QuerySpreadsheetTool"),
+    }
+)
 
 
 class CrewAIAdapter(Adapter):
@@ -66,6 +74,7 @@ class _Kickoff:
     run: Run
     protection: Protection
     endings: Endings
+    outer: _Kickoff | None = None  # The kickoff of a sub-agent's caller.
     turns: dict[tuple[int, int], _Turn] = field(default_factory=dict)
     caches: list[Any] = field(default_factory=list)
     tasks: set[asyncio.Task[Any]] = field(default_factory=set)  # The async tools that are running.
@@ -73,6 +82,10 @@ class _Kickoff:
     hook_called: bool = False
     has_ended: bool = False
     lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def lineage(self) -> list[_Kickoff]:
+        """Return this kickoff and those of its callers."""
+        return [self, *(self.outer.lineage() if self.outer else ())]
 
 
 @dataclass
@@ -96,8 +109,8 @@ _wrapping = threading.Lock()
 
 
 @contextmanager
-def recording(run: Run, target: Any) -> Iterator[None]:
-    """Record the calls that CrewAI makes in this context for `target`, a protected crew or agent."""
+def recording(run: Run, protection: Protection, target: Any) -> Iterator[None]:
+    """Record the calls that CrewAI makes in this context for `target`: a crew, an agent, or None for a delegation."""
     hooks = {point: get_scoped_hooks(point) for point in InterceptionPoint}
     for point, hook in (
         (InterceptionPoint.PRE_MODEL_CALL, _before_model),
@@ -105,15 +118,17 @@ def recording(run: Run, target: Any) -> Iterator[None]:
         (InterceptionPoint.POST_TOOL_CALL, _after_tool),
     ):
         hooks[point] = [*(other for other in hooks[point] if other is not hook), hook]
-    kickoff = _Kickoff(run, target.protection, Endings(target))
+    kickoff = _Kickoff(run, protection, Endings(target))
+    if run.is_sub_agent and (outer := _KICKOFF.get()) is not None:
+        kickoff.outer, kickoff.caches = outer, outer.caches
 
     def observe(source: Any, event: Any) -> None:
-        if _KICKOFF.get() is kickoff:  # A protected crew inside a tool is judged on its own.
+        if _KICKOFF.get() is kickoff:  # A sub-agent is judged on its own.
             kickoff.endings.on_event(source, event)
             if isinstance(event, AgentExecutionStartedEvent) and isinstance(source, BaseAgentAdapter):
                 kickoff.hook_called = True
                 for tool in (*(source.tools or ()), *(event.task.tools or ())):
-                    if isinstance(tool, BaseTool) and not isinstance(tool, BaseAgentTool):
+                    if isinstance(tool, BaseTool):
                         _wrap_body(tool)
 
     token = _KICKOFF.set(kickoff)
@@ -133,13 +148,30 @@ def recording(run: Run, target: Any) -> Iterator[None]:
             with suppress(RuntimeError):  # The task has ended, and its loop is closed.
                 task.get_loop().call_soon_threadsafe(task.cancel)
         # A cached "booked" must not answer a later kickoff, because this one may be rolled back.
-        for cache in kickoff.caches:
+        for cache in kickoff.caches if kickoff.outer is None else ():
             cache._cache.clear()
+    if target is not None:  # A delegation may name no coworker, and CrewAI hides a coworker's exception.
+        _require_hooks(kickoff)
+    run.give_up(kickoff.endings.find_reason())
+
+
+@contextmanager
+def clearing_caches_on_failure() -> Iterator[None]:
+    """Keep the cached results of a sub-agent that is rolled back from answering later calls of the same kickoff."""
+    kickoff = _KICKOFF.get()
+    try:
+        yield
+    except BaseException:
+        for cache in kickoff.caches if kickoff else ():
+            cache._cache.clear()
+        raise
+
+
+def _require_hooks(kickoff: _Kickoff) -> None:
     if not kickoff.hook_called:
         raise NotProtected("CrewAI did not call the hooks of amends, so tool calls may be unrecorded. Upgrade amends.")
     if kickoff.turns and not kickoff.endings.has_judged:
         raise NotProtected("CrewAI did not report how its agents ended, so the run cannot be judged. Upgrade amends.")
-    run.give_up(kickoff.endings.find_reason())
 
 
 def _hook(function: Callable[[_Kickoff, Any], None]) -> Callable[[Any], None]:
@@ -147,7 +179,7 @@ def _hook(function: Callable[[_Kickoff, Any], None]) -> Callable[[Any], None]:
     def hook(context: Any) -> None:
         if (kickoff := _KICKOFF.get()) is None:
             return
-        if kickoff.has_ended:
+        if any(each.has_ended for each in kickoff.lineage()):
             raise HookAborted("amends stopped the run, because its workflow has ended")
         kickoff.hook_called = True
         try:
@@ -177,10 +209,10 @@ def _before_tool(kickoff: _Kickoff, context: Any) -> None:
     _REQUEST.set(None)
     structured = context.tool
     original = getattr(structured, "_original_tool", None)
-    if structured is None or isinstance(original, BaseAgentTool):
-        return  # The tool is unknown, or it delegates to a coworker, whose calls belong to this workflow.
+    if structured is None:
+        return  # The tool is unknown.
     with _wrapping:
-        structured.func = _recorded(structured.func, context.tool_name)
+        structured.func = _recorded(structured.func, context.tool_name, original)
     if original is not None:
         _wrap_body(original)
     function = structured.func._amends_body
@@ -212,8 +244,7 @@ def _after_tool(kickoff: _Kickoff, context: Any) -> None:
     has_result = request.has_result if request and request.entered else not refused
     if has_result and context.tool is not None and context.tool.result_as_answer:
         kickoff.endings.on_direct_answer()
-    delegated = isinstance(getattr(context.tool, "_original_tool", None), BaseAgentTool)
-    if not ((request and request.entered) or refused or delegated or cache is not None or context.tool is None):
+    if not ((request and request.entered) or refused or cache is not None or context.tool is None):
         kickoff.run.saw(uuid.uuid4().hex, context.tool_name)
 
 
@@ -234,13 +265,20 @@ def _body_of(tool: Any) -> str:
 
 
 def function_of(tool: Any) -> Callable[..., Any]:
+    """Return the user's function of a tool, or the stand-in for one of CrewAI's own."""
     body = getattr(tool, _body_of(tool))
-    return getattr(body, "_amends_body", body)  # type: ignore[no-any-return]
+    return _find_stand_in(tool) or getattr(body, "_amends_body", body)  # type: ignore[no-any-return]
+
+
+def _find_stand_in(tool: Any) -> Callable[..., Any] | None:
+    if isinstance(tool, BaseAgentTool):
+        return delegating_tool
+    return control_tool if type(tool).__name__ in _READERS and type(tool).__module__.startswith("crewai.") else None
 
 
 def _wrap_body(tool: Any) -> None:
     with _wrapping:
-        vars(tool)[_body_of(tool)] = _recorded(getattr(tool, _body_of(tool)), sanitize_tool_name(tool.name))
+        vars(tool)[_body_of(tool)] = _recorded(getattr(tool, _body_of(tool)), sanitize_tool_name(tool.name), tool)
 
 
 def _find_request(name: str, function: Callable[..., Any]) -> _Request | None:
@@ -260,16 +298,19 @@ def _by_name(function: Callable[..., Any], args: tuple[Any, ...], arguments: dic
     return {**inspect.signature(function).bind_partial(*args).arguments, **arguments} if args else arguments
 
 
-def _recorded(body: Callable[..., Any], name: str) -> Callable[..., Any]:
+def _recorded(body: Callable[..., Any], name: str, tool: Any) -> Callable[..., Any]:
     """Wrap a tool's body. The wrapper only calls it, unless the call is a model's request in a protected kickoff."""
     if hasattr(body, "_amends_body"):
         return body
     owner = getattr(body, "__self__", None)
-    function = function_of(owner) if isinstance(owner, Tool) else body
+    function = _find_stand_in(tool) or (function_of(owner) if isinstance(owner, Tool) else body)
 
-    def execute(arguments: dict[str, Any]) -> Any:
+    def run_body(arguments: dict[str, Any]) -> Any:
         result = body(**arguments)
         return asyncio.run(result) if inspect.iscoroutine(result) else result
+
+    def execute(arguments: dict[str, Any]) -> Any:
+        return _delegate(lambda: run_body(arguments)) if function is delegating_tool else run_body(arguments)
 
     @functools.wraps(body)
     def record(*args: Any, **arguments: Any) -> Any:
@@ -278,7 +319,8 @@ def _recorded(body: Callable[..., Any], name: str) -> Callable[..., Any]:
         if request.replay:
             return request.replay()
         with _making(request):
-            call = ToolCall(request.name, _by_name(function, args, arguments), request.id, function, request.turn)
+            named = _by_name(body if _find_stand_in(tool) else function, args, arguments)
+            call = ToolCall(request.name, named, request.id, function, request.turn)
             return _result(request, request.run.call(call, execute))
 
     @functools.wraps(body)
@@ -294,6 +336,15 @@ def _recorded(body: Callable[..., Any], name: str) -> Callable[..., Any]:
     wrapper: Any = record_async if inspect.iscoroutinefunction(function) else record
     wrapper._amends_body = function
     return wrapper  # type: ignore[no-any-return]
+
+
+def _delegate(ask_coworker: Callable[[], Any]) -> Any:
+    """Run a delegation as a child workflow."""
+    kickoff = _KICKOFF.get()
+    assert kickoff is not None
+    child = kickoff.protection.for_child()
+    with clearing_caches_on_failure(), child.run() as run, recording(run, child, None):
+        return run.finish(ask_coworker())
 
 
 @contextmanager
@@ -315,11 +366,13 @@ def _cancellable() -> Iterator[None]:
     kickoff, task = _KICKOFF.get(), asyncio.current_task()
     assert kickoff is not None
     assert task is not None
-    kickoff.tasks.add(task)
+    for each in kickoff.lineage():
+        each.tasks.add(task)
     try:
         yield
     finally:
-        kickoff.tasks.discard(task)
+        for each in kickoff.lineage():
+            each.tasks.discard(task)
 
 
 def _raise(error: Exception) -> None:
