@@ -6,7 +6,7 @@ BIN    := $(VENV)/bin
 PRODUCT := $(VENV)/.product-installed
 STAMP  := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-frameworks lock-frameworks test-all test-docker check bench simulate differential killing chaos proof upgrades helm three-services up clean install
+.PHONY: demo test test-slow test-frameworks lock-frameworks test-all test-docker check bench simulate differential killing chaos proof upgrades helm three-services chat-service up clean install
 
 demo: $(PRODUCT)
 	$(BIN)/amends demo $(ARGS)
@@ -105,6 +105,10 @@ helm: $(STAMP)
 # Runs examples/three_services. ARGS="--kill orders" chooses the service that is killed.
 three-services: $(STAMP)
 	$(BIN)/python examples/three_services/run.py $(ARGS)
+
+# Runs examples/chat_service.
+chat-service: $(STAMP)
+	$(BIN)/python examples/chat_service/run.py $(ARGS)
 
 up: $(PRODUCT)
 	$(BIN)/amends up $(ARGS)
