@@ -41,7 +41,11 @@ TOOL_LOOP_TESTS = {"test_tool_loop", "test_tool_loop_sdks"}
 # This model provider of deepagents, which no test uses, would hold back a package that LangChain shares with it.
 EXCLUDED = {"langchain": ("langchain-google-genai",)}
 # Files that need a further distribution of an environment. They are skipped everywhere else, also in `make test`.
-FURTHER_TESTS = {"test_deepagents": "langchain"}
+FURTHER_TESTS = {
+    "test_langchain_open_tasks": "langchain",
+    "test_openai_agents_open_tasks": "openai_agents",
+    "test_deepagents": "langchain",
+}
 EXTRAS = "processors,compensators,overlay,console"
 COMMON = ["psutil", "pytest", "pytest-timeout"]
 SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "-q", "-p", "no:cacheprovider", "tests/frameworks"]

@@ -17,10 +17,12 @@ from amends.integrations._tasks import swap_last_task
 from amends.integrations.agents import NotProtected
 from amends.integrations.openai_agents._agents import guard_of
 from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
+from amends.integrations.openai_agents._session import find_open_task, mark_open_task
 from amends.integrations.openai_agents._tools import INVOCATION, SCOPE, Invocation, Scope
 
 # RunState has no field for extensions. Its map of used tools survives to_json(), and unknown keys are ignored.
 _STATE_KEY = "amends:workflow"
+_TASK_KEY = "amends:task"
 
 
 def install_runner() -> None:
@@ -38,11 +40,15 @@ class _ProtectingRunner(AgentRunner):
         if not _is_covered(starting_agent):
             return await self._inner.run(starting_agent, input, **options)
         execution = _Execution(starting_agent, input, options)
-        async with execution.scope.run:
-            execution.scope.started.set()
-            with execution.entered():
-                result = await self._inner.run(execution.agent, input, **execution.options)
-            execution.conclude(result)
+        await execution.read_session()
+        try:
+            async with execution.scope.run:
+                execution.begin()
+                with execution.entered():
+                    result = await self._inner.run(execution.agent, input, **execution.options)
+                execution.conclude(result)
+        finally:
+            await execution.write_session()
         return result
 
     def run_sync(self, starting_agent: Agent[Any], input: Any, **options: Any) -> Any:
@@ -75,21 +81,23 @@ class _Execution:
         outer = SCOPE.get() if self._caller else None
         guard: Any = guard_of(agent) or (outer and outer.guard)
         protection = guard.protect_sub_agent(agent) if outer and outer.guard is guard else guard.protection
-        turn = None
+        turn, self._session, self._may_continue = None, options.get("session"), False
         if isinstance(input, RunState):
-            stored = input.get_tool_use_tracker_snapshot().get(_STATE_KEY)
+            snapshot = input.get_tool_use_tracker_snapshot()
+            stored, task = snapshot.get(_STATE_KEY), next(iter(snapshot.get(_TASK_KEY, ())), None)
             if not stored:
                 raise NotProtected(
                     "This RunState does not come from a paused run of a protected agent, so its earlier calls could "
                     "not be undone. Nothing ran. Start a new run."
                 )
-            run = protection.run(workflow_id=stored[0], resuming=True)
+            run = protection.run(thread=_thread(options), task=task, workflow_id=stored[0], resuming=True)
             turn = next(iter(stored[1:]), None)  # that of the paused response, which 0.3.0 did not store
         elif outer:
             run = protection.run()
         else:
             thread, task = _thread(options), uuid.uuid4().hex
-            run = protection.run(thread=thread, task=task, previous=swap_last_task(thread, task))
+            run = protection.run(thread=thread, task=task, previous=swap_last_task(thread, task), may_be_unsaved=True)
+            self._may_continue = protection.keeps_tasks_open
         self.agent = guard.agent(agent)
         self.scope = Scope(run, guard, turn=turn)
         self.options = {**options, "hooks": self._witness(options.get("hooks"))}
@@ -121,13 +129,33 @@ class _Execution:
             SCOPE.reset(scope)
 
     async def supervise(self, result: Any, loop: asyncio.Task[Any]) -> None:
-        async with self.scope.run:
-            self.scope.started.set()
-            await loop
-            result._check_errors()  # Guardrails and the turn limit end the loop without an exception.
-            if result._stored_exception is not None:
-                raise result._stored_exception
-            self.conclude(result)
+        await self.read_session()
+        try:
+            async with self.scope.run:
+                self.begin()
+                await loop
+                result._check_errors()  # Guardrails and the turn limit end the loop without an exception.
+                if result._stored_exception is not None:
+                    raise result._stored_exception
+                self.conclude(result)
+        finally:
+            await self.write_session()
+
+    async def read_session(self) -> None:
+        if self._may_continue and self._session is not None and (task := await find_open_task(self._session)):
+            self.scope.run.follow(task)
+
+    def begin(self) -> None:
+        run = self.scope.run
+        if self._session is None:
+            run.forbid_keeping("the run has no session, so no message could continue it")
+        if self._may_continue and run.task:
+            swap_last_task(_thread(self.options), run.task)
+        self.scope.started.set()
+
+    async def write_session(self) -> None:
+        if self.scope.run.kept_open and self.scope.run.task:
+            await mark_open_task(self._session, self.scope.run.task)
 
     def conclude(self, result: Any) -> None:
         run = self.scope.run
@@ -136,7 +164,8 @@ class _Execution:
         if result.interruptions or stopped_early:
             run.pause("approval" if result.interruptions else "stopped after a turn")
             stored = [run.workflow_id, *filter(None, [self.scope.turn])]
-            result._tool_use_tracker_snapshot = {**result._tool_use_tracker_snapshot, _STATE_KEY: stored}
+            ours = {_STATE_KEY: stored, _TASK_KEY: [run.task] if run.task else []}
+            result._tool_use_tracker_snapshot = {**result._tool_use_tracker_snapshot, **ours}
             if self._caller:
                 self._caller.paused = True
         elif reason := explain_last_response(result, self.options.get("run_config")):

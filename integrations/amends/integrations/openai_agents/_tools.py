@@ -77,6 +77,9 @@ class OpenAIAgentsAdapter(Adapter):
         invalid = isinstance(error, ModelBehaviorError) and str(error).startswith("Invalid JSON input for tool")
         return Verdict.INVALID if invalid else Verdict.ERROR
 
+    def final_text(self, result: Any) -> str:
+        return result.final_output if isinstance(result.final_output, str) else ""
+
     def output(self, result: Invocation) -> Any:
         value = result.value
         if result.mcp_result is not None:

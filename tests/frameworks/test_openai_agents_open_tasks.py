@@ -1,0 +1,61 @@
+"""How the OpenAI Agents SDK's sessions carry a task that is kept open."""
+
+import asyncio
+from contextlib import closing
+
+import pytest
+
+pytest.importorskip("agents")
+
+from agents import RunConfig, Runner, SQLiteSession
+from tests.frameworks.drivers.openai_agents import DRIVER
+from tests.frameworks.trips import ModelDown, Trip, flight, hotel
+
+from amends.integrations import _tasks
+from amends.integrations.agents.conversation import earlier_tasks
+
+
+@pytest.fixture
+def trip(backend):
+    return Trip(DRIVER, flight(), ModelDown(), keep_open=lambda ending: ending.error is not None)
+
+
+@pytest.fixture
+def send(trip, backend, tmp_path, monkeypatch):
+    """A function that streams an answer as a new process would, when no status record is recent any more."""
+    monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix: [])
+
+    async def stream():
+        monkeypatch.setattr(earlier_tasks, "_unfinished", {})
+        monkeypatch.setattr(_tasks, "_last", {})
+        with closing(SQLiteSession("chat", tmp_path / "sessions.db")) as session:
+            async for _ in Runner.run_streamed(trip.agent, "Go on.", session=session).stream_events():
+                pass
+
+    return lambda: asyncio.run(stream())
+
+
+def test_a_stream_that_raised_is_continued_from_its_session(trip, send, backend, world):
+    with pytest.raises(ModelDown):
+        send()
+    trip.script.turns[:] = hotel(), "Booked."
+    send()
+    backend.advance("2d")
+    assert (len(backend.workflows()), world.booked()) == (1, ["flight Rome", "hotel Rome"])
+
+
+def test_only_the_task_after_an_expired_one_is_told_of_it(trip, send, backend):
+    with pytest.raises(ModelDown):
+        send()
+    backend.advance("25h")
+    trip.script.turns[:] = "Hello.", "Hello again."
+    send()
+    send()
+    assert ["did not succeed" in request for request in trip.script.requests[-2:]] == [True, False]
+
+
+def test_a_thread_without_a_session_keeps_nothing_open(trip, world):
+    with pytest.raises(ModelDown) as raised:
+        asyncio.run(Runner.run(trip.agent, "Go.", run_config=RunConfig(group_id="chat")))
+    assert "no session" in " ".join(raised.value.__notes__)
+    assert world.cancelled() == ["flight Rome"]
