@@ -52,6 +52,9 @@ class CrewAIAdapter(Adapter):
     def judge_result(self, result: Any) -> Verdict:
         return Verdict.ERROR if isinstance(result, ToolFailure) else Verdict.OK
 
+    def final_text(self, result: Any) -> str:
+        return super().final_text(getattr(result, "raw", result))
+
     def output(self, result: Any) -> Any:
         if isinstance(result, ToolFailure):
             return result.as_agent_message()

@@ -205,6 +205,8 @@ class RunEnd(RunApprovals):
         """Return why no later message could find this task, or ""."""
         if self._why_not_continuable:
             return self._why_not_continuable
+        if self._paused_sub_agents:
+            return "a sub-agent is still paused, and a new message would not resume it"
         if not self._thread or not self.task:
             return "the run has no thread, so no message could continue it"
         if task_workflow_id(self._settings.workflow_id, self._thread, self.task, "") != self.workflow_id:
