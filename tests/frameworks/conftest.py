@@ -6,7 +6,7 @@ import os
 
 import pytest
 from tests.frameworks import travel
-from tests.frameworks.driver import FEATURES, load_driver, selected_frameworks
+from tests.frameworks.driver import FEATURES, load_driver, read_lacks, selected_frameworks
 from tests.frameworks.servers import running_amends
 from tests.frameworks.world import VARIABLE, World
 
@@ -32,6 +32,7 @@ def driver(framework):
 def needs(framework, driver):
     """A function that skips the test if the driver has declared that its framework lacks a feature."""
     assert set(driver.lacks) <= set(FEATURES)
+    assert driver.lacks == read_lacks(framework), "the guide's table would not show what the suite skips"
 
     def skip_without(*features):
         for feature in features:

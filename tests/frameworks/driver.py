@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import abc
+import ast
 import importlib
 import importlib.util
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
@@ -25,17 +27,21 @@ FRAMEWORKS = {
     "tool_loop": "anthropic",
 }
 
+# The guide's table of differences shows these descriptions: `python -m tests.docs.framework_table`.
 FEATURES = {
-    "approvals": "the framework itself can hold a call for an approval, before the tool starts",
+    "approvals": "the framework itself can pause a run for an approval, before the tool starts",
     "call_ids": "a tool call carries the id that the model gave it",
     "cancellation": "cancelling the task of a run stops the run",
     "handoffs": "an agent can pass control to another within one run",
     "hooks": "tool calls reach amends through a hook, which a new release of the framework could bypass",
     "interrupts": "a tool can pause the run from its own code",
+    "overlapping_tasks": "a thread's next task can start while the earlier one is still running",
     "parallel_calls": "the calls of one model response run at the same time",
     "pauses": "a run can stop for an approval and be resumed",
+    "plain_cancellation": "a stopped run counts as cancelled, and not as a run that raised an exception",
+    "reused_call_ids": "the model can use a tool-call id again in a later response",
     "streams": "a run can be read as a stream",
-    "sub_agents": "an agent can give a task to another agent and receive its answer",
+    "sub_agents": "one `protect` also covers the agents to which an agent gives tasks",
     "sub_agent_pauses": "the pause of a sub-agent pauses the agent that called it",
     "sync": "a run can be started without an event loop",
     "threads": "several runs can share a conversation that has an id",
@@ -111,7 +117,8 @@ class Reply:
 class Driver(abc.ABC):
     """Builds and runs a real agent of one framework, as its users do. A driver catches no exception."""
 
-    # The keys of FEATURES that the framework does not have, each with the reason.
+    # The keys of FEATURES that the framework does not have, each with the reason. It must be a literal, and true of
+    # the framework itself, because the guide shows it.
     lacks: ClassVar[dict[str, str]] = {}
 
     @abc.abstractmethod
@@ -183,6 +190,16 @@ def selected_frameworks() -> list[str]:
 
 def load_driver(name: str) -> Driver:
     return importlib.import_module(f"tests.frameworks.drivers.{name}").DRIVER
+
+
+def read_lacks(name: str) -> dict[str, str]:
+    """Return a driver's `lacks` from its source, for environments in which its framework cannot be imported."""
+    source = (Path(__file__).parent / "drivers" / f"{name}.py").read_text("utf-8")
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Assign(targets=[ast.Name("lacks")], value=value) | ast.AnnAssign(ast.Name("lacks"), value=value):
+                return ast.literal_eval(value)
+    return {}
 
 
 def _installed(module: str) -> bool:

@@ -67,3 +67,18 @@ def _llama_index(before, after):
         return after()
 
     return book_taxi
+
+
+def _agent_framework(before, after):
+    from agent_framework import Content, FunctionInvocationContext
+    from agent_framework.exceptions import UserInputRequiredException
+
+    def book_taxi(company: str, context: FunctionInvocationContext) -> dict:
+        before()
+        if "approval_response" not in context.metadata:
+            call = Content.from_function_call(context.metadata["call_id"], "book_taxi", arguments={"company": company})
+            call.id = context.metadata["function_call_occurrence_id"]
+            raise UserInputRequiredException([Content.from_function_approval_request(call.id, call)])
+        return after()
+
+    return book_taxi

@@ -16,9 +16,9 @@ def same(tool, **arguments):
 
 
 @pytest.fixture(autouse=True)
-def _ids_can_be_reused(request, framework):
-    if framework == "openai_agents" and "resumed_twice" not in request.node.name:
-        pytest.skip("openai_agents lacks reused ids: the SDK itself drops such a call or raises ModelBehaviorError")
+def _ids_can_be_reused(request, needs):
+    if "resumed_twice" not in request.node.name:
+        needs("reused_call_ids")
 
 
 def postcard():

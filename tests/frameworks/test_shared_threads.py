@@ -197,9 +197,7 @@ def test_a_running_task_is_left_alone(driver, needs, backend, world, move, where
     assert (world.booked(), world.itinerary.read_text()) == (["flight Rome", "hotel Rome"], "Rome")
 
 
-def test_a_task_that_stops_after_the_next_one_began_is_undone_before_its_effects(
-    framework, driver, needs, backend, world
-):
+def test_a_task_that_stops_after_the_next_one_began_is_undone_before_its_effects(driver, needs, backend, world):
     needs("threads", "cancellation")
     chat, has_begun = Chat(driver), threading.Event()
 
@@ -218,8 +216,7 @@ def test_a_task_that_stops_after_the_next_one_began_is_undone_before_its_effects
         await asyncio.gather(first, return_exceptions=True)
         await second
 
-    if framework == "llama_index":
-        pytest.skip("llama_index lacks overlapping tasks: a Context runs one at a time")
+    needs("overlapping_tasks")
     asyncio.run(overlap())
     assert_only_the_second_task_remains(backend, world)
 
@@ -235,9 +232,8 @@ def test_a_paused_task_is_left_alone(driver, needs, backend, world):
 
 
 @pytest.fixture
-def _stays_open_when_stopped(framework):
-    if framework == "llama_index":
-        pytest.skip("llama_index lacks stopped tasks that stay open: cancel_run() fails the task at once")
+def _stays_open_when_stopped(needs):
+    needs("plain_cancellation")
 
 
 @pytest.mark.usefixtures("_stays_open_when_stopped")

@@ -62,7 +62,6 @@ class ScriptedClient(FunctionInvocationLayer, ChatMiddlewareLayer, BaseChatClien
 
 class AgentFrameworkDriver(Driver):
     lacks = {  # noqa: RUF012
-        "interrupts": "a tool can only be approved before it starts",
         "handoffs": "the core package passes control only between the agents of a graph, each with its own run",
         "sub_agent_pauses": "as_tool turns the approval request of its agent into an error",
         "sync": "Agent.run is only asynchronous",

@@ -63,6 +63,8 @@ def with_approval(function):
 class LlamaIndexDriver(Driver):
     lacks = {  # noqa: RUF012
         "approvals": "a tool waits for an event instead",
+        "overlapping_tasks": "a Context runs one task at a time",
+        "plain_cancellation": "cancel_run() ends the run with an exception, so its task fails at once",
         "sub_agent_pauses": "an inner agent has its own Context, whose events only the calling tool receives",
         "sync": "run() needs an event loop",
     }

@@ -92,7 +92,10 @@ EARLY_ENDINGS = {
 
 
 class OpenAIAgentsDriver(Driver):
-    lacks = {"interrupts": "a tool can only be approved before it starts"}  # noqa: RUF012
+    lacks = {  # noqa: RUF012
+        "interrupts": "a tool can only be approved before it starts",
+        "reused_call_ids": "the SDK itself drops such a call or raises ModelBehaviorError",
+    }
 
     def early_endings(self):
         return EARLY_ENDINGS
