@@ -21,7 +21,7 @@ from amends.integrations.agents import Adapter, Answer, NotProtected, Options, P
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
 from amends.integrations.agents.subagents.inner_agents import find_inner
-from amends.integrations.agents.subagents.tools import AgentTools, control_tool
+from amends.integrations.agents.subagents.tools import AgentTools
 from amends.tools.calling.copies import copy_arguments
 
 with needs_extra("pydantic-ai"):
@@ -43,8 +43,6 @@ _Output = TypeVar("_Output")
 _METADATA_KEY = "amends"
 # How Pydantic AI answers a call that it drops, because the same response holds the final output.
 _DROPPED = "Tool not executed"
-# The tools with which a model finds further tools and capabilities.
-_CONTROL_KINDS = ("tool-search", "capability-load")
 
 # A hook that was renamed would never be called.
 _HOOKS = (
@@ -392,8 +390,7 @@ class _RecordingToolset(WrapperToolset[Any]):
                 arguments = copy_arguments(tool_args) if is_same else tool.args_validator.validate_python(arguments)
             return await self.wrapped.call_tool(name, arguments, ctx, tool)
 
-        is_control = schema is None and tool.tool_def.tool_kind in _CONTROL_KINDS
-        function = control_tool if is_control else schema and schema.function
+        function = schema and schema.function
         call = ToolCall(name, requested, ctx.tool_call_id, function, _turn(ctx))
         reply = await self.recorder.run.call_async(call, execute)
         if not isinstance(reply, Answer):

@@ -13,6 +13,7 @@ from agents import Agent, ComputerTool, FunctionTool, Handoff, RunContextWrapper
 
 from amends.integrations.agents import NotProtected, Options, Protection
 from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.subagents.inner_agents import find_inner
 from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.openai_agents._built_in import guard_built_in, is_local
 from amends.integrations.openai_agents._computer import guard_computer
@@ -50,17 +51,8 @@ class Guard:
         return self._copy(agent, dict(self._copies))
 
     def _protect(self, options: Options) -> Protection:
-        agents = [agent for _, agent in self._copies.values()]
-        own, inner = _describe(self.root), [_describe(agent) for agent in agents[1:]]
-        seen, protected = {id(original) for original, _ in self._copies.values()}, []
-        for agent in agents:  # The list grows.
-            for other in _find_called_agents(agent):
-                if (guard := guard_of(other)) and guard is not self:
-                    protected.append(guard.protection)
-                elif not guard and id(other) not in seen:
-                    seen.add(id(other))
-                    agents.append(other)
-                    inner.append(_describe(other))
+        own, others = _describe(self.root), [(None, agent) for _, agent in list(self._copies.values())[1:]]
+        inner, protected = find_inner([*others, *_find_called_agents(self.root)], self._inspect)
         return Protection(
             OpenAIAgentsAdapter(),
             own.functions,
@@ -70,6 +62,10 @@ class Guard:
             inner=inner,
             sub_agents=protected,
         )
+
+    def _inspect(self, agent: Agent[Any]) -> Protection | tuple[AgentTools, Iterator[tuple[None, Agent[Any]]]]:
+        guard = guard_of(agent)
+        return guard.protection if guard and guard is not self else (_describe(agent), _find_called_agents(agent))
 
     def _copy(self, original: Agent[Any], copies: dict[int, tuple[Agent[Any], Agent[Any]]]) -> Agent[Any]:
         if guard_of(original) is self:
@@ -141,13 +137,12 @@ def _describe(agent: Agent[Any]) -> AgentTools:
     )
 
 
-def _find_called_agents(agent: Agent[Any]) -> Iterator[Agent[Any]]:
-    """Yield each agent that is a tool of `agent`, or that the function of a tool names."""
+def _find_called_agents(agent: Agent[Any]) -> Iterator[tuple[None, Agent[Any]]]:
+    """Yield the agents that are tools or that a tool's function names. Each is a child, whatever the tool declares."""
     for tool in agent.tools:
         if isinstance(tool, FunctionTool):
-            for other in (tool._agent_instance, *find_agents(function_of(tool), Agent)):
-                if isinstance(other, Agent):
-                    yield other
+            others = (tool._agent_instance, *find_agents(function_of(tool), Agent))
+            yield from ((None, other) for other in others if isinstance(other, Agent))
 
 
 def _needs_the_sdk(tool: FunctionTool) -> bool:
