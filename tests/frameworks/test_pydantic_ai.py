@@ -294,14 +294,14 @@ def test_captured_messages_continue_an_open_task_much_later_and_in_a_stream(back
 # Sub-agents
 
 
-def with_inner(run_inner, *turns):
+def with_inner(run_inner, *turns, **options):
     """Return a protected agent that calls `run_inner(ctx)` from a tool, and then gives the responses `turns`."""
 
     async def delegate(ctx: RunContext) -> str:
         return str(await run_inner(ctx))
 
     agent = Agent(scripted_model(Script(call("delegate"), *turns)), tools=[delegate])
-    return protect(agent, contracts=[*travel.CONTRACTS, contract("delegate", effect="none")])
+    return protect(agent, contracts=[*travel.CONTRACTS, contract("delegate", effect="none")], **options)
 
 
 def hotel_agent(*turns, **options):
@@ -342,11 +342,12 @@ def test_a_truncated_inner_agent_fails_only_if_it_has_had_an_effect(backend, wor
     assert world.booked() == []
 
 
-def test_a_run_does_not_succeed_while_its_inner_agent_is_paused(backend, world):
+@pytest.mark.parametrize("keep_open", [None, lambda ending: True])
+def test_a_run_does_not_succeed_while_its_inner_agent_is_paused(backend, world, keep_open):
     tools = [travel.book_car, Tool(travel.book_flight, requires_approval=True)]
     inner = hotel_agent(car("Avis"), flight(), tools=tools, output_type=[str, DeferredToolRequests])
     with pytest.raises(RolledBack, match="sub-agent was still paused"):
-        asyncio.run(with_inner(lambda _: inner.run("Go."), "Done.").run("Go."))
+        asyncio.run(with_inner(lambda _: inner.run("Go."), "Done.", keep_open=keep_open).run("Go."))
     backend.settle()
     assert world.cancelled() == ["car Avis"]
 
