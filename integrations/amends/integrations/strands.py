@@ -17,7 +17,18 @@ from typing import Any, TypeVar, Unpack
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
-from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import (
+    Adapter,
+    Answer,
+    ApprovalPending,
+    NotProtected,
+    Options,
+    Protection,
+    Run,
+    ToolCall,
+    Verdict,
+)
+from amends.integrations.agents.approvals.interrupts import build_hint, build_payload
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
 from amends.integrations.agents.subagents.agent_runs import AgentRuns
@@ -32,7 +43,7 @@ from amends.integrations.agents.subagents.tools import (
 with needs_extra("strands"):
     from strands import Agent
     from strands.hooks import AfterToolCallEvent, BeforeInvocationEvent, BeforeModelCallEvent, BeforeToolCallEvent
-    from strands.interrupt import InterruptException
+    from strands.interrupt import Interrupt, InterruptException
     from strands.middleware import ExecuteToolContext, ExecuteToolStage, InvokeModelStage, ToolResultEvent
     from strands.types._events import ToolInterruptEvent
     from strands.vended_plugins.goal import GoalLoop
@@ -42,6 +53,8 @@ __all__ = ["protect"]
 _AgentT = TypeVar("_AgentT", bound=Agent)
 # The key of the task's id in `agent.state`, which a session manager saves.
 _TASK = "amends_task"
+# The name of the interrupt for an operator's approval. Its id also has the tool-call id.
+_APPROVAL = "amends_approval"
 # The tools of Strands that change only the agent's own state, by the place of their code.
 _CONTROL = re.compile(
     r"strands\.(vended_plugins\.todos\.plugin|vended_tools\.(notebook|stop|handoff_to_user)\.\w+"
@@ -212,6 +225,8 @@ def _stream(
     )
 
     async def events() -> AsyncIterator[Any]:
+        if resuming and run.waiting_calls:
+            await asyncio.to_thread(_take_answers, run, prompt)
         try:
             async with aclosing(stream_agent(_with_note(prompt, run.note), **kwargs)) as stream:
                 async for event in stream:
@@ -234,6 +249,14 @@ def _stream(
 def _is_resumption(prompt: Any) -> bool:
     blocks = prompt if isinstance(prompt, list) else [prompt]
     return any(isinstance(b, dict) and ("interruptResponse" in b or "checkpointResume" in b) for b in blocks)
+
+
+def _take_answers(run: Run, prompt: Any) -> None:
+    """Apply the responses to the approval interrupts. Strands makes a call again even if it has no response."""
+    responses = [block.get("interruptResponse") or {} for block in prompt if isinstance(block, dict)]
+    answers = {each.get("interruptId"): each.get("response") for each in responses}
+    for id in run.waiting_calls:
+        run.take_answer(id, answers.get(f"{_APPROVAL}:{id}"))
 
 
 def _with_note(prompt: Any, note: str) -> Any:
@@ -349,7 +372,9 @@ class _Hooks:
             raise RuntimeError(f"The tool {use['name']} returned no result.")
 
         given = use["input"] if isinstance(use["input"], dict) else {"input": use["input"]}
-        call = ToolCall(use["name"], given, use["toolUseId"], _function(context.tool), _turn(context.agent))
+        call = ToolCall(
+            use["name"], given, use["toolUseId"], _function(context.tool), _turn(context.agent), can_pause=True
+        )
         # The call has its own task, so that a tool's progress events are passed on while it runs.
         task = asyncio.create_task(run.call_async(call, invoke))
         task.add_done_callback(progress.put_nowait)
@@ -359,7 +384,12 @@ class _Hooks:
         finally:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
-        reply = task.result()
+        try:
+            reply = task.result()
+        except ApprovalPending as pending:
+            run.check()
+            reason = {"message": build_hint(pending.approvals), **build_payload(run.workflow_id, pending.approvals)}
+            reply = ToolInterruptEvent(use, [Interrupt(f"{_APPROVAL}:{call.id}", _APPROVAL, reason)])
         if isinstance(reply, Answer):
             status = "error" if reply.is_error else "success"
             reply = ToolResultEvent({"toolUseId": call.id, "status": status, "content": [{"text": reply.text}]})
