@@ -99,7 +99,8 @@ def _watch_runs(kind: Any) -> None:
         if _in_place.is_protected(self) or (parent := find_parent(_Adapter)) is None:
             return plain_run(self, *args, **kwargs)
         inner = copy.copy(self)  # The agent itself stays unprotected for its other callers.
-        _in_place.replace_class(inner, _child_class(type(self)))
+        own_class: type = type(self)
+        _in_place.replace_class(inner, _child_class(own_class))
         return _start(functools.partial(plain_run, inner), parent.for_child(), args, kwargs, is_child=True)
 
     kind.run = run

@@ -86,9 +86,11 @@ class CrewAIDriver(Driver):
             lead = build_agent(blueprint.script, blueprint.tools, role=blueprint.name, allow_delegation=True)
             return build_crew(lead, *(crew.agents[0] for crew in sub_agents.values()))
 
+        (inner,) = sub_agents.values()
+
         def delegate_work_to_coworker(task: str, context: str, coworker: str) -> str:
             """Ask a protected crew, which cannot be a coworker."""
-            return sub_agents[coworker].kickoff({"prompt": task}).raw
+            return inner.kickoff({"prompt": task}).raw
 
         return build_crew(build_agent(blueprint.script, [*blueprint.tools, delegate_work_to_coworker]))
 

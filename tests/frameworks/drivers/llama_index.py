@@ -83,7 +83,7 @@ class LlamaIndexDriver(Driver):
         return self.build(dataclasses.replace(blueprint, tools=[*blueprint.tools, *tools]))
 
     def delegate(self, name, task):
-        return call(f"ask_{name}_agent", task=task)
+        return call(name, task=task)
 
     def build_handing_off(self, blueprint, target):
         members = [self.build(blueprint), self.build(target)]
@@ -96,10 +96,10 @@ class LlamaIndexDriver(Driver):
     def hand_off(self, name):
         return call("handoff", to_agent=name, reason="It knows more.")
 
+    def contracts_for_delegation(self, names):
+        return [contract(name, effect="none") for name in names]
+
     def protect(self, agent, **options):
-        # LlamaIndex has no delegation tool, so users write and declare their own.
-        if any(tool.metadata.name.endswith("_agent") for tool in getattr(agent, "tools", ())):
-            options["contracts"] = [*options["contracts"], contract("ask_*_agent", effect="none")]
         return protect(agent, **options)
 
     def _context(self, agent, thread):
@@ -154,7 +154,7 @@ def _as_function(name, agent):
         """Ask another agent."""
         return str(await agent.run(task))
 
-    ask.__name__ = f"ask_{name}_agent"
+    ask.__name__ = name
     return ask
 
 

@@ -126,7 +126,8 @@ class Endings:
         reason = _RAISED if isinstance(event, _FAILED) else _explain(execution)
         is_models_answer = not reason and execution.executor is not None and not execution.is_answered_by_tool
         if is_models_answer and self._has_effects and execution.finish_reason is None:
-            _warn_of_silent_model(type(agent.llm))
+            model_class: type = type(agent.llm)
+            _warn_of_silent_model(model_class)
         self._team.report(
             execution.job, reason and f"{agent.role.strip()} stopped: {reason}", is_delegated=execution.is_delegated
         )

@@ -270,7 +270,7 @@ def _body_of(tool: Any) -> str:
 def function_of(tool: Any) -> Callable[..., Any]:
     """Return the user's function of a tool, or the stand-in for one of CrewAI's own."""
     body = getattr(tool, _body_of(tool))
-    return _find_stand_in(tool) or getattr(body, "_amends_body", body)  # type: ignore[no-any-return]
+    return _find_stand_in(tool) or getattr(body, "_amends_body", body)
 
 
 def _find_stand_in(tool: Any) -> Callable[..., Any] | None:
