@@ -8,7 +8,7 @@ from types import ModuleType
 
 import pytest
 from tests.frameworks import travel
-from tests.frameworks.driver import Blueprint, Script
+from tests.frameworks.driver import Blueprint, Script, selected_frameworks
 from tests.frameworks.trips import PROMPT, THREAD, call, caused_by, hotel
 from typer.testing import CliRunner
 
@@ -68,7 +68,9 @@ def test_a_tool_is_reported_as_stopped_exactly_if_a_run_blocks_it(driver, check,
 
 @pytest.mark.parametrize("protect", ["parent", "both", "neither"])
 @pytest.mark.parametrize("extra", [[], [travel.send_postcard]], ids=["declared", "unclassified"])
-def test_a_sub_agent_is_checked_and_the_tool_that_starts_it_needs_no_contract(driver, needs, check, protect, extra):
+def test_a_sub_agent_is_checked_and_the_tool_that_starts_it_needs_no_contract(
+    framework, driver, needs, check, protect, extra
+):
     needs("sub_agents")
     own = driver.contracts_for_delegation(["hotels"])
     inner = driver.build_sub_agent(Blueprint(Script(), [travel.book_hotel, *extra], name="hotels"))
@@ -76,7 +78,8 @@ def test_a_sub_agent_is_checked_and_the_tool_that_starts_it_needs_no_contract(dr
     agent = driver.build_delegating(Blueprint(Script(), [travel.book_flight]), {"hotels": inner})
     exit_code, report = check(agent if protect == "neither" else protected(driver, agent, *own, unclassified="block"))
     expected = [tool.__name__ for tool in extra]
-    if protect == "neither" and own:  # The check was not given the contract of the user's own delegating tool.
+    is_written_by_user = own or framework == "llama_index"
+    if protect == "neither" and is_written_by_user:  # That tool does need a contract, which the check was not given.
         expected.append(driver.delegate("hotels", "")[0].tool)
     assert {"book_flight", "book_hotel"} <= set(names(report["tools"]))
     assert (exit_code, report["unclassified"]) == (int(bool(expected)), sorted(expected))
@@ -131,3 +134,16 @@ def test_a_version_of_the_framework_that_protect_refuses_is_reported(framework, 
     assert (exit_code, stopped["name"]) == (1, "checked:agent")
     assert "removed_in_this_release" in stopped["reason"]
     assert "the tested range is" in stopped["reason"]
+
+
+if "pydantic_ai" in selected_frameworks():  # a framework's environment allows no skipped test
+
+    @pytest.mark.parametrize("framework", ["pydantic_ai"])
+    def test_the_tools_of_a_toolset_are_checked_under_the_names_that_a_run_blocks(driver, check):
+        from pydantic_ai import Agent, FunctionToolset
+
+        flights, cars = FunctionToolset([travel.book_flight]), FunctionToolset([travel.book_car, travel.book_taxi])
+        agent = Agent(toolsets=[flights.prefixed("air"), cars.renamed({"rent": "book_car"})])
+        _, report = check(protected(driver, agent, unclassified="block"))
+        assert names(report["tools"]) == ["air_book_flight", "book_taxi", "rent"]
+        assert names(report["stopped"]) == ["air_book_flight", "rent"]

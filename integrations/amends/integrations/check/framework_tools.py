@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from amends.tools.contracts.catalog import decorated_tool
@@ -83,10 +83,20 @@ def _parts(value: object, seen: dict[int, object], *, is_member: bool) -> Iterat
     yield from _tools(members, seen, is_member=True)
     yield from _tools(agents, seen, is_member=False)
     if inner is not None:
-        yield from _tools(inner, seen, is_member=is_member)
+        yield from (_rename(tool, value) for tool in _tools(inner, seen, is_member=is_member))
     elif is_member and not members and not agents:
         name = _first(value, _NAMES)
         yield FrameworkTool(name if isinstance(name, str) else type(value).__name__, is_opaque=True)
+
+
+def _rename(tool: FrameworkTool, wrapper: object) -> FrameworkTool:
+    """Return a tool under the name that the model sees, if Pydantic AI's prefixed or renamed toolset wraps it."""
+    prefix, names = _at(wrapper, "prefix"), _at(wrapper, "name_map")
+    if tool.is_opaque or not type(wrapper).__name__.endswith("Toolset"):
+        return tool
+    if isinstance(names, Mapping):
+        return replace(tool, name=next((new for new, old in names.items() if old == tool.name), tool.name))
+    return replace(tool, name=f"{prefix}_{tool.name}") if isinstance(prefix, str) else tool
 
 
 def _as_tool(value: object) -> FrameworkTool | None:
