@@ -12,7 +12,18 @@ from weakref import WeakKeyDictionary
 
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
-from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import (
+    Adapter,
+    Answer,
+    ApprovalPending,
+    NotProtected,
+    Options,
+    Protection,
+    Run,
+    ToolCall,
+    Verdict,
+)
+from amends.integrations.agents.approvals.interrupts import build_payload
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
 from amends.integrations.agents.subagents.agent_runs import AgentRuns
@@ -39,7 +50,11 @@ with needs_extra("agent-framework"):
         ResponseStream,
         normalize_messages,
     )
-    from agent_framework._tools import _FunctionArgumentsChangedAfterApproval, _FunctionArgumentValidationError
+    from agent_framework._tools import (
+        _APPROVAL_REQUEST_ID_KEY,
+        _FunctionArgumentsChangedAfterApproval,
+        _FunctionArgumentValidationError,
+    )
     from agent_framework.exceptions import UserInputRequiredException
 
     from amends.integrations.agent_framework._endings import Endings, Next, forbids_tools
@@ -258,6 +273,7 @@ class _Invocation:
 
     async def complete(self) -> Any:
         async with self._run:
+            await self._decline_rejected()
             try:
                 return self._finish(await self._start(stream=False))
             except MiddlewareFailure:
@@ -269,6 +285,7 @@ class _Invocation:
         return ResponseStream(updates, finalizer=lambda _: self._response)
 
     async def _updates(self) -> AsyncIterator[Any]:
+        await self._decline_rejected()
         try:
             async with self._start(stream=True) as stream:
                 async for update in stream:
@@ -278,6 +295,10 @@ class _Invocation:
         except MiddlewareFailure:
             self._run.check()
             raise
+
+    async def _decline_rejected(self) -> None:
+        rejected = [each for each in self._answers if each.type == "function_approval_response" and not each.approved]
+        await self._run.decline_async(*(each.function_call.call_id for each in rejected))
 
     def _start(self, *, stream: bool) -> Any:
         self._state.update({_TASK: self._run.task, _PAUSED: False})
@@ -398,11 +419,27 @@ class _Recorder(FunctionMiddleware):  # type: ignore[misc]
             return context.result
 
         call = ToolCall(tool.name, given, context.metadata.get("call_id"), _function(tool), self._turns.current)
+        call.can_pause = True
         try:
             reply = await self._run.call_async(call, invoke)
         except Exception as error:
             if self._run.stopped is not None:
                 # The framework shows any other exception to the model and continues.
                 raise MiddlewareFailure(str(error)) from error
-            raise
+            if not isinstance(error, ApprovalPending):
+                raise
+            reply = _build_request(context, call, error)
         context.result = [Content.from_text(reply.text)] if isinstance(reply, Answer) else reply
+
+
+def _build_request(context: FunctionInvocationContext, call: ToolCall, pending: ApprovalPending) -> Content:
+    """Return the approval request for a call that waits for an operator. Each pause needs a new request id."""
+    occurrence = context.metadata.get("function_call_occurrence_id") or call.id
+    asked = Content.from_function_call(call_id=call.id, name=call.name, arguments=dict(call.arguments), id=occurrence)
+    id = f"{occurrence}:amends:{uuid.uuid4().hex}"
+    properties = {
+        _APPROVAL_REQUEST_ID_KEY: id,
+        "_replacement_approval_request": True,
+        "amends": build_payload(pending.workflow_id, pending.approvals),
+    }
+    return Content.from_function_approval_request(id=id, function_call=asked, additional_properties=properties)
