@@ -171,6 +171,7 @@ class _Protected(Agent[Any]):
         # The SDK calls this before each model request. An error raised in a tool would only reach the model.
         scope = await current_scope()
         scope.run.check()
+        await scope.run.decline_async(*scope.run.find_left_out())  # Every call has its answer by now.
         scope.turn = uuid.uuid4().hex
         prompt = await super().get_system_prompt(run_context)
         return "\n\n".join(filter(None, (prompt, scope.run.note))) if scope.run.note else prompt

@@ -46,7 +46,7 @@ class _ProtectingRunner(AgentRunner):
                 execution.begin()
                 with execution.entered():
                     result = await self._inner.run(execution.agent, input, **execution.options)
-                execution.conclude(result)
+                await execution.conclude(result)
         finally:
             await execution.write_session()
         return result
@@ -137,7 +137,7 @@ class _Execution:
                 result._check_errors()  # Guardrails and the turn limit end the loop without an exception.
                 if result._stored_exception is not None:
                     raise result._stored_exception
-                self.conclude(result)
+                await self.conclude(result)
         finally:
             await self.write_session()
 
@@ -157,8 +157,9 @@ class _Execution:
         if self.scope.run.kept_open and self.scope.run.task:
             await mark_open_task(self._session, self.scope.run.task)
 
-    def conclude(self, result: Any) -> None:
+    async def conclude(self, result: Any) -> None:
         run = self.scope.run
+        await run.decline_async(*run.find_left_out([each.call_id for each in result.interruptions]))
         is_stopped = isinstance(result, RunResultStreaming) and result._cancel_mode == "after_turn"
         stopped_early = is_stopped and result.final_output is None
         if result.interruptions or stopped_early:

@@ -17,7 +17,17 @@ from agents import ApplyPatchResult, FunctionTool, ModelBehaviorError
 from agents.tool_context import ToolContext
 
 from amends.integrations._in_place import parse_result
-from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import (
+    Adapter,
+    Answer,
+    ApprovalPending,
+    NotProtected,
+    Protection,
+    Run,
+    ToolCall,
+    Verdict,
+)
+from amends.integrations.openai_agents._approvals import interrupt, take_answer
 
 _Invoke = Callable[[ToolContext[Any], str], Awaitable[Any]]
 GUARDED = "_amends_guarded"
@@ -147,7 +157,13 @@ def _recording(invoke: _Invoke, tool: FunctionTool) -> _Invoke:
             return invocation
 
         call = ToolCall(tool.qualified_name, requested, context.tool_call_id, function_of(tool), scope.turn)
-        reply = await scope.run.call_async(call, execute)
+        call.can_pause = context.tool_call is not None and context.agent is not None
+        await take_answer(scope.run, context, tool)
+        try:
+            reply = await scope.run.call_async(call, execute)
+        except ApprovalPending:
+            scope.run.check()
+            return interrupt(context, tool)
         if not isinstance(reply, Answer):
             return reply.value
         if tool.output_json_schema is None:
