@@ -7,8 +7,8 @@ import functools
 import json
 import traceback
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn, TypeVar, Unpack, cast
 
 from pydantic_core import to_jsonable_python
@@ -17,12 +17,24 @@ from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._in_place import parse_result
 from amends.integrations._tasks import swap_last_task
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
-from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import (
+    Adapter,
+    Answer,
+    ApprovalPending,
+    NotProtected,
+    Options,
+    Protection,
+    Run,
+    ToolCall,
+    Verdict,
+)
+from amends.integrations.agents.approvals.interrupts import build_payload
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
 from amends.integrations.agents.subagents.inner_agents import find_inner
 from amends.integrations.agents.subagents.tools import AgentTools
 from amends.tools.calling.copies import copy_arguments
+from amends.tools.errors import AmendsError
 
 with needs_extra("pydantic-ai"):
     from pydantic_ai import ApprovalRequired, CallDeferred, DeferredToolRequests, ModelRetry, RunContext
@@ -53,6 +65,7 @@ FRAGILE_NAMES = (
     *(f"pydantic_ai.capabilities:AbstractCapability.{hook}" for hook in _HOOKS),
     "pydantic_ai._function_schema:FunctionSchema.function",
     "pydantic_ai._function_schema:FunctionSchema.single_arg_name",
+    "pydantic_ai._output:OutputSchema.allows_deferred_tools",
     "pydantic_ai.toolsets.combined:_CombinedToolsetTool.source_tool",
     "pydantic_ai.toolsets.function:FunctionToolsetTool.call_func",
 )
@@ -215,7 +228,9 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             return
         if not recorder.attached and any(isinstance(message, ModelResponse) for message in agent_run.new_messages()):
             run.saw(None, "a tool of this agent")
-        if isinstance(getattr(agent_run.result, "output", None), DeferredToolRequests):
+        if isinstance(output := getattr(agent_run.result, "output", None), DeferredToolRequests):
+            with suppress(AmendsError):  # The end of the run raises it.
+                await run.decline_async(*run.find_left_out([call.tool_call_id for call in output.approvals]))
             run.pause("approval or deferred tool call")
         elif reason := recorder.swallowed or self._explain_messages(recorder, agent_run.new_messages()):
             run.give_up(reason)
@@ -267,6 +282,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             recorder.task = recorder.run.task or ""
             swap_last_task(thread, recorder.task)
         recorder.started = True
+        recorder.can_pause = agent_run.ctx.deps.output_schema.allows_deferred_tools
 
     @asynccontextmanager
     async def run_stream(self, user_prompt: Any = None, **options: Any) -> AsyncIterator[Any]:
@@ -318,6 +334,7 @@ class _Recorder(AbstractCapability[Any]):
     task: str = ""
     started: bool = False
     attached: bool = False
+    can_pause: bool = False  # `DeferredToolRequests` is among the output types.
     answer: Any = None
     tools: set[str] = field(default_factory=set)
     swallowed: str = ""  # An error that no response of a model has followed. It matters if the run returns anyway.
@@ -334,6 +351,7 @@ class _Recorder(AbstractCapability[Any]):
 
     async def before_model_request(self, ctx: RunContext[Any], request_context: Any) -> Any:
         self.run.check()
+        await self.run.decline_async(*self.run.find_left_out())  # Every call has its answer by now.
         return request_context
 
     async def after_model_request(self, ctx: RunContext[Any], *, request_context: Any, response: ModelResponse) -> Any:
@@ -392,7 +410,21 @@ class _RecordingToolset(WrapperToolset[Any]):
 
         function = schema and schema.function
         call = ToolCall(name, requested, ctx.tool_call_id, function, _turn(ctx))
-        reply = await self.recorder.run.call_async(call, execute)
+        run = self.recorder.run
+        if (waiting := run.waiting_calls.get(call.id or "")) is not None:
+            # The application has answered the operator's pause, which approves nothing that the tool asks for itself.
+            ctx = replace(ctx, tool_call_approved=waiting.is_confirmed)
+        call.can_pause, call.is_confirmed = self.recorder.can_pause, ctx.tool_call_approved
+        # If the toolset asked after the operator, it would use up the grant.
+        gate = getattr(tool, "source_toolset", self.wrapped)
+        is_gated = isinstance(gate, ApprovalRequiredToolset) and not call.is_confirmed and run.needs_approval(call)
+        if is_gated and gate.approval_required_func(ctx, tool.tool_def, tool_args):
+            raise ApprovalRequired
+        try:
+            reply = await run.call_async(call, execute)
+        except ApprovalPending as pending:
+            run.check()
+            raise ApprovalRequired(build_payload(run.workflow_id, pending.approvals)) from None
         if not isinstance(reply, Answer):
             return reply
         if reply.is_error:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import replace
 
 from amends.integrations.agents.adapter import Answer, ToolCall
@@ -30,6 +31,15 @@ class RunApprovals(RunStart):
     def waiting_calls(self) -> dict[str, HeldCall]:
         """The calls that wait for an operator, by tool-call id, including those from before a resume."""
         return {} if self._held is None else self._held.calls()
+
+    def needs_approval(self, call: ToolCall) -> bool:
+        """Return whether the contract of a call's own tool asks for an operator's approval."""
+        calls = self._open()
+        if calls.handle is None or not calls.is_enforced:
+            return False
+        with suppress(AmendsError):  # the call reports a contract that does not fit
+            return calls.handle.config.approval_ms(self._toolbox.find(call).entry.contract) is not None
+        return False
 
     def decline(self, *ids: str) -> None:
         """Decline those of the calls with these tool-call ids that wait for an operator. Blocks.
