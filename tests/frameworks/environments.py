@@ -36,6 +36,14 @@ FRAMEWORKS = {
     "llama_index": ["llama-index-core"],
     "strands": ["strands-agents"],
 }
+# What a framework's MCP client needs, unless the framework installs it.
+MCP_CLIENTS = {
+    "langchain": ["langchain-mcp-adapters"],
+    "pydantic_ai": ["pydantic-ai-slim[mcp]"],
+    "agent_framework": ["mcp", "tenacity"],
+    "google_adk": ["google-adk[mcp]"],
+    "llama_index": ["llama-index-tools-mcp"],
+}
 # The plain loop needs no environment of its own, so `make test` runs its driver and these files.
 TOOL_LOOP_TESTS = {"test_tool_loop", "test_tool_loop_sdks"}
 # This model provider of deepagents, which no test uses, would hold back a package that LangChain shares with it.
@@ -66,7 +74,13 @@ TELEMETRY_OFF = {
 
 
 def environment_for(name):
-    return Environment(name, [*FRAMEWORKS[name], *COMMON], EXTRAS, LOCKS / f"{name}.txt", EXCLUDED.get(name, ()))
+    return Environment(
+        name,
+        [*FRAMEWORKS[name], *MCP_CLIENTS.get(name, ()), *COMMON],
+        EXTRAS,
+        LOCKS / f"{name}.txt",
+        EXCLUDED.get(name, ()),
+    )
 
 
 def release(name, python):

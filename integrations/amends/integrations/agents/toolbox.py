@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import logging
+import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -34,6 +35,7 @@ _REQUESTS_HINT = (
     " Contracts for requests, such as the ready-made ones, apply to these tools only if you also call `intercept`"
     ' with them, and pass unclassified="allow" to `protect`.'
 )
+_PROXY_HINT = " A tool behind `amends mcp-proxy` needs neither, because it gets its contract from the proxy."
 _CONSEQUENCES = {
     "record": "Their calls are recorded, but a rollback leaves them to an operator",
     "block": "Their calls are blocked",
@@ -199,12 +201,13 @@ class Toolbox:
         names = [each.entry.name for each in tools if not each.entry.has_contract and each.route not in delegating]
         names = [name for name in dict.fromkeys(names) if name not in self._unblocked]
         if names:
+            may_be_proxied = "mcp" in sys.modules and self._settings.unclassified is Unclassified.RECORD
             has_requests = self._catalog.routes or any(name.startswith("aws.") for name in self._catalog.locations)
             logger.warning(
                 "these tools have no contract: %s. %s. Declare them with a decorator or in `contracts=`.%s",
                 ", ".join(names),
                 _CONSEQUENCES[self._settings.unclassified],
-                _REQUESTS_HINT if has_requests else "",
+                (_REQUESTS_HINT if has_requests else "") + (_PROXY_HINT if may_be_proxied else ""),
             )
 
     # --- the end-of-run rule, by the names in the ledger ------------------------------------------------------------
