@@ -16,6 +16,7 @@ from pydantic_ai import (
     ModelRetry,
     RunContext,
     Tool,
+    capture_run_conversation,
     capture_run_messages,
 )
 from pydantic_ai.capabilities import ModelFallback
@@ -289,6 +290,39 @@ def test_captured_messages_continue_an_open_task_much_later_and_in_a_stream(back
     asyncio.run(converse())
     backend.advance("2d")
     assert (len(backend.workflows()), world.booked()) == (1, ["flight Rome", "hotel Rome"])
+
+
+def with_open_errors(*turns):
+    agent = Agent(scripted_model(Script(*turns)), tools=[travel.book_flight])
+    return protect(agent, contracts=travel.CONTRACTS, keep_open=lambda ending: ending.error is not None)
+
+
+def test_an_open_task_that_no_message_names_is_rolled_back_before_it_is_lost(backend, world):
+    with pytest.raises(ModelDown) as raised:
+        asyncio.run(with_open_errors(flight(), ModelDown()).run("Book.", conversation_id="unsaved"))
+    backend.advance("9m")
+    assert world.booked() == ["flight Rome"]
+    backend.advance("5m")
+    assert world.cancelled() == ["flight Rome"]
+    assert "capture_run_messages" in raised.value.__notes__[-1]
+
+
+@pytest.mark.parametrize("capture", [capture_run_messages, capture_run_conversation])
+def test_an_open_task_whose_messages_are_captured_gets_its_whole_pause(backend, world, capture):
+    with capture(), pytest.raises(ModelDown):
+        asyncio.run(with_open_errors(flight(), ModelDown()).run("Book."))
+    backend.advance("23h")
+    assert world.booked() == ["flight Rome"]
+
+
+def test_an_open_task_that_the_history_names_gets_its_whole_pause(backend, world):
+    agent = with_open_errors(flight(), ModelDown(), ModelDown())
+    with capture_run_messages() as messages, pytest.raises(ModelDown):
+        asyncio.run(agent.run("Book."))
+    with pytest.raises(ModelDown):
+        asyncio.run(agent.run("Try again.", message_history=messages))
+    backend.advance("23h")
+    assert world.booked() == ["flight Rome"]
 
 
 # Sub-agents

@@ -37,7 +37,7 @@ from amends.tools.calling.copies import copy_arguments
 from amends.tools.errors import AmendsError
 
 with needs_extra("pydantic-ai"):
-    from pydantic_ai import ApprovalRequired, CallDeferred, DeferredToolRequests, ModelRetry, RunContext
+    from pydantic_ai import ApprovalRequired, CallDeferred, DeferredToolRequests, ModelRetry, RunContext, _agent_graph
     from pydantic_ai._function_schema import FunctionSchema
     from pydantic_ai.agent import AbstractAgent, Agent, WrapperAgent
     from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
@@ -63,6 +63,8 @@ _HOOKS = (
 )
 FRAGILE_NAMES = (
     *(f"pydantic_ai.capabilities:AbstractCapability.{hook}" for hook in _HOOKS),
+    "pydantic_ai._agent_graph:_captured_conversation",
+    "pydantic_ai._agent_graph:_messages_ctx_var",
     "pydantic_ai._function_schema:FunctionSchema.function",
     "pydantic_ai._function_schema:FunctionSchema.single_arg_name",
     "pydantic_ai._output:OutputSchema.allows_deferred_tools",
@@ -201,6 +203,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
     @asynccontextmanager
     async def iter(self, user_prompt: Any = None, **options: Any) -> AsyncIterator[Any]:
         recorder = _add_recorder(options)
+        recorder.is_captured = _is_capturing()
         closed: GeneratorExit | None = None
         try:
             async with super().iter(user_prompt, **options) as agent_run:
@@ -281,6 +284,8 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         finally:
             recorder.task = recorder.run.task or ""
             swap_last_task(thread, recorder.task)
+        if not recorder.is_captured and earlier.get("task") != recorder.task:
+            recorder.run.note_unsaved("run the agent inside `capture_run_messages()` and store those messages")
         recorder.started = True
         recorder.can_pause = agent_run.ctx.deps.output_schema.allows_deferred_tools
 
@@ -294,6 +299,11 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
 
     def realtime(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise NotProtected("amends does not protect realtime sessions. Use run(), run_stream() or iter().")
+
+
+def _is_capturing() -> bool:
+    captures = _agent_graph._messages_ctx_var.get(None), _agent_graph._captured_conversation.get(None)
+    return any(each is not None for each in captures)
 
 
 def _has_recorder(options: dict[str, Any]) -> bool:
@@ -334,6 +344,7 @@ class _Recorder(AbstractCapability[Any]):
     task: str = ""
     started: bool = False
     attached: bool = False
+    is_captured: bool = False  # The caller gets the run's messages even if it raises.
     can_pause: bool = False  # `DeferredToolRequests` is among the output types.
     answer: Any = None
     tools: set[str] = field(default_factory=set)

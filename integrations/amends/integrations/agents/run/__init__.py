@@ -138,6 +138,13 @@ class Run(RunEnd):
         """Report why no later message could continue this task, although the run has a thread."""
         self._why_not_continuable = reason
 
+    def note_unsaved(self, remedy: str) -> None:
+        """Report that no stored state will name this task if the run raises, and what the user can do about that.
+
+        Another process then finds the task only while its status record is recent, so it is not kept open for longer.
+        """
+        self._remedy_for_unsaved = remedy
+
     def finish(self, result: T) -> T:
         """Report the framework's final result, and return it."""
         self._result = result

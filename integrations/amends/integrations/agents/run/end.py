@@ -19,12 +19,15 @@ from amends.producers import Story, Succeeded
 from amends.producers.extension.model import TURNED_PHASES
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
+from amends.tools.definition.durations import duration_ms
 from amends.tools.errors import AlreadyRunning, WorkflowTurned
 
 logger = logging.getLogger(__name__)
 
 # The sub-agent's calls would be undone when its pause expires, long after the run has been reported as a success.
 _PAUSED_SUB_AGENT = "the run ended while a sub-agent was still paused"
+# Less than the 15 minutes for which `Ledger.recent_statuses` finds a task.
+_UNSAVED_PAUSE = "10m"
 
 
 class RunEnd(RunApprovals):
@@ -197,9 +200,19 @@ class RunEnd(RunApprovals):
             elif reason:
                 self._names.save()
                 self._abandon_unreported()
-                self._keep_open(reason)
+                self._keep_open(reason, None if error is None else self._shorten_pause())
                 return error
         return self._judge(ending) if error is None else error
+
+    def _shorten_pause(self) -> str | None:
+        """Return a shorter pause for a task that has raised, if a late rollback could meet a task that missed it."""
+        if not self._remedy_for_unsaved or duration_ms(self._settings.pause) <= duration_ms(_UNSAVED_PAUSE):
+            return None
+        self._pause_note = (
+            f" No stored message names it, so its pause lasts only {_UNSAVED_PAUSE}. For the whole pause, "
+            f"{self._remedy_for_unsaved}."
+        )
+        return _UNSAVED_PAUSE
 
     def _find_obstacle(self) -> str:
         """Return why no later message could find this task, or ""."""
@@ -292,7 +305,7 @@ class RunEnd(RunApprovals):
             if self.kept_open:
                 cause.add_note(
                     f"amends: workflow {self.workflow_id!r} is still open, and nothing was undone. The thread's next "
-                    "message continues it. If its pause expires first, it is rolled back."
+                    f"message continues it. If its pause expires first, it is rolled back.{self._pause_note}"
                 )
             if cause is not error:
                 raise cause

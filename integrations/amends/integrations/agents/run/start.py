@@ -25,6 +25,7 @@ from amends.producers.extension import configure, recording_runtime, unbind
 from amends.producers.extension.model import Tracking
 from amends.schemas.commands import Phase
 from amends.tools.calling.blocks import find_owner
+from amends.tools.definition.durations import Duration
 from amends.tools.errors import AmendsError, Fault, LedgerUnavailable, NotApproved, WorkflowTurned
 
 if TYPE_CHECKING:
@@ -74,7 +75,7 @@ class RunStart(ABC):
         self._running_tasks: list[str] = []  # the thread's tasks that were in the middle of a run when this one began
         self._is_continuing = False  # a new message continues a task that was kept open
         self._is_cancelled = False
-        self._why_not_continuable = self._not_kept = ""
+        self._why_not_continuable = self._not_kept = self._remedy_for_unsaved = self._pause_note = ""
         self._result: Any = None
         self._pause_reason: str | None = None
         self._gave_up = ""
@@ -239,11 +240,11 @@ class RunStart(ABC):
         self._is_continuing = self._resuming = True
         self._is_new_task = self._may_repeat_id = False
 
-    def _keep_open(self, reason: str) -> None:
+    def _keep_open(self, reason: str, lasting: Duration | None = None) -> None:
         """Have the end of the run pause the workflow until the thread's next message."""
         self.paused = self.kept_open = True
         self._names.save({KEPT_OPEN: "true"})
-        self._workflow.pause(reason, lasting=self._settings.pause)
+        self._workflow.pause(reason, lasting=lasting or self._settings.pause)
 
     def _leave_as_found(self) -> None:
         if self._is_continuing:
