@@ -30,6 +30,7 @@ from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
 from amends.integrations.agent_framework import protect
+from amends.producers import workflow
 from amends.tools import ContractError, contract
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -94,11 +95,53 @@ def test_calls_that_middleware_or_the_framework_answer_are_no_bypass(world):
     assert world.booked() == ["flight Rome"]
 
 
-def test_a_copy_built_from_the_agents_middleware_does_not_run_tools(world):
-    copy = new_agent(flight(), "Booked.", middleware=protected().middleware)
+def rebuilt(agent, *turns):
+    """Copy an agent as `HandoffBuilder` does, which keeps the middleware and loses the class."""
+
+    @tool
+    def handoff_to_cars() -> None:
+        """Hand off."""
+
+    @function_middleware
+    async def intercept(context, call_next):
+        if context.function.name != "handoff_to_cars":
+            return await call_next()
+        context.result = "cars"
+        raise MiddlewareTermination(result=context.result)
+
+    return new_agent(*turns, tools=[*travel.TOOLS, handoff_to_cars], middleware=[*agent.middleware, intercept])
+
+
+def test_a_copy_built_from_the_agents_middleware_is_protected(world):
+    agent = protected()
+    with pytest.raises(RolledBack):
+        asyncio.run(rebuilt(agent, flight(), car("Full"), "Sorry.").run("Go."))
+    assert (world.cancelled(), agent.last_run.report.complete) == (["flight Rome"], True)
+
+
+def test_a_run_that_goes_around_the_protection_does_not_run_tools(world):
+    agent = protected(flight(), "Booked.")
     with pytest.raises(Exception, match="outside a protected run"):
-        asyncio.run(copy.run("Go."))
+        asyncio.run(Agent.run(agent, "Go."))
     assert world.requests() == []
+
+
+def test_the_members_of_a_hand_off_are_one_task_inside_a_workflow(backend, world, caplog):
+    async def run():
+        async with workflow("trip"):
+            await rebuilt(protected(), flight(), call("handoff_to_cars")).run("Go.")
+            await rebuilt(protected(), car("Full"), "Sorry.").run("Go.")
+
+    with pytest.raises(RolledBack):
+        asyncio.run(run())
+    backend.settle()
+    assert (world.cancelled(), backend.incidents()) == (["flight Rome"], [])
+    assert "hands off" not in caplog.text
+
+
+def test_a_hand_off_outside_a_workflow_is_reported(caplog):
+    asyncio.run(rebuilt(protected(), flight(), call("handoff_to_cars")).run("Go."))
+    assert "'travel' hands off outside a workflow" in caplog.text
 
 
 @pytest.mark.parametrize("stream", [False, True])

@@ -1,6 +1,7 @@
 """The features of Strands Agents that the shared suite does not cover."""
 
 import asyncio
+import inspect
 
 import pytest
 
@@ -163,7 +164,7 @@ def test_the_tools_of_strands_for_planning_and_delegating_need_no_contract(backe
     assert (world.cancelled(), backend.incidents(), len(backend.workflows())) == (["car Avis"], [], 2)
 
 
-def test_the_hand_off_of_a_swarm_needs_no_contract(backend, world):
+def test_the_hand_off_of_a_swarm_needs_no_contract(backend, world, caplog):
     first = protected(flight(), call("handoff_to_agent", agent_name="cars", message="A car."), "Over.")
     swarm = Swarm([first, protected(car("Full"), "Sorry.", name="cars")])
     with workflow("trip") as trip:
@@ -171,6 +172,30 @@ def test_the_hand_off_of_a_swarm_needs_no_contract(backend, world):
         trip.fail("the swarm did not finish")
     backend.settle()
     assert (world.cancelled(), backend.incidents()) == (["flight Rome"], [])
+    assert "hands off" not in caplog.text
+
+
+def test_a_hand_off_outside_a_workflow_is_reported(backend, world, caplog):
+    first = protected(flight(), call("handoff_to_agent", agent_name="cars", message="A car."), "Over.")
+    assert Swarm([first, protected(car("Full"), "Sorry.", name="cars")])("Go.").status is Status.FAILED
+    assert (world.booked(), backend.incidents()) == (["flight Rome"], [])
+    assert "'travel' hands off outside a workflow" in caplog.text
+
+
+@pytest.mark.parametrize("has_booked", [False, True])
+def test_an_inner_agent_at_its_limit_fails_only_if_it_has_had_an_effect(backend, world, has_booked):
+    results = []
+
+    @tool
+    def delegate() -> str:
+        """Ask another agent."""
+        inner = new_agent(car("Avis") if has_booked else call("search", city="Rome"), tools=[tool(travel.search)])
+        results.append(inner("Go.", limits={"turns": 1}).stop_reason)
+        return "Asked."
+
+    protected(call("delegate"), "Done.", tools=[delegate])("Go.")
+    backend.settle()
+    assert (results, world.booked()) == ([] if has_booked else ["limit_turns"], [])
 
 
 def test_a_tool_can_answer_the_interrupt_of_its_inner_agent(backend, world):
@@ -196,3 +221,8 @@ def test_a_shared_sub_agent_takes_the_options_of_the_agent_that_runs_it(world):
     protect(agent, contracts=travel.CONTRACTS, retries=1, retry_delay="1ms")("Go.")
     assert world.booked() == ["car Busy"]
     assert cars.last_run.workflow_id.startswith(agent.last_run.workflow_id)
+
+
+def test_the_stream_of_another_agent_is_still_known_as_a_generator():
+    protected()
+    assert inspect.isasyncgenfunction(new_agent().stream_async)

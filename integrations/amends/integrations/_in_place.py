@@ -6,9 +6,13 @@ A wrapper would be bypassed by every reference to the agent that already exists,
 from __future__ import annotations
 
 import json
+import logging
 from typing import Any, cast
 
 from amends.integrations.agents import NotProtected, Options
+from amends.tools.calling.blocks import find_owner
+
+logger = logging.getLogger(__name__)
 
 # The options that apply to any tool. The others describe one agent's task, or name its tools.
 _INHERITED = ("contracts", "unclassified", "pause", "resolve_within", "report_within", "runtime")
@@ -34,6 +38,20 @@ def replace_class(target: object, subclass: type) -> None:
 def sub_agent_options(options: Options) -> Options:
     """Return the options for a sub-agent that the user did not protect separately."""
     return cast(Options, {name: value for name, value in options.items() if name in _INHERITED})
+
+
+def is_outside_workflow() -> bool:
+    """Return whether a run that the caller starts has no workflow around it."""
+    return find_owner(of_workflow=True) is None
+
+
+def warn_of_hand_off(name: str | None) -> None:
+    """Log that a member of a team has passed on a task whose first part can no longer be rolled back with the rest."""
+    logger.warning(
+        "The agent %r hands off outside a workflow. Each member's run is then a task of its own, so this agent's calls "
+        "stay if a later member fails. To make them one task, run the team inside `with workflow(...)`.",
+        name,
+    )
 
 
 def parse_result(text: str) -> Any:

@@ -33,6 +33,7 @@ from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
 from amends.integrations.agents.subagents.agent_runs import AgentRuns
 from amends.integrations.agents.subagents.inner_agents import find_inner
+from amends.integrations.agents.subagents.methods import replace_method
 from amends.integrations.agents.subagents.tools import (
     AgentTools,
     control_tool,
@@ -60,6 +61,7 @@ _CONTROL = re.compile(
     r"strands\.(vended_plugins\.todos\.plugin|vended_tools\.(notebook|stop|handoff_to_user)\.\w+"
     r"|_context_manager\.modes\.agentic\.agentic_context):.*|strands\.multiagent\.swarm:.*\.handoff_to_agent"
 )
+_HAND_OFF = "handoff_to_agent"
 _SUBAGENT_TOOL = "strands.vended_tools.subagent.subagent:_SubagentTool.stream"
 # The hooks of the agents without a protection that have run as children. Strands cannot remove a hook.
 _INNER: weakref.WeakKeyDictionary[Agent, _Endings] = weakref.WeakKeyDictionary()
@@ -132,7 +134,6 @@ def _watch_inner_agents() -> None:
     """Run an unprotected agent that a protected agent's tool starts as a child. A tool may build it while it runs."""
     original = Agent.stream_async
 
-    @functools.wraps(original)
     def stream_async(agent: Agent, prompt: Any = None, **kwargs: Any) -> Any:
         if _in_place.is_protected(agent) or not agent.tool_registry.registry or find_parent(_Adapter) is None:
             return original(agent, prompt, **kwargs)
@@ -143,7 +144,7 @@ def _watch_inner_agents() -> None:
             _INNER[agent] = _add_hooks(agent, AgentRuns(_Adapter))
         return _stream(agent, functools.partial(original, agent), prompt, kwargs, _INNER[agent])
 
-    Agent.stream_async = stream_async
+    replace_method(Agent, "stream_async", stream_async)
 
 
 def _describe(agent: Agent) -> AgentTools:
@@ -224,6 +225,8 @@ def _stream(
         thread=agent.session_id, task=task, previous=None if resuming else last_task, resuming=resuming
     )
 
+    is_alone = _in_place.is_outside_workflow()
+
     async def events() -> AsyncIterator[Any]:
         if resuming and run.waiting_calls:
             await asyncio.to_thread(_take_answers, run, prompt)
@@ -236,6 +239,8 @@ def _stream(
                     # Strands turns a middleware's exception into a tool result and would ask the model again.
                     if "message" in event or "start_event_loop" in event:
                         run.check()
+                    if is_alone and _hands_off(agent, event):
+                        _in_place.warn_of_hand_off(agent.name)
                     if "result" in event:
                         _finish(run, event["result"], endings.find_reason(run, agent))
                     yield event
@@ -244,6 +249,13 @@ def _stream(
             raise
 
     return run.stream_async(events, is_final=_is_final)
+
+
+def _hands_off(agent: Any, event: dict[str, Any]) -> bool:
+    """Return whether an event is a model's message that calls the hand-off tool of a Swarm."""
+    names = (block.get("toolUse", {}).get("name") for block in (event.get("message") or {}).get("content", ()))
+    tool = agent.tool_registry.registry.get(_HAND_OFF) if _HAND_OFF in names else None
+    return tool is not None and _function(tool) is control_tool
 
 
 def _is_resumption(prompt: Any) -> bool:
@@ -281,7 +293,9 @@ def _finish(run: Run, result: Any, unfinished: str) -> None:
     elif result.stop_reason == "cancelled" or result.stop_reason.startswith("limit_"):
         if result.stop_reason == "cancelled":
             run.note_cancellation()
-        raise RuntimeError(f"The agent stopped before it finished its task: {result.stop_reason}.")
+        if not run.is_sub_agent:
+            raise RuntimeError(f"The agent stopped before it finished its task: {result.stop_reason}.")
+        run.give_up(f"the agent stopped before it finished its task ({result.stop_reason})")
     elif reason := explain_finish_reason(result.stop_reason) or unfinished:
         run.give_up(reason)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import re
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextvars import ContextVar
@@ -67,6 +68,7 @@ _TASK = "amends_task"
 _PAUSED = "amends_paused"
 _TURN = "amends_turn"
 _INNER = "amends_inner"
+_HAND_OFF = re.compile(r"agent_framework_orchestrations\._handoff:.*\.<locals>\._handoff_tool")
 FRAGILE_NAMES = (
     "agent_framework:Agent.default_options",
     "agent_framework:Agent.run(middleware)",
@@ -131,23 +133,36 @@ def _run(
     if runs.is_automatic and find_parent(_Adapter) is not None:
         state = state.setdefault(_INNER, {})  # The session may be that of the outer agent.
     invocation = _Invocation(new_run, state, run_agent, normalize_messages(messages), kwargs, options)
+    if _in_place.is_outside_workflow():
+        invocation.endings.on_hand_off = functools.partial(_in_place.warn_of_hand_off, agent.name)
     return invocation.stream() if stream else invocation.complete()
 
 
 @functools.cache
 def _watch_inner_agents() -> None:
-    """Run an unprotected agent that a protected agent's tool starts as a child. A tool may build it while it runs."""
+    """Run an unprotected agent that a protected agent's tool starts as a child. A tool may build it while it runs.
+
+    An agent that was built from a protected one's middleware, as `HandoffBuilder` does, runs with that protection.
+    """
     original = Agent.run
 
     @functools.wraps(original)
     def run(agent: Agent, messages: Any = None, *, stream: bool = False, **kwargs: Any) -> Any:
-        if _in_place.is_protected(agent) or find_parent(_Adapter) is None or not _may_have_tools(agent, kwargs):
+        is_plain = not _in_place.is_protected(agent)
+        if is_plain and (inherited := _find_inherited(agent)) is not None:
+            return _run(agent, inherited, functools.partial(original, agent), messages, stream, kwargs)
+        if not is_plain or find_parent(_Adapter) is None or not _may_have_tools(agent, kwargs):
             return original(agent, messages, stream=stream, **kwargs)
         child, runs = copy.copy(agent), AgentRuns(_Adapter)
         child.middleware = [_Outermost(runs), _OutermostChat(runs), *(agent.middleware or ())]
         return _run(child, runs, functools.partial(original, child), messages, stream, kwargs)
 
     Agent.run = run
+
+
+def _find_inherited(agent: Agent) -> AgentRuns | None:
+    found = (each.runs for each in agent.middleware or () if isinstance(each, _Outermost))
+    return next((runs for runs in found if runs.own is not None), None)
 
 
 def _may_have_tools(agent: Agent, kwargs: dict[str, Any]) -> bool:
@@ -193,7 +208,7 @@ def _function(tool: FunctionTool) -> Callable[..., Any] | None:
     function: Callable[..., Any] | None = tool.func
     if (sub_agent := _agent_of(tool)) is not None and not _in_place.is_protected(sub_agent):
         return delegating_tool
-    if _changes_only_the_session(function):
+    if _changes_only_the_session(function) or _HAND_OFF.fullmatch(find_origin(function)):
         return control_tool
     instance = tool._instance
     return function if function is None or instance is None else function.__get__(instance)
@@ -254,8 +269,8 @@ class _Invocation:
         labels = (answer.additional_properties.get(_TURN) for answer in self._answers)
         self._turns = _Turns(self._run, next(filter(None, labels), self._state.get(_TURN)) if resumed else None)
         self._response: Any = None
-        self._endings = Endings(may_be_at_limit=resumed is not None and not forbids_tools(options))
-        _ENDINGS[self._run] = self._endings
+        self.endings = Endings(may_be_at_limit=resumed is not None and not forbids_tools(options))
+        _ENDINGS[self._run] = self.endings
 
     def _resumed_task(self) -> str | None:
         approvals = [answer for answer in self._answers if answer.type == "function_approval_response"]
@@ -325,7 +340,7 @@ class _Invocation:
             self._label(response.user_input_requests)
             self._state.update({_PAUSED: True, _TURN: self._turns.current})
             self._run.pause("waiting for input" if response.user_input_requests else "background response")
-        elif reason := self._endings.find_reason(response):
+        elif reason := self.endings.find_reason(response):
             self._run.give_up(reason)
         return self._run.finish(response)
 
@@ -357,11 +372,11 @@ class _Outermost(FunctionMiddleware):  # type: ignore[misc]
     """Accounts for calls that the user's middleware answers, and stops a copy of the agent that has no workflow."""
 
     def __init__(self, runs: AgentRuns) -> None:
-        self._runs = runs
+        self.runs = runs
 
     async def process(self, context: FunctionInvocationContext, call_next: Next) -> None:
         try:
-            run = self._runs.find()
+            run = self.runs.find()
         except NotProtected as error:
             raise MiddlewareFailure(str(error)) from error
         assert run is not None  # The copy of an inner agent exists only for its run.

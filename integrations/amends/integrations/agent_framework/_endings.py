@@ -25,6 +25,7 @@ class Endings:
 
     def __init__(self, *, may_be_at_limit: bool) -> None:
         """`may_be_at_limit` is for a resumed run with tools enabled, whose first request can already be forced."""
+        self.on_hand_off: Callable[[], None] = lambda: None
         self._had_tools = may_be_at_limit
         self._has_called = self._has_asked = self._has_streamed = False
         self._stop = ""
@@ -97,7 +98,9 @@ class Endings:
             await call_next()
         except MiddlewareTermination:
             # After the tool has run, this is how its result becomes the answer. A handoff never runs its tool.
-            if id(context) not in self._reached and not context.function.name.startswith("handoff_to_"):
+            if context.function.name.startswith("handoff_to_"):
+                self.on_hand_off()
+            elif id(context) not in self._reached:
                 self._stop = f"middleware terminated the run instead of calling {context.function.name}"
             raise
         finally:
