@@ -12,7 +12,17 @@ from weakref import WeakKeyDictionary
 
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
-from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import (
+    Adapter,
+    Answer,
+    ApprovalPending,
+    NotProtected,
+    Options,
+    Protection,
+    Run,
+    ToolCall,
+    Verdict,
+)
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
 from amends.integrations.agents.subagents.tools import AgentTools
@@ -31,7 +41,7 @@ with needs_extra("google-adk"):
     from google.adk.workflow._errors import NodeInterruptedError
     from google.genai import types
 
-    from amends.integrations.google_adk import _code, _own_tools, _runners
+    from amends.integrations.google_adk import _approvals, _code, _own_tools, _runners
     from amends.integrations.google_adk._endings import Endings
 
 __all__ = ["protect"]
@@ -57,6 +67,7 @@ FRAGILE_NAMES = (
     "google.adk.agents:LlmAgent.code_executor",
     "google.adk.code_executors:BaseCodeExecutor.execute_code(invocation_context, code_execution_input)",
     "google.adk.workflow:Workflow.graph",
+    "google.adk.flows.llm_flows.tools._confirmation:_RequestConfirmationLlmRequestProcessor.run_async",
     "google.adk.tools.base_tool:BaseTool.run_async(args, tool_context)",
     "google.adk.tools.base_tool:BaseTool._get_declaration",
     "google.adk.tools.function_tool:FunctionTool.func",
@@ -74,6 +85,7 @@ def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
         raise TypeError(f"protect() needs the Runner of an ADK agent, not {type(runner).__name__}.")
     _in_place.require_unprotected(runner)
     require_names("google-adk", *FRAGILE_NAMES)
+    _approvals.allow_further_requests()
     _runners.watch_runners(_Adapter, _invoke_as_child)
     nodes = list(_own_tools.find_nodes(runner.agent))
     tools = {tool.name: tool for node in nodes for tool in _tools(node) if _is_local(tool)}
@@ -399,7 +411,15 @@ def _recording(tool_class: type) -> type:
             function = _own_tools.find_function(self)
             call = ToolCall(self.name, args, call_id, function, _turn(tool_context), tool_context.agent_name)
             call.has_paused = lambda: _judge(None, tool_context) is Verdict.CONTROL
-            reply = await plugin.protection.current().call_async(call, invoke)
+            call.can_pause, run = True, plugin.protection.current()
+            await _approvals.take_answer(run, tool_context)
+            if _approvals.must_confirm_first(run, call, self, tool_context):
+                return await run_tool(args=args, tool_context=tool_context)
+            try:
+                reply = await run.call_async(call, invoke)
+            except ApprovalPending as pending:
+                run.check()
+                return _approvals.request_confirmation(tool_context, pending)
             if not isinstance(reply, Answer):
                 return reply.value
             if reply.is_error:
