@@ -7,6 +7,7 @@ import copy
 import functools
 import inspect
 import itertools
+import logging
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing
@@ -17,7 +18,18 @@ from typing import Any, ClassVar, TypeVar, Unpack
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._unfinished import explain_finish_reason
-from amends.integrations.agents import Adapter, Answer, NotProtected, Options, Protection, Run, ToolCall, Verdict
+from amends.integrations.agents import (
+    Adapter,
+    Answer,
+    ApprovalPending,
+    NotProtected,
+    Options,
+    Protection,
+    Run,
+    ToolCall,
+    Verdict,
+)
+from amends.integrations.agents.approvals.interrupts import build_hint, build_payload
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
 from amends.integrations.agents.subagents.tools import AgentTools
@@ -29,10 +41,12 @@ with needs_extra("llama-index"):
     from llama_index.core.tools import FunctionTool, ToolOutput
     from workflows import Context
     from workflows.errors import WorkflowCancelledByUser
-    from workflows.events import StopEvent
-    from workflows.runtime.types.results import WaitingForEvent
+    from workflows.events import HumanResponseEvent, InputRequiredEvent, StopEvent
+    from workflows.runtime.types.results import AddWaiter, WaitingForEvent
 
 __all__ = ["protect"]
+
+logger = logging.getLogger(__name__)
 
 _AgentT = TypeVar("_AgentT", bound=BaseWorkflowAgent | AgentWorkflow)
 _KINDS = (BaseWorkflowAgent, AgentWorkflow)
@@ -152,7 +166,10 @@ def _protected_class(base: Any) -> type:
         @functools.wraps(base.parse_agent_output)
         async def parse_agent_output(self, ctx: Any, ev: Any) -> Any:
             wants_more = bool(ev.tool_calls or ev.retry_messages)  # The step adds to `tool_calls`.
+            _current().expected = {call.tool_id for call in ev.tool_calls}
             result = await super().parse_agent_output(ctx, ev)
+            if result is not None:  # No tool is called.
+                _current().expected = set()
             if isinstance(result, StopEvent):
                 invocation = _current()
                 if wants_more:
@@ -250,6 +267,13 @@ def _judge(tool: Any, arguments: dict[str, Any], output: ToolOutput) -> Verdict:
     return _judge_error(output.exception)
 
 
+def _announce_approvals(ctx: Any, run: Run) -> None:
+    """Publish one event for all calls that wait for an operator, because one response answers all waiters."""
+    hint = build_hint(run.approvals)
+    logger.warning("workflow %r waits for a HumanResponseEvent: %s", run.workflow_id, hint)
+    ctx.write_event_to_stream(InputRequiredEvent(prefix=hint, amends=build_payload(run.workflow_id, run.approvals)))
+
+
 class _Invocation:
     """One call of `run`. It stays alive while a tool waits for an event, so it can pause and resume its workflow."""
 
@@ -259,7 +283,9 @@ class _Invocation:
         self._run: Run | None = None
         self._lock = asyncio.Lock()
         self._is_open = False
-        self._running = 0
+        self._running: list[str] = []
+        self.expected: set[str] = set()  # the calls whose steps are about to start
+        self._is_answered = False  # this run has received a response to a pause for approvals
         self._waiting: set[str] = set()
         self._began_task = False
         self._called: set[str] = set()
@@ -290,7 +316,7 @@ class _Invocation:
             if not self._has_context:
                 run.forbid_keeping("run() was given no Context, so no message could continue it")
             await run.start_async()
-            self._run, self._is_open = run, True
+            self._run, self._is_open, self._is_answered = run, True, False
             self._began_task |= new_task
             await ctx.store.set(_IDS, [thread, run.task, run.workflow_id])
             return run
@@ -314,7 +340,8 @@ class _Invocation:
 
     async def step(self, ctx: Any, event: Any, call_tool: Callable[..., Awaitable[Any]]) -> Any:
         """Run the step `call_tool`, and pause the workflow if all that remains is waiting for an event."""
-        self._running += 1
+        self._running.append(event.tool_id)
+        self.expected.discard(event.tool_id)
         self._waiting.discard(event.tool_id)
         self._called.add(event.tool_id)
         token = _call_id.set(event.tool_id)
@@ -329,15 +356,17 @@ class _Invocation:
             raise
         finally:
             _call_id.reset(token)
-            self._running -= 1
-            await self._pause_if_idle()
+            self._running.remove(event.tool_id)
+            await self._pause_if_idle(ctx)
 
-    async def _pause_if_idle(self) -> None:
+    async def _pause_if_idle(self, ctx: Any) -> None:
         async with self._lock:
-            if self._run is not None and self._is_open and self._waiting and not self._running:
+            if self._run is not None and self._is_open and self._waiting and not (self._running or self.expected):
                 self._is_open = False
                 self._run.pause("waiting for an event")
                 await asyncio.shield(self._run.end_async())
+                if self._run.approvals:
+                    _announce_approvals(ctx, self._run)
 
     async def record(
         self, ctx: Any, tool: Any, given: dict[str, Any], call_tool: Callable[..., Awaitable[ToolOutput]]
@@ -357,8 +386,22 @@ class _Invocation:
 
         turn = str(await ctx.store.get("num_iterations"))
         call = ToolCall(name, given, _call_id.get() or None, getattr(tool, "real_fn", None), turn)
-        with run.active():
-            reply = await run.call_async(call, invoke)
+        # A tool that has the Context may wait for a response itself, and would receive the one to an approval.
+        call.can_pause = call.id is not None and not getattr(tool, "requires_context", False)
+        waiter = f"amends_approval_{call.id}"
+        if call.can_pause and call.id in run.waiting_calls and not run.waits_in_place:
+            answer = await ctx.wait_for_event(HumanResponseEvent, waiter_id=waiter, timeout=None)
+            if not self._is_answered:  # One response answers all waiters.
+                self._is_answered = True
+                self.expected |= run.waiting_calls.keys() - set(self._running)
+            await asyncio.to_thread(run.take_answer, call.id or "", answer.get("response"))
+        try:
+            with run.active():
+                reply = await run.call_async(call, invoke)
+        except ApprovalPending:
+            run.check()
+            # `wait_for_event` would return the response to the call's last pause.
+            raise WaitingForEvent(AddWaiter(waiter_id=waiter, event_type=HumanResponseEvent)) from None
         if not isinstance(reply, Answer):
             return reply.output
         return ToolOutput(
@@ -379,6 +422,10 @@ class _Invocation:
                         await asyncio.wait([outer])
                         if type(event) is StopEvent:  # Its subclasses already report a failure.
                             outer.result()
+                    elif isinstance(event, InputRequiredEvent) and event.get("amends"):
+                        # The reader may save the Context, which must have the waiters by then.
+                        while not outer.done() and "call_tool" in await handler.ctx.running_steps():  # noqa: ASYNC110
+                            await asyncio.sleep(0.005)
                     yield event
 
         handler.stream_events = events

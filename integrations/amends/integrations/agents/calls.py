@@ -366,7 +366,7 @@ def _reply(last: Invocation | Answer) -> Any:
     if last.is_blocked:
         return Answer(note=f"{last.call.name} was not run, because it has no contract and is blocked.", is_error=True)
     is_unanswered = last.result is NO_RESULT and last.error is None
-    if last.refusal is not None and (is_unanswered or last.verdict is Verdict.ERROR):
+    if last.refusal is not None and (is_unanswered or last.verdict in (Verdict.ERROR, Verdict.REJECTED)):
         return answer_to_refusal(last.call.name, last.refusal)
     if isinstance(last.error, RolledBack) and last.error.workflow_id in last.sub_agents:
         # Without amends the sub-agent would have returned, so its rollback must not end the parent's run.

@@ -32,6 +32,11 @@ class RunApprovals(RunStart):
         """The calls that wait for an operator, by tool-call id, including those from before a resume."""
         return {} if self._held is None else self._held.calls()
 
+    @property
+    def waits_in_place(self) -> bool:
+        """Whether an undecided call stops this run even if the adapter could pause it."""
+        return self._open().must_wait or self._is_in_tool
+
     def needs_approval(self, call: ToolCall) -> bool:
         """Return whether the contract of a call's own tool asks for an operator's approval."""
         calls = self._open()
