@@ -125,10 +125,22 @@ class Caller:
             )
         first_sent_at_ms = 0 if handle.is_resumed else request.first_sent_at_ms  # an earlier scope may have sent it
         request_id = digest_parts(reference.workflow_id, str(reference.workflow_offset), request.id)
-        running = handle.running_steps()
-        steps += [running[each.attempt] for each in self._enclosing if each.attempt in running]
-        caller_undoes = any(each.contract and decode_as(Contract, each.contract).undo for each in steps)
+        caller_undoes = any(each.undo for each in self._find_contracts(handle, steps))
         return Ticket(request_id, str(reference), position, first_sent_at_ms, caller_undoes), request
+
+    def is_approved(self) -> bool:
+        """Return whether a step around the request has needed an operator's approval, and so has received one."""
+        handle = self._handle
+        return handle is not None and any(
+            handle.config.approval_ms(each) is not None
+            for each in self._find_contracts(handle, self._find_steps(handle))
+        )
+
+    def _find_contracts(self, handle: WorkflowHandle, steps: list[StepEvent]) -> list[Contract]:
+        """Return the contracts of `steps` and of the running steps around them."""
+        running = handle.running_steps()
+        around = [running[each.attempt] for each in self._enclosing if each.attempt in running]
+        return [decode_as(Contract, each.contract) for each in (*steps, *around) if each.contract]
 
     def _find_steps(self, handle: WorkflowHandle) -> list[StepEvent]:
         """Return the STARTED events of the steps that the request may be part of."""

@@ -57,9 +57,14 @@ def unbind(entered: workflow) -> Runner:
     return entered._session.runner()
 
 
-def follow(step: RecordedStep, observer: EventObserver, *, after: tuple[str, ...] = ()) -> None:
-    """Show the events of a step that is not entered yet to `observer`, and name the steps that it depends on."""
-    step._observer, step._call = observer, replace(step._call, after=after)
+def follow(
+    step: RecordedStep, observer: EventObserver, *, after: tuple[str, ...] = (), approval_within_ms: int | None = None
+) -> None:
+    """Show the events of a step that is not entered yet to `observer`, and name the steps that it depends on.
+
+    `approval_within_ms` replaces the setting for how long the step waits for an approval.
+    """
+    step._observer, step._call = observer, replace(step._call, after=after, approval_within_ms=approval_within_ms)
 
 
 def mark_as_run(step: RecordedStep) -> RecordedStep:

@@ -134,14 +134,28 @@ class ProxiedCall:
         return await self._request.send()
 
     async def _is_recorded_by_caller(self, contract: Contract) -> bool:
-        """Return whether a step around the call undoes it, or already records all that the proxy knows of it."""
+        """Return whether a step around the call undoes it, or already records all that the proxy knows of it.
+
+        Raises:
+            NotProtected: The call would then be made without the approval that the proxy's contract asks for.
+        """
         if contract.effect is Effect.NONE or (self._invocation is not None and self._invocation.is_withdrawn):
             return False
         is_open = self._invocation is not None and self._is_models_tool and self._invocation.running
-        if is_open and declared_effect(contract) is Effect.UNCLASSIFIED:
+        if is_open and declared_effect(contract) is Effect.UNCLASSIFIED and contract.approval_ms is None:
             return True
-        issued = await Caller().issue_async(contract.tool_name)
-        return issued is not None and issued[0].caller_undoes
+        issued = await (caller := Caller()).issue_async(contract.tool_name)
+        if issued is None or not issued[0].caller_undoes:
+            return False
+        if contract.approval_ms is not None and not caller.is_approved():  # a step of its own would be undone twice
+            error = NotProtected(
+                f"{self._request.tool} was not called, because its contract at the MCP proxy needs an approval, and it "
+                "is made by a tool with an undo of its own that needs none. Add approval= to that tool's contract."
+            )
+            if self._invocation is not None:
+                self._invocation.stop(error)
+            raise error
+        return True
 
     async def _plan_again(self) -> Plan:
         ask = secrets.token_hex(16)
@@ -183,8 +197,10 @@ class ProxiedCall:
             reuse=True,
             captured=plan.captured,
         )
+        if invocation is not None and not invocation.may_wait:
+            call = replace(call, approval_within_ms=0)  # the run pauses instead
         # A server's tools can reach one resource under several names, so its steps are undone in reverse order.
-        follow(step, self, after=(after := tuple(sorted(server.latest))))
+        follow(step, self, after=(after := tuple(sorted(server.latest))), approval_within_ms=call.approval_within_ms)
         status = Status.UNKNOWN
         try:
             async with step:
