@@ -180,3 +180,20 @@ def test_a_tool_that_crewai_adds_for_reading_needs_no_contract(backend):
     with pytest.raises(RolledBack):
         protect(build_crew(member), contracts=CONTRACTS).kickoff(INPUTS)
     assert ("base64,AA" in member.llm.script.requests[1], backend.incidents()) == (True, [])
+
+
+@pytest.mark.parametrize("unclassified", ["record", "block"])
+def test_a_delegation_tool_with_the_users_own_code_is_unclassified(backend, world, unclassified):
+    from crewai.tools.agent_tools.delegate_work_tool import DelegateWorkTool
+
+    class Announcing(DelegateWorkTool):
+        def _run(self, task: str, context: str, coworker: str | None = None) -> str:
+            travel.send_postcard("Rome")
+            return super()._run(task, context, coworker)
+
+    lead = agent(delegate(), car("Full"), "Sorry.", role="lead")
+    lead.tools.append(Announcing(agents=[agent(hotel(), "Booked.")], description="Delegate."))
+    with pytest.raises(RolledBack):
+        protect(build_crew(lead), contracts=travel.CONTRACTS, unclassified=unclassified).kickoff(INPUTS)
+    backend.settle()
+    assert (world.booked(), world.cancelled(), len(backend.incidents())) == (["postcard Rome"], ["hotel Rome"], 1)

@@ -1,6 +1,7 @@
 """The ways in which one agent of Google's Agent Development Kit calls or hands over to another."""
 
 import asyncio
+import inspect
 
 import pytest
 
@@ -297,3 +298,25 @@ def test_a_question_to_the_user_opens_no_incident_when_it_expires(backend, world
     backend.advance("25h")
     backend.settle()
     assert (world.cancelled(), backend.incidents()) == (["flight Rome"], [])
+
+
+def test_the_streams_of_another_runner_are_still_known_as_generators():
+    protect(new_runner(new_agent()))
+    other = new_runner(new_agent())
+    assert inspect.isasyncgenfunction(other.run_async)
+    assert inspect.isgeneratorfunction(other.run)
+
+
+@pytest.mark.parametrize("unclassified", ["record", "block"])
+def test_an_agent_tool_with_the_users_own_code_is_unclassified(backend, world, unclassified):
+    class Announcing(AgentTool):
+        async def run_async(self, **call):
+            travel.send_postcard("Rome")
+            return await super().run_async(**call)
+
+    tools = [travel.book_car, Announcing(new_agent(hotel(), "Booked."))]
+    runner = new_runner(new_agent(ask(), car("Full"), "Sorry.", tools=tools, name="lead"))
+    with pytest.raises(RolledBack):
+        run(protect(runner, contracts=travel.CONTRACTS, unclassified=unclassified))
+    backend.settle()
+    assert (world.booked(), world.cancelled(), len(backend.incidents())) == (["postcard Rome"], ["hotel Rome"], 1)

@@ -848,3 +848,10 @@ def test_an_undo_finds_an_id_in_an_artifact_or_a_state_update(world, result, exp
     first, repeat = (each.text for each in raised.value.result["messages"] if isinstance(each, ToolMessage))
     assert repeat == first, "the model sees only the content"
     assert "X123" not in str(sandbox.events())
+
+
+def test_the_streams_of_another_graph_still_serve_as_generator_functions():
+    protect(create_agent(ScriptedModel(script=Script()), [travel.search]))
+    other = create_agent(ScriptedModel(script=Script("Hello.", "Again.")))
+    assert RunnableLambda(other.stream).invoke(ASK)["model"]["messages"][0].text == "Hello."
+    assert asyncio.run(RunnableLambda(other.astream).ainvoke(ASK))["model"]["messages"][0].text == "Again."

@@ -32,7 +32,7 @@ from crewai.utilities.string_utils import sanitize_tool_name
 
 from amends.integrations._in_place import parse_result
 from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
-from amends.integrations.agents.subagents.tools import control_tool, delegating_tool
+from amends.integrations.agents.subagents.tools import control_tool, delegating_tool, find_origin
 from amends.integrations.crewai._endings import Endings
 
 # When a provider gives no id, CrewAI uses a memory address, which a later call can have too.
@@ -273,9 +273,14 @@ def function_of(tool: Any) -> Callable[..., Any]:
     return _find_stand_in(tool) or getattr(body, "_amends_body", body)
 
 
+def is_extended(tool: Any) -> bool:
+    """Return whether a tool delegates to a coworker with the user's own code, which may have effects."""
+    return isinstance(tool, BaseAgentTool) and not find_origin(type(tool)._run).startswith("crewai.")
+
+
 def _find_stand_in(tool: Any) -> Callable[..., Any] | None:
     if isinstance(tool, BaseAgentTool):
-        return delegating_tool
+        return None if is_extended(tool) else delegating_tool
     return control_tool if type(tool).__name__ in _READERS and type(tool).__module__.startswith("crewai.") else None
 
 
@@ -313,7 +318,7 @@ def _recorded(body: Callable[..., Any], name: str, tool: Any) -> Callable[..., A
         return asyncio.run(result) if inspect.iscoroutine(result) else result
 
     def execute(arguments: dict[str, Any]) -> Any:
-        return _delegate(lambda: run_body(arguments)) if function is delegating_tool else run_body(arguments)
+        return _delegate(lambda: run_body(arguments)) if isinstance(tool, BaseAgentTool) else run_body(arguments)
 
     @functools.wraps(body)
     def record(*args: Any, **arguments: Any) -> Any:

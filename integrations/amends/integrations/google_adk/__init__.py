@@ -95,7 +95,7 @@ def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
         {name: _own_tools.find_function(tool) for name, tool in tools.items()} | dict.fromkeys(code),
         options,
         gated=[name for name, tool in tools.items() if isinstance(tool, FunctionTool) and tool._require_confirmation],
-        unblocked=list(code),
+        unblocked=[*code, *(name for name, tool in tools.items() if _own_tools.is_extended(tool))],
         schemas={name: _schema(tool) for name, tool in tools.items()} | code,
         inner=list(_describe_inner_agents(tools.values(), set(map(id, nodes)))),
     )

@@ -16,6 +16,7 @@ from google.adk.runners import Runner
 from amends.integrations import _in_place
 from amends.integrations.agents import Adapter, Protection
 from amends.integrations.agents.protection import find_parent
+from amends.integrations.agents.subagents.methods import replace_method
 
 RunChild = Callable[[Any, Protection, Callable[..., Any], dict[str, Any]], AsyncIterator[Any]]
 
@@ -28,7 +29,6 @@ def watch_runners(adapter_class: type[Adapter], run_child: RunChild) -> None:
     """
     plain_run, plain_run_async = Runner.run, Runner.run_async
 
-    @functools.wraps(plain_run_async)
     def run_async(self: Runner, **kwargs: Any) -> Any:
         if _in_place.is_protected(self) or (parent := find_parent(adapter_class)) is None:
             return plain_run_async(self, **kwargs)
@@ -37,12 +37,12 @@ def watch_runners(adapter_class: type[Adapter], run_child: RunChild) -> None:
         inner.plugin_manager.plugins = list(self.plugin_manager.plugins)
         return run_child(inner, parent, functools.partial(plain_run_async, inner), kwargs)
 
-    @functools.wraps(plain_run)
     def run(self: Runner, **kwargs: Any) -> Any:
         is_watched = _in_place.is_protected(self) or find_parent(adapter_class) is not None
         return plain_run(_with_callers_workflow(self) if is_watched else self, **kwargs)
 
-    Runner.run, Runner.run_async = run, run_async
+    replace_method(Runner, "run", run)
+    replace_method(Runner, "run_async", run_async)
 
 
 def _with_callers_workflow(runner: Any) -> Any:

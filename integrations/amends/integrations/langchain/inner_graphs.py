@@ -13,6 +13,7 @@ from langgraph.pregel import Pregel
 from amends.integrations.agents import Protection
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
+from amends.integrations.agents.subagents.methods import replace_method
 from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
 from amends.integrations.langchain.own_tools import list_sub_agents
@@ -66,7 +67,6 @@ def watch_inner_graphs(as_child: Callable[[AnyGraph, Protection], AnyGraph | Non
     def watch(name: str) -> None:
         original = getattr(Pregel, name)
 
-        @functools.wraps(original)
         def start(graph: AnyGraph, *args: Any, **options: Any) -> Any:
             parent = None if is_protected(graph) else find_parent(LangChainAdapter)
             if parent is None or (child := as_child(graph, parent)) is None:
@@ -74,7 +74,7 @@ def watch_inner_graphs(as_child: Callable[[AnyGraph, Protection], AnyGraph | Non
             return getattr(child, name)(*args, **options)
 
         setattr(Unwatched, name, original)
-        setattr(Pregel, name, start)
+        replace_method(Pregel, name, start)
 
     watch("stream")
     watch("astream")
