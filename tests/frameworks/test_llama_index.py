@@ -148,3 +148,12 @@ def test_a_direct_result_finishes_the_task_whatever_it_holds(world):
     tools = [travel.book_flight, FunctionTool.from_defaults(search, return_direct=True)]
     asyncio.run(run(protected(new_agent(flight(), call("search", city="Rome"), tools=tools))))
     assert world.booked() == ["flight Rome"]
+
+
+def test_a_tool_of_the_user_that_is_named_handoff_is_recorded(backend):
+    agent = new_agent(call("handoff", city="Rome"), car("Full"), "Sorry.")
+    agent.tools.append(FunctionTool.from_defaults(travel.send_postcard, name="handoff"))  # as a retriever can supply it
+    with pytest.raises(RolledBack):
+        asyncio.run(run(protected(agent)))
+    backend.settle()
+    assert len(backend.incidents()) == 1

@@ -37,6 +37,7 @@ from amends.tools.errors import NotApproved
 
 with needs_extra("llama-index"):
     from llama_index.core.agent.workflow import AgentStream, AgentWorkflow, BaseWorkflowAgent
+    from llama_index.core.agent.workflow.multi_agent_workflow import handoff
     from llama_index.core.llms import ChatMessage
     from llama_index.core.tools import FunctionTool, ToolOutput
     from workflows import Context
@@ -372,7 +373,7 @@ class _Invocation:
         self, ctx: Any, tool: Any, given: dict[str, Any], call_tool: Callable[..., Awaitable[ToolOutput]]
     ) -> ToolOutput:
         run, name = await self.open(ctx), tool.metadata.get_name()
-        if name == "handoff":  # Reserved for AgentWorkflow.
+        if getattr(tool, "real_fn", None) is handoff:
             run.skipped(_call_id.get(), name)
             return await call_tool(ctx, tool, given)
 
