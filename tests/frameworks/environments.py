@@ -50,6 +50,7 @@ TOOL_LOOP_TESTS = {"test_tool_loop", "test_tool_loop_sdks"}
 EXCLUDED = {"langchain": ("langchain-google-genai",)}
 # Files that need a further distribution of an environment. They are skipped everywhere else, also in `make test`.
 FURTHER_TESTS = {
+    "test_langchain_approvals": "langchain",
     "test_langchain_open_tasks": "langchain",
     "test_openai_agents_open_tasks": "openai_agents",
     "test_deepagents": "langchain",

@@ -23,7 +23,7 @@ from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.exceptions import ModelAPIError
 from pydantic_ai.messages import ModelResponse, TextPart
 from pydantic_ai.toolsets import FunctionToolset
-from tests.frameworks import travel
+from tests.frameworks import payments, travel
 from tests.frameworks.driver import Script
 from tests.frameworks.drivers.pydantic_ai import ShowErrors, scripted_model
 from tests.frameworks.trips import ModelDown, call, car, flight, hotel
@@ -405,3 +405,26 @@ def test_searching_for_tools_needs_no_contract(backend, world):
         asyncio.run(protected(*turns, tools=[Tool(travel.book_flight, defer_loading=True)]).run("Go."))
     backend.settle()
     assert (world.cancelled(), backend.incidents()) == (["flight Rome"], [])
+
+
+def test_resuming_after_an_operators_pause_does_not_answer_the_tools_own_request(backend, world):
+    def pay(ctx: RunContext, amount: int) -> dict:
+        if not ctx.tool_call_approved:
+            raise ApprovalRequired
+        return payments.pay(amount)
+
+    model = scripted_model(Script(payments.payment(), "Paid."))
+    rules = {"tools": {"pay": {**payments.RULES["pay"], "interrupts_before_acting": True}}}
+    agent = protect(Agent(model, tools=[pay], output_type=[str, DeferredToolRequests]), contracts=[rules])
+
+    async def converse():
+        result, askers = await agent.run("Pay."), []
+        while isinstance(result.output, DeferredToolRequests) and len(askers) < 5:
+            askers.append("operator" if agent.last_run.approvals else "user")
+            for incident in backend.incidents():
+                backend.decide(incident, "approve")
+            answers = result.output.build_results(approve_all=True)
+            result = await agent.run(message_history=result.all_messages(), deferred_tool_results=answers)
+        return askers
+
+    assert (asyncio.run(converse()), world.requests()) == (["operator", "user", "operator"], ["payment 5"])

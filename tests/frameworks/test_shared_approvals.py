@@ -8,8 +8,9 @@ from contextlib import suppress
 
 import pytest
 from tests.frameworks import travel
-from tests.frameworks.payments import paying_trip, payment, tip
-from tests.frameworks.trips import call, flight
+from tests.frameworks.driver import Blueprint, Script
+from tests.frameworks.payments import RULES, pay, paying_trip, payment, tip
+from tests.frameworks.trips import PROMPT, THREAD, call, flight
 
 from amends.integrations import wait_for_approvals, wait_for_approvals_async, watch_approvals
 from amends.producers import ProducerSettings
@@ -275,6 +276,24 @@ def test_a_sub_agent_whose_call_is_declined_is_rolled_back(driver, pausing, back
     assert resume(trip, run(trip), approve=False).text == "Done."
     assert has_succeeded(backend, trip)
     assert (world.booked(), world.cancelled()) == (["flight Rome"], ["hotel Rome"])
+
+
+def test_an_approval_inside_the_frameworks_own_sub_agent_pauses_its_parent(driver, pausing, needs, backend, world):
+    needs("sub_agents")
+    outer = Blueprint(Script(driver.delegate("hotels", "Pay."), "Done."), [travel.book_flight])
+    # A sub-agent that starts again needs the second call. For one that continues, it is a repeat.
+    inner = Blueprint(Script(payment(), payment(), "Paid."), [pay], storage=outer.storage, name="hotels")
+    contracts, runs = [*travel.CONTRACTS, {"tools": RULES}, *driver.contracts_for_delegation(["hotels"])], []
+
+    def build():
+        agent = driver.build_delegating(outer, {"hotels": driver.build_sub_agent(inner)})
+        return driver.protect(agent, contracts=contracts, on_end=runs.append)
+
+    reply = asyncio.run(driver.run(build(), PROMPT, THREAD))
+    assert ([request.tool for request in runs[-1].approvals], world.requests()) == (["pay"], [])
+    decide(backend, "approve")
+    assert asyncio.run(driver.resume(build(), reply.pause, THREAD, approve=True)).text == "Done."
+    assert (world.requests(), backend.phase(runs[-1].workflow_id)) == (["payment 5"], "SUCCEEDED")
 
 
 # Waiting in place

@@ -428,8 +428,8 @@ class _RecordingToolset(WrapperToolset[Any]):
         call.can_pause, call.is_confirmed = self.recorder.can_pause, ctx.tool_call_approved
         # If the toolset asked after the operator, it would use up the grant.
         gate = getattr(tool, "source_toolset", self.wrapped)
-        is_gated = isinstance(gate, ApprovalRequiredToolset) and not call.is_confirmed and run.needs_approval(call)
-        if is_gated and gate.approval_required_func(ctx, tool.tool_def, tool_args):
+        asks = gate.approval_required_func if isinstance(gate, ApprovalRequiredToolset) else None
+        if asks and not call.is_confirmed and run.needs_approval(call) and asks(ctx, tool.tool_def, tool_args):
             raise ApprovalRequired
         try:
             reply = await run.call_async(call, execute)
