@@ -28,6 +28,7 @@ from amends.integrations.agents.recovery import (
     find_failures,
     recovery_flow,
 )
+from amends.integrations.agents.subagents.repeats import Repeats
 from amends.integrations.agents.toolbox import UNCLASSIFIED_ROUTES, KnownTool, Route, Toolbox
 from amends.producers import RecordedStep, recorder, workflow
 from amends.producers.extension import handle_of, mark_as_run
@@ -63,6 +64,7 @@ class Calls:
         self._stopped: AmendsError | None = None
         self.must_wait = False  # the user has set how long a call waits for an approval
         self.parent_pauses = False  # the run is a child, and its parent pauses for an approval
+        self.repeats = Repeats(opened.id, None)
         self.runner = runner
         self.handle = handle_of(opened)  # None in off mode
         self.is_enforced = self.handle is not None and self.handle.is_enforced
@@ -175,6 +177,8 @@ class Calls:
 
     def _pass(self, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False) -> Invocation:
         tool, route, passing = self._begin(call, adapter)
+        if passing.is_repeat:
+            return passing
 
         def framework(arguments: dict[str, Any]) -> Any:
             try:
@@ -215,12 +219,15 @@ class Calls:
             position.reset(tokens[1])
             if self.is_enforced:
                 client_hook.tool_ended(passing)
-        return self._end(route, passing)
+                self.repeats.note_attempt(tool, passing.records)
+        return self._end(tool, route, passing)
 
     async def _pass_async(
         self, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False
     ) -> Invocation:
         tool, route, passing = self._begin(call, adapter)
+        if passing.is_repeat:
+            return passing
 
         async def framework(arguments: dict[str, Any]) -> Any:
             try:
@@ -263,7 +270,8 @@ class Calls:
             position.reset(tokens[1])
             if self.is_enforced:
                 client_hook.tool_ended(passing)
-        return self._end(route, passing)
+                self.repeats.note_attempt(tool, passing.records)
+        return self._end(tool, route, passing)
 
     def _begin(self, call: ToolCall, adapter: Adapter) -> tuple[KnownTool, Route, Invocation]:
         if self.stopped is not None:
@@ -278,7 +286,9 @@ class Calls:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
         passing = Invocation(call, adapter, self.journal, self.stop, self.handle, tool, self._toolbox.rules_of)
         passing.may_wait = self.must_wait or not (call.can_pause or self.parent_pauses)
-        if self.is_enforced:
+        if self.is_enforced and (done := self.repeats.find(tool, call)) is not None:
+            passing.repeat(done)
+        elif self.is_enforced:
             client_hook.tool_began(passing)
         return tool, route, passing
 
@@ -325,7 +335,7 @@ class Calls:
             raise error
         self.stop(error)
 
-    def _end(self, route: Route, passing: Invocation) -> Invocation:
+    def _end(self, tool: KnownTool, route: Route, passing: Invocation) -> Invocation:
         if isinstance(passing.error, OutsideWorkflow):
             self.stop(passing.error)
         if passing.pending is not None and isinstance(self.stopped, NotApproved | None):
@@ -337,6 +347,9 @@ class Calls:
         passing.finish()
         if (handled := passing.handle_errors()) and self.handle is not None:
             self.handle.handle_errors(handled)
+        if self.is_enforced and passing.records and passing.verdict is Verdict.OK and passing.refusal is None:
+            value = passing.output() if route is Route.DECORATED else passing.value
+            self.repeats.note_success(tool, passing.call, value, passing.records)
         return passing
 
 

@@ -15,16 +15,20 @@ from typing import Any
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, Held, build_pending
 from amends.integrations.agents.approvals.requests import HeldStep
+from amends.integrations.agents.conversation.notes import save_notes
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
-from amends.integrations.agents.journal import Journal, called_as, declared_effect
+from amends.integrations.agents.journal import Journal, build_note, called_as, declared_effect
 from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_text
+from amends.integrations.agents.subagents.credits import REPEAT
+from amends.integrations.agents.subagents.repeats import DoneCall
 from amends.integrations.agents.toolbox import KnownTool, Route
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import Call, CallInterceptor
-from amends.schemas.contract import Effect
+from amends.schemas.contract import REFUSE, Effect
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import decode_payload, encode_payload
+from amends.schemas.payload.values import to_json_value
 from amends.schemas.rules.approvals import ApprovalState
 from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
@@ -59,6 +63,7 @@ class Invocation(CallInterceptor):
         refusal: Why amends did not make a call, if the run can continue.
         is_repeatable: Whether every attempt with an unknown outcome can safely be sent again.
         has_delegated: Whether a declared tool or a protected agent was called.
+        is_repeat: Whether the tool is not run, because another agent of the task has made an equal call.
         running: The attempts that have started and not ended.
         may_wait: Whether a call waits in place for an operator's approval.
         pending: The error for the steps and child workflows that wait for an operator, if any do.
@@ -94,7 +99,7 @@ class Invocation(CallInterceptor):
         self.refusal: AmendsError | None = None
         self.is_repeatable = True
         self.has_delegated = False
-        self.is_blocked = False
+        self.is_blocked = self.is_repeat = False
         self.running: set[str] = set()
         self.children = 0
         self.sub_agents: set[str] = set()
@@ -240,6 +245,22 @@ class Invocation(CallInterceptor):
             self.stop(pending)
         return pending
 
+    def repeat(self, done: DoneCall) -> None:
+        """Answer the call with the result of another agent's equal call."""
+        self.is_repeat, contract = True, self.tool.contract
+        message = f"{self.tool.name} has already succeeded with these arguments in workflow {done.maker!r}"
+        if contract.duplicates == REFUSE:
+            self.refusal = AlreadyDone(message)
+        elif done.arguments is None:
+            self.refusal = Rejected(message, which="result not kept")
+        else:
+            self.value = to_json_value(done.value)
+        step_id = f"{REPEAT}{done.tool}/{done.find_key()}"
+        record = CallRecord(called_as(contract), True, True, "", Effect.NONE, step_id, step_id)
+        record._turn, record._call_id = self.call.turn, self.call.id or ""
+        self.journal.add(record)
+        save_notes(self._handle, lambda: [build_note(record)])
+
     def not_made(self, call: Call, handle: WorkflowHandle, error: AmendsError | None) -> None:
         """Note a call that amends rejected with `error`, or answered from the record."""
         if isinstance(error, AlreadyRunning) and error.step in self.journal.inherited:
@@ -269,6 +290,8 @@ class Invocation(CallInterceptor):
         record._turn, record._call_id = self.call.turn, self.call.id or ""
         record._is_request = call.own_key is not None and not handle.config.is_upgrading
         self.records.append(self.journal.add(record))
+        if took_effect is False and not record._is_request:
+            save_notes(handle, lambda: [build_note(record)])
 
 
 def is_already_done(error: AmendsError) -> bool:

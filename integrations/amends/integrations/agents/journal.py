@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Mapping
+import json
+from collections.abc import Callable, Iterable, Mapping
 
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, NotRun
@@ -19,6 +20,7 @@ CALLED_AS = "called_as"
 _NOT_FAILURES = (qualified_name(NotRun), INTERRUPTED)
 _ERROR_TEXT = qualified_name(ErrorText)
 _WRAPPER = "#wrapper"  # part of the call id of a wrapper's own step
+_NO_STEP = "call_without_step"  # the attribute of a heartbeat from `build_note`
 _OUTCOMES = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN})
 
 
@@ -30,6 +32,12 @@ def declared_effect(contract: Contract) -> Effect:
 def called_as(contract: Contract) -> str:
     """Return a tool's name in the run's call records."""
     return contract.attributes.get(CALLED_AS, contract.tool_name)
+
+
+def build_note(record: CallRecord) -> dict[str, str]:
+    """Return the attributes of the heartbeat by which a call without a step still counts after a resume."""
+    fields = [record.tool, record.succeeded, record._effect.value, record._digest, record._step_id, record._call_id]
+    return {_NO_STEP: json.dumps(fields)}
 
 
 class Journal:
@@ -48,15 +56,28 @@ class Journal:
         """Return the attempts, oldest first. One that has not ended is a failure with an unknown outcome."""
         return tuple(self._attempts.values())
 
-    def load(self, history: Iterable[object]) -> None:
-        """Add the events of the processes that ran the workflow earlier."""
+    def load(self, history: Iterable[object], find_turn: Callable[[str], str | None] = lambda _: None) -> None:
+        """Add the events of the processes that ran the workflow earlier. `find_turn` takes a step's call id."""
+        runs = 0
+
+        def name_turn(call_id: str) -> str | None:
+            turn = find_turn(call_id)
+            return None if turn is None else f"run {runs}/{turn}"  # a later run may give a new response the same name
+
         for event in history:
             if isinstance(event, StepEvent) and _WRAPPER in event.call_id:
                 self.note_wrapper(event)
             elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED:
-                self.begin(event, _contract_of(event), None)
+                self.begin(event, _contract_of(event), name_turn(event.call_id))
             elif isinstance(event, StepEvent):
                 self.end(event)
+            elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.STARTED:
+                runs += 1
+            elif isinstance(event, WorkflowEvent) and _NO_STEP in event.attributes:
+                tool, succeeded, effect, digest, step_id, call_id, *_ = json.loads(event.attributes[_NO_STEP])
+                why = "" if succeeded else "it was rejected"  # the reason is not saved, because it may quote a secret
+                record = self.add(CallRecord(tool, succeeded, succeeded, why, Effect(effect), digest, step_id))
+                record._turn, record._call_id = name_turn(call_id), call_id
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.HEARTBEAT:
                 kept, abandoned = steps_in(event.attributes, KEPT), steps_in(event.attributes, ABANDONED)
                 for call in self.calls() if kept or abandoned else ():

@@ -7,6 +7,7 @@ from collections.abc import Generator, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.approvals.requests import (
     ApprovalRequest,
     HeldCall,
@@ -16,6 +17,8 @@ from amends.integrations.agents.approvals.requests import (
     find_list,
     find_requests,
 )
+from amends.integrations.agents.conversation.call_ids import digest
+from amends.integrations.agents.conversation.notes import save_notes
 from amends.producers import workflow
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
@@ -26,11 +29,8 @@ from amends.producers.extension.model import (
     Ledger,
     filter_by_run,
     not_written,
-    workflow_event,
 )
-from amends.schemas._record import replace
 from amends.schemas.commands import Phase
-from amends.schemas.facts import WorkflowStatus
 from amends.schemas.rules.approvals import ApprovalState, build_withdrawal
 from amends.tools.errors import NotApproved, WorkflowTurned
 
@@ -90,6 +90,7 @@ class HeldCalls:
         self._handle, self._ledger, self._settings = handle, ledger, settings
         self._fresh: dict[str, HeldCall] = {}  # held by this run
         self._inherited: dict[str, HeldCall] = {}  # held by an earlier run, and not yet made again or declined
+        self._asked: dict[str, str] = {}  # a digest of the tool and the arguments of each fresh call
         self._postponed: set[str] = set()
         self._declined: set[str] = set()
         self._recorded: dict[HeldStep, RecordedRequest] = {}
@@ -117,9 +118,10 @@ class HeldCalls:
         with self._lock:
             return {**self._inherited, **self._fresh}
 
-    def hold(self, id: str, call: HeldCall) -> None:
-        """Note that a call waits. Calls without an id share an entry."""
+    def hold(self, id: str, call: HeldCall, asked: ToolCall | None = None) -> None:
+        """Note that a call waits. `asked` tells it from others with its id. Calls without an id share an entry."""
         with self._lock:
+            self._asked[id] = _identify(asked)
             before = self._fresh.get(id, call)
             self._fresh[id] = call._replace(steps={**before.steps, **call.steps})
 
@@ -133,16 +135,17 @@ class HeldCalls:
         """Let a call go on waiting when it is made again, whatever the operator has decided."""
         self._postponed.add(id)
 
-    def admit(self, id: str, own_id: str) -> bool:
+    def admit(self, id: str, asked: ToolCall) -> bool:
         """Note that a call is being made, and return False if it has been declined.
 
         Raises:
             ApprovalPending: It has been postponed.
         """
-        if (call := self.release(id)) is not None and id in self._postponed:
+        is_other = id in self._fresh and self._asked[id] != _identify(asked)  # a later response reuses the id
+        if not is_other and (call := self.release(id)) is not None and id in self._postponed:
             self._postponed.discard(id)
             raise build_pending(self._handle.config.workflow_id, call.steps, has_waited=False)
-        return not own_id or own_id not in self._declined
+        return not asked.id or asked.id not in self._declined
 
     def decline(self, id: str) -> None:
         """Withdraw a call's requests and any grants, and roll back the child workflows that wait for them. Blocks.
@@ -162,10 +165,8 @@ class HeldCalls:
 
     def save(self) -> None:
         """Record which calls wait, for a process that waits for their decisions or resumes the run. Never waits."""
-        config, status, calls = self._handle.config, self._handle.status, self.calls()
-        if (calls or self._declined or self._has_list) and status is not None and status.phase is Phase.RUNNING:
-            beat = workflow_event(config, status, WorkflowStatus.HEARTBEAT, clock.wall_ms(), instance=config.instance)
-            self._handle.queue(replace(beat, attributes=build_list(calls, self._declined)))
+        if (calls := self.calls()) or self._declined or self._has_list:
+            save_notes(self._handle, lambda: [build_list(calls, self._declined)], is_last=True)
 
     def _may_be_open(self, step: HeldStep) -> bool:
         """Return whether a step's request can still lead to a call. A new one may not be in the status yet."""
@@ -182,10 +183,17 @@ class HeldCalls:
         self._handle.run(_await_processed(write.offset, self._handle.config.standing_within_ms))
 
     def _fail_child(self, id: str) -> None:
+        status = self._ledger.last_status(id)
+        if status is None or status.phase is not Phase.RUNNING:  # a run that was killed could not update the list
+            return
         runtime = self._settings.of_workflow.get("runtime")
         resumed = workflow(id, on_existing="resume_only", undo_abandoned=True, detached=True, runtime=runtime)
         with suppress(WorkflowTurned), resumed:  # its pause may have expired
             resumed.fail("the call that waited for its approval was declined", within=self._settings.report_within)
+
+
+def _identify(call: ToolCall | None) -> str:
+    return "" if call is None else digest([call.name, dict(call.arguments)])
 
 
 def _await_processed(offset: int, within_ms: int) -> Generator[AwaitProcessed, Any, None]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import threading
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -53,11 +54,21 @@ class CallIds:
         """Return the id under which to record a call of the response `turn`."""
         if self._recorded and self._first_turns.setdefault(branch, turn) != turn and self._was_recorded(id):
             self._claim(id, _UNKNOWN)
-        return self._claim(id, _digest(turn))
+        return self._claim(id, digest(turn))
 
     def for_child(self, call_id: str, number: int, tool: str, arguments: Mapping[str, Any]) -> str:
         """Return the last part of the id of a call's child workflow. Calls of one response can share an id, too."""
-        return self._claim(f"{call_id}/{number}", _digest([tool, arguments]))
+        return self._claim(f"{call_id}/{number}", digest([tool, arguments]))
+
+    def find_owner(self, call_id: str) -> str | None:
+        """Return the digest of the response that made a recorded step, or None if that was not saved."""
+        ends = [match.start() for match in re.finditer("[#/]", call_id)]  # a step's id may extend its call's
+        for id in (call_id, *(call_id[:end] for end in reversed(ends))):
+            reused, _, claimant = id.rpartition("~")
+            is_reuse = claimant.isalnum() and digest(reused) in self._owners
+            if (owner := self._owners.get(digest(id), claimant if is_reuse else None)) is not None:
+                return None if owner == _UNKNOWN else owner
+        return None
 
     def take_unsaved(self) -> list[dict[str, str]]:
         """Return the attributes of the heartbeats that save the owners added since the last time."""
@@ -71,7 +82,7 @@ class CallIds:
         return any(each == id or each.startswith(derived) for each in self._recorded)
 
     def _claim(self, id: str, claimant: str) -> str:
-        key = _digest(id)
+        key = digest(id)
         with self._lock:
             if key not in self._owners:
                 self._owners[key] = claimant
@@ -79,7 +90,8 @@ class CallIds:
             return id if self._owners[key] == claimant else f"{id}~{claimant}"
 
 
-def _digest(value: object) -> str:
+def digest(value: object) -> str:
+    """Return a short digest that is the same in every process."""
     try:
         text = json.dumps(value, sort_keys=True, default=_describe)
     except (TypeError, ValueError):  # keys that JSON cannot hold or sort
@@ -90,5 +102,5 @@ def _digest(value: object) -> str:
 def _describe(value: object) -> object:
     """Describe an argument that a framework has converted, in a way that is the same in every process."""
     if isinstance(value, set | frozenset):
-        return sorted(map(_digest, value))
+        return sorted(map(digest, value))
     return type(value).__name__ if type(value).__repr__ is object.__repr__ else repr(value)

@@ -5,13 +5,10 @@ from __future__ import annotations
 import dataclasses
 
 from amends.integrations.agents.adapter import ToolCall
-from amends.integrations.agents.conversation.call_ids import CallIds
+from amends.integrations.agents.conversation.call_ids import CallIds, digest
+from amends.integrations.agents.conversation.notes import save_notes
 from amends.integrations.agents.toolbox import KnownTool
-from amends.producers.extension import WorkflowHandle, clock
-from amends.producers.extension.model import workflow_event
-from amends.schemas._record import replace
-from amends.schemas.commands import Phase
-from amends.schemas.facts import WorkflowStatus
+from amends.producers.extension import WorkflowHandle
 
 
 class CallNames:
@@ -29,11 +26,16 @@ class CallNames:
 
     def rename(self, call: ToolCall) -> ToolCall:
         """Return the call with an id that no other response of the workflow has used."""
-        turn = f"{self.message}>{call.turn}" if self.message else call.turn
+        turn = _qualify(self.message, call.turn)
         if not call.id or (own := self.ids.for_call(call.id, turn, call.branch)) == call.id:
             return call
         self.save()
         return dataclasses.replace(call, id=own)
+
+    def find_turn(self, call_id: str) -> str | None:
+        """Return what identifies the response in which an earlier run made a step, or None if that is unknown."""
+        owner = self.ids.find_owner(call_id)
+        return None if any(owner == digest(_qualify(each, None)) for each in range(self.message + 1)) else owner
 
     def name_child(self, call: ToolCall, tool: KnownTool, number: int) -> str:
         """Return the last part of the id of a call's child workflow. No secret argument is a part of it."""
@@ -43,14 +45,10 @@ class CallNames:
         self.save()
         return part
 
-    def save(self, *more: dict[str, str]) -> None:
+    def save(self, *more: dict[str, str], is_last: bool = False) -> None:
         """Record which response has used each id, and then `more` attributes, for a process that resumes the run."""
-        handle = self.handle
-        if handle is None or not handle.is_enforced:
-            return
-        config, status = handle.config, handle.status
-        if status is None or status.phase is not Phase.RUNNING:
-            return
-        for attributes in (*self.ids.take_unsaved(), *more):
-            beat = workflow_event(config, status, WorkflowStatus.HEARTBEAT, clock.wall_ms(), instance=config.instance)
-            handle.queue(replace(beat, attributes=attributes))
+        save_notes(self.handle, lambda: (*self.ids.take_unsaved(), *more), is_last=is_last)
+
+
+def _qualify(message: int, turn: str | None) -> str | None:
+    return f"{message}>{turn}" if message else turn

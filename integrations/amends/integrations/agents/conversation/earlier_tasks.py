@@ -101,6 +101,10 @@ class EarlierTasks:
             if id is not None and id != self._id:
                 self._settle(id, None)
 
+    def watch(self, id: str) -> None:
+        """Have `settle_running` deal with another workflow too."""
+        self._watched.setdefault(id, None)
+
     def settle_running(self) -> None:
         """Like `settle`, for the tasks that were running then and have stopped or failed since."""
         with self._settling:

@@ -88,15 +88,8 @@ class Run(RunEnd):
         return self._names.rename(self._limit_pausing(call))
 
     def _must_settle_before(self, call: ToolCall) -> bool:
-        return self._earlier is not None and self._earlier.has_running and self._may_have_effects(call)
-
-    def _settle_running_tasks(self) -> None:
-        """Wait for the rollback of tasks that have stopped since this one began, as a cancellation takes a moment."""
-        assert self._earlier is not None
-        try:
-            self._earlier.settle_running()
-        except AmendsError as error:
-            self._open().stop(error)
+        is_possible = bool(self._stopped_children) or (self._earlier is not None and self._earlier.has_running)
+        return is_possible and self._may_have_effects(call) and self._has_unsettled(call.id)
 
     def _may_have_effects(self, call: ToolCall) -> bool:
         with suppress(AmendsError):  # `Calls` reports a contract that does not fit

@@ -96,7 +96,7 @@ class RunApprovals(RunStart):
 
     def _check_waiting(self, id: str, call: ToolCall) -> Answer | None:
         """Return the answer to a call that has been declined. Raise `ApprovalPending` if it has been postponed."""
-        if self._held is None or self.stopped is not None or self._held.admit(id, call.id or ""):
+        if self._held is None or self.stopped is not None or self._held.admit(id, call):
             return None
         return Answer(note=f"{call.name} was not run, because the user declined it.", is_error=True)
 
@@ -110,7 +110,7 @@ class RunApprovals(RunStart):
 
     def _hold(self, id: str, call: ToolCall, pending: ApprovalPending) -> None:
         if self._held is not None and pending.workflow_id == self.workflow_id:
-            self._held.hold(id, HeldCall(call.id or "", call.is_confirmed, pending._held))
+            self._held.hold(id, HeldCall(call.id or "", call.is_confirmed, pending._held), call)
 
     def _find_unreported_pause(self) -> ApprovalPending | None:
         """Return the error for a run that would end although a call waits, as when middleware swallows an interrupt."""

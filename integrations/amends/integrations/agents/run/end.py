@@ -8,6 +8,7 @@ import logging
 from collections import Counter
 
 from amends.integrations.agents.adapter import Verdict
+from amends.integrations.agents.conversation.notes import save_notes
 from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after
 from amends.integrations.agents.ending import Ending, find_missing, find_unrecovered, why_failed
 from amends.integrations.agents.errors import NotProtected, RolledBack
@@ -46,6 +47,8 @@ class RunEnd(RunApprovals):
         try:
             if self._needs_verdict(cause):
                 try:
+                    if self._stopped_children and self._has_unsettled():  # the next task would not find them
+                        self._settle_running_tasks()
                     if cause is None:
                         self.decline(*self.waiting_calls)  # the run has gone on without them
                         self._calls.resolve()
@@ -68,6 +71,8 @@ class RunEnd(RunApprovals):
         finally:
             self._notify()
         self._raise_for(cause, error)
+        if cause is None:
+            self._hand_over_calls()
         if cause is None and (credits := self._find_credits()):
             self._credit_parent(credits)
 
@@ -79,6 +84,8 @@ class RunEnd(RunApprovals):
         try:
             if self._needs_verdict(cause):
                 try:
+                    if self._stopped_children and self._has_unsettled():
+                        await asyncio.to_thread(self._settle_running_tasks)
                     if cause is None:
                         await self.decline_async(*self.waiting_calls)
                         await self._calls.resolve_async()
@@ -101,8 +108,17 @@ class RunEnd(RunApprovals):
         finally:
             self._notify()
         self._raise_for(cause, error)
+        if cause is None:
+            self._hand_over_calls()
         if cause is None and (credits := self._find_credits()):
             await asyncio.to_thread(self._credit_parent, credits)
+
+    def _hand_over_calls(self) -> None:
+        """Let the task's other agents recognise repeats of the calls of a sub-agent that has succeeded."""
+        if self.is_sub_agent and self._outer is not None and not self._outer._has_ended and self._is_judged():
+            self._open().repeats.hand_over()
+            parent = self._outer._open()
+            save_notes(parent.handle, parent.repeats.take_unsaved)
 
     def _find_credits(self) -> list[str]:
         """Return the tools of a sub-agent's calls that count for its parent."""
@@ -124,7 +140,7 @@ class RunEnd(RunApprovals):
     def _find_cause(self, error: BaseException | None) -> BaseException | None:
         """Return the exception that ends the workflow, and pause the workflow if the run can be resumed."""
         self._has_ended = True
-        if self._earlier is not None:
+        if self._earlier is not None and not self._stopped_children:  # those are settled before the verdict
             self._earlier.close()
         if error is not None and self._adapter.judge_error(error) is Verdict.CONTROL:
             self._pause_reason, error = self._pause_reason or "interrupt", None
@@ -142,11 +158,11 @@ class RunEnd(RunApprovals):
         if self._has_repeated_id and cause is not None:
             self._workflow.leave_open(self._settings.pause)  # the earlier task's success must not be contradicted
             return cause
-        is_resumable = self._pause_reason is not None or not (cause is None or isinstance(cause, Exception))
-        if is_resumable and self._runtime is not None:
-            self._runtime.run_outside_collection(self._names.save)
-            if self._held is not None:
-                self._runtime.run_outside_collection(self._held.save)
+        is_stopped = not (cause is None or isinstance(cause, Exception))
+        if (is_stopped or self._pause_reason is not None) and self._runtime is not None:
+            self._runtime.run_outside_collection(self._save_for_resume)
+        if is_stopped and self._outer is not None and self._is_child and self._open().is_enforced:
+            self._outer._stopped_children[self.workflow_id] = self._outer_call.call.id if self._outer_call else None
         if self._pause_reason is not None:
             self.paused = True
             if self._outer is not None and self.is_sub_agent:
@@ -198,7 +214,7 @@ class RunEnd(RunApprovals):
                 logger.warning("workflow %r cannot be kept open, so it ends now: %s", self.workflow_id, obstacle)
                 self._not_kept = f" It could not be kept open: {obstacle}."
             elif reason:
-                self._names.save()
+                self._save_for_resume()
                 self._abandon_unreported()
                 self._keep_open(reason, None if error is None else self._shorten_pause())
                 return error
@@ -275,6 +291,8 @@ class RunEnd(RunApprovals):
         return "its success was not accepted"
 
     def _notify(self) -> None:
+        if self._earlier is not None:
+            self._earlier.close()
         if self._earlier is not None and isinstance(self.outcome, Succeeded):
             self._earlier.forget()
         if self._settings.on_end is not None:

@@ -14,11 +14,13 @@ from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls, position
 from amends.integrations.agents.conversation.call_names import CallNames
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
+from amends.integrations.agents.conversation.notes import save_notes
 from amends.integrations.agents.conversation.open_tasks import OpenTasks, build_busy_error
 from amends.integrations.agents.conversation.turns import KEPT_OPEN, REASON, Turns
 from amends.integrations.agents.errors import NotProtected, RolledBack
 from amends.integrations.agents.identity import find_id_form, join_id, task_workflow_id
 from amends.integrations.agents.options import Settings
+from amends.integrations.agents.subagents.repeats import Repeats
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Outcome, Runtime, Story, look_up, workflow
 from amends.producers.extension import configure, recording_runtime, unbind
@@ -65,6 +67,7 @@ class RunStart(ABC):
         self._protection: Protection | None = None
         self._has_children = False
         self._paused_sub_agents: dict[str, str | None] = {}  # workflow id -> task id
+        self._stopped_children: dict[str, str | None] = {}  # workflow id -> the id of the call that ran it
         self._calls: Calls | None = None
         self._runtime: Runtime | None = None
         self._earlier: EarlierTasks | None = None
@@ -109,6 +112,7 @@ class RunStart(ABC):
         if outer is not None:
             outer._has_children = True
             outer._paused_sub_agents.pop(self.workflow_id, None)
+            outer._stopped_children.pop(self.workflow_id, None)
         if call is not None and self.is_sub_agent:
             call.sub_agents.add(self.workflow_id)
         self._is_child = is_child
@@ -246,6 +250,13 @@ class RunStart(ABC):
         self._names.save({KEPT_OPEN: "true"})
         self._workflow.pause(reason, lasting=lasting or self._settings.pause)
 
+    def _save_for_resume(self) -> None:
+        """Record what a process that resumes the run cannot learn from its steps. Never waits."""
+        self._names.save(is_last=True)
+        save_notes(self._names.handle, self._open().repeats.take_unsaved, is_last=True)
+        if self._held is not None:
+            self._held.save()
+
     def _leave_as_found(self) -> None:
         if self._is_continuing:
             self._keep_open(REASON)
@@ -259,6 +270,8 @@ class RunStart(ABC):
         self._calls = Calls(self, self._workflow, runner, self._adapter, self._settings, self._toolbox)
         self._runtime, handle = recording_runtime(self._settings.of_workflow.get("runtime")), self._calls.handle
         self._names.handle = handle
+        if self.is_sub_agent and self._outer is not None:
+            self._calls.repeats = Repeats(self.workflow_id, self._outer._open().repeats)
         if self._runtime is not None and handle is not None:
             thread = self._thread if self._is_new_task or self._resuming else None
             self._earlier = EarlierTasks(handle, self._runtime.ledger, thread, self._settings.report_within)
@@ -279,21 +292,22 @@ class RunStart(ABC):
         if calls.handle is not None and self._is_resumed():
             history = calls.handle.read_earlier_events()
             events = [event for _, event in history]
-            calls.journal.load(events)
             if self._held is not None:
                 self._held.load(history)
             if self._resuming:  # a run that begins again cannot recognise its responses, so their ids must match
                 self._names.ids.load(events)
                 self._names.message = Turns(events).continued
+            calls.journal.load(events, self._names.find_turn)
+            calls.repeats.load(events)
 
     def _may_have_earlier_tasks(self) -> bool:
         return self._previous_id is not None or (self._is_new_task and bool(self._thread) and not self._is_first)
 
     def _meet_earlier_tasks(self) -> None:
         """Wait for the rollback of the thread's stopped and dead tasks, and write the note about them."""
-        if self._earlier is None or not self._may_have_earlier_tasks():
-            return
-        if self._is_new_task and self._open().is_enforced:
+        if self._earlier is None or not self._may_have_earlier_tasks() or not self._open().is_enforced:
+            return  # observe mode undoes nothing, and must not change what the model reads
+        if self._is_new_task:
             self._earlier.settle(self._previous_id, self._id_form)
             if (busy := self._earlier.find_unfinished(self._running_tasks)) is not None:
                 self.task = self._previous or self.task
@@ -304,8 +318,29 @@ class RunStart(ABC):
             logger.warning("cannot tell whether workflow %r was rolled back: %s", self._previous_id, error.message)
 
     def _must_settle_for_parent(self) -> bool:
-        earlier = self._outer._earlier if self._outer is not None and self.is_sub_agent else None
-        return earlier is not None and earlier.has_running
+        return self._outer is not None and self.is_sub_agent and self._outer._has_unsettled()
+
+    def _has_unsettled(self, call_id: str | None = None) -> bool:
+        """Return whether a late rollback could revert the next effect: that of another task or of a cancelled child.
+
+        Args:
+            call_id: The call that is about to be made. If it ran such a child, it resumes that child instead.
+        """
+        if self._earlier is None:
+            return False
+        for id, its_call in list(self._stopped_children.items()):
+            if call_id is None or its_call != call_id:
+                self._earlier.watch(id)
+                self._stopped_children.pop(id, None)
+        return self._earlier.has_running
+
+    def _settle_running_tasks(self) -> None:
+        """Wait for the rollback of tasks that have stopped since this one began, as a cancellation takes a moment."""
+        assert self._earlier is not None
+        try:
+            self._earlier.settle_running()
+        except AmendsError as error:
+            self._open().stop(error)
 
     def _settle_for_parent(self) -> None:
         """Do what the parent does before an effect. The tool that starts a sub-agent may declare that it has none."""

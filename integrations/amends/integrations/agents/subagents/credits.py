@@ -10,6 +10,9 @@ from collections.abc import Collection, Mapping, Sequence
 
 from amends.integrations.agents.ending import CallRecord
 
+REPEAT = "repeat/"
+"""Begins the step id of a call that was answered with another agent's result, which must not count twice."""
+
 
 def find_credits(
     calls: Sequence[CallRecord],
@@ -25,5 +28,6 @@ def find_credits(
     """
     failed = {call.tool for call in parent_calls if not call.succeeded}
     wanted = failed.union(*required.values(), *(alternatives.get(name, ()) for name in failed))
-    steps = {call._step_id or call.tool: call.tool for call in calls if call.succeeded}
+    made = (call for call in calls if call.succeeded and not call._step_id.startswith(REPEAT))
+    steps = {call._step_id or call.tool: call.tool for call in made}
     return [tool for tool in steps.values() if has_rule or tool in wanted]

@@ -1,0 +1,167 @@
+"""Finds the calls that another agent of the same task has already made. No I/O.
+
+A workflow recognises only its own repeats, and each sub-agent has a workflow of its own. A parent that delegates a job
+again would therefore pay a refund twice. So a run sees the successful calls of the runs above it, and those of their
+sub-agents and its own that have succeeded. A failure undoes none of these unless it undoes the run too.
+
+An earlier call is in doubt if an undo's `agent_tool` or another write with a before-image may have reverted it since.
+After a resume, it is also in doubt if it has such a contract, or arguments that are secret or not JSON. An equal call
+then runs, with a warning. Sub-agents that run at the same time do not see each other's calls, and calls that a tool's
+own code makes are not compared.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.conversation.call_ids import digest
+from amends.integrations.agents.ending import CallRecord
+from amends.integrations.agents.toolbox import KnownTool, Route, declares_effects
+from amends.schemas.facts import WorkflowEvent
+
+logger = logging.getLogger(__name__)
+
+_DONE = "calls_done"  # the attribute of a heartbeat that lists calls for a process that resumes the workflow
+_CALLS_PER_EVENT = 50
+
+
+@dataclass(slots=True, eq=False)
+class DoneCall:
+    """A successful call.
+
+    Attributes:
+        maker: The workflow that made the call.
+        holder: The workflow whose rollback would undo it: its maker, or the parent once that has succeeded.
+        arguments: The arguments, or None if only the `key` is known. The `value` is then unknown too.
+        key: A digest of the arguments that are not secret, or "" until `find_key` has computed it.
+    """
+
+    tool: str
+    maker: str
+    holder: str
+    arguments: Mapping[str, Any] | None = field(default=None, repr=False)
+    value: Any = field(default=None, repr=False)
+    key: str = ""
+    secrets: frozenset[str] = frozenset()
+    records: tuple[CallRecord, ...] = ()
+    overwrites: bool = False
+    is_in_doubt: bool = False
+    is_saved: bool = False
+
+    def find_key(self) -> str:
+        """Return the `key`."""
+        self.key = self.key or _build_key(self.arguments or {}, self.secrets)
+        return self.key
+
+
+class Repeats:
+    """One run's view of the calls of its task. Each method is atomic enough for parallel calls, so there is no lock."""
+
+    def __init__(self, workflow_id: str, parent: Repeats | None) -> None:
+        self._id, self._parent = workflow_id, parent
+        self._lineage: frozenset[str] = frozenset({workflow_id, *(parent._lineage if parent else ())})
+        self._calls: list[DoneCall] = parent._calls if parent else []
+        self._undoing: set[str] = parent._undoing if parent else set()  # the `agent_tool` of each undo
+        self._undoable: set[str] = parent._undoable if parent else set()  # the tools whose calls those revert
+
+    def find(self, tool: KnownTool, call: ToolCall) -> DoneCall | None:
+        """Return the call of another agent that this one repeats."""
+        name = tool.entry.tool.name
+        seen = [each for each in self._calls if each.tool == name and each.holder in self._lineage]
+        if all(each.maker == self._id for each in seen) or not _can_repeat(tool):
+            return None
+        key = _build_key(call.arguments, _find_secrets(tool))
+        equal = [each for each in seen if _is_equal(each, call, key) and all(one.succeeded for one in each.records)]
+        if not equal or (last := equal[-1]).maker == self._id:
+            return None
+        if not last.is_in_doubt:
+            return last
+        logger.warning(
+            "workflow %r calls %s, although workflow %r of the same task has made an equal call. amends cannot tell "
+            'whether this is a repeat, so the tool runs again. If that is intended, declare duplicates="allow".',
+            self._id,
+            name,
+            last.maker,
+        )
+        return None
+
+    def note_attempt(self, tool: KnownTool, records: Iterable[CallRecord]) -> None:
+        """Doubt the earlier calls that a call may have reverted, whether or not it has succeeded."""
+        contracts = [each.contract for each in tool.tools]
+        for contract in contracts:
+            if contract.undo is not None and contract.undo.agent_tool:
+                self._undoing.add(contract.undo.agent_tool)
+                self._undoable.update((contract.tool_name, *contract.undo.covers))
+        names = {tool.entry.name, *(each.tool_name for each in contracts), *(each.tool for each in records)}
+        is_undoing, is_undoable = not names.isdisjoint(self._undoing), not names.isdisjoint(self._undoable)
+        overwrites = any(each.captures for each in contracts)
+        for each in tuple(self._calls) if is_undoing or is_undoable or overwrites else ():
+            is_opposite = (is_undoing and each.tool in self._undoable) or (is_undoable and each.tool in self._undoing)
+            if not each.is_in_doubt and (is_opposite or (overwrites and each.overwrites)):
+                each.is_in_doubt, each.is_saved = True, False
+
+    def note_success(self, tool: KnownTool, call: ToolCall, value: Any, records: Iterable[CallRecord]) -> None:
+        """Remember a call of this run."""
+        if _can_repeat(tool):
+            done = DoneCall(tool.entry.tool.name, self._id, self._id, call.arguments, value)
+            done.records = tuple(each for each in records if not each._is_handled)
+            done.secrets, done.overwrites = _find_secrets(tool), bool(tool.entry.contract.captures)
+            self._calls.append(done)
+
+    def hand_over(self) -> None:
+        """Note that this sub-agent has succeeded, so that its calls now belong to its parent."""
+        for each in tuple(self._calls):
+            if each.holder == self._id and self._parent is not None:
+                each.holder, each.is_saved = self._parent._id, False
+
+    def take_unsaved(self) -> list[dict[str, str]]:
+        """Return the attributes of the heartbeats that save this run's calls since the last time."""
+        entries = []
+        for each in tuple(self._calls):
+            if each.holder == self._id and not each.is_saved and all(one.succeeded for one in each.records):
+                each.is_saved, arguments = True, each.arguments or {}
+                is_fragile = each.overwrites or each.tool in self._undoable or each.tool in self._undoing
+                is_vague = not each.secrets.isdisjoint(arguments) or not _is_json(arguments)
+                entries.append([each.tool, each.find_key(), each.maker, each.is_in_doubt or is_fragile or is_vague])
+        starts = range(0, len(entries), _CALLS_PER_EVENT)
+        return [{_DONE: json.dumps(entries[start : start + _CALLS_PER_EVENT])} for start in starts]
+
+    def load(self, history: Iterable[object]) -> None:
+        """Learn the calls that earlier processes have saved."""
+        for event in history:
+            if isinstance(event, WorkflowEvent) and _DONE in event.attributes:
+                for tool, key, maker, is_in_doubt, *_ in json.loads(event.attributes[_DONE]):
+                    self._calls.append(DoneCall(tool, maker, self._id, key=key, is_in_doubt=is_in_doubt, is_saved=True))
+
+
+def _can_repeat(tool: KnownTool) -> bool:
+    is_one_step = tool.route in (Route.BY_NAME, Route.DECORATED)
+    return is_one_step and declares_effects(tool.entry.contract) and tool.repeats_by_arguments()
+
+
+def _find_secrets(tool: KnownTool) -> frozenset[str]:
+    return frozenset(tool.entry.tool.shape.secrets)
+
+
+def _build_key(arguments: Mapping[str, Any], secrets: frozenset[str]) -> str:
+    return digest({name: value for name, value in arguments.items() if name not in secrets})
+
+
+def _is_equal(done: DoneCall, call: ToolCall, key: str) -> bool:
+    try:
+        return done.find_key() == key and (done.arguments is None or done.arguments == call.arguments)
+    except Exception:  # an argument that a framework has converted can define any comparison
+        return False
+
+
+def _is_json(arguments: Mapping[str, Any]) -> bool:
+    try:
+        json.dumps(dict(arguments))
+    except (TypeError, ValueError, RecursionError):
+        return False
+    return True
