@@ -15,7 +15,7 @@ from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdic
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import Interrupted, NotRun, RolledBack
 from amends.integrations.agents.invocation import NO_RESULT, Invocation
-from amends.integrations.agents.journal import Journal
+from amends.integrations.agents.journal import CALLED_AS, Journal
 from amends.integrations.agents.mcp_calls import client_hook
 from amends.integrations.agents.observer import error_for_control
 from amends.integrations.agents.options import Settings
@@ -29,6 +29,7 @@ from amends.integrations.agents.recovery import (
     recovery_flow,
 )
 from amends.integrations.agents.subagents.repeats import Repeats
+from amends.integrations.agents.subagents.reporting import Ancestor, report_changes
 from amends.integrations.agents.toolbox import UNCLASSIFIED_ROUTES, KnownTool, Route, Toolbox
 from amends.producers import RecordedStep, recorder, workflow
 from amends.producers.extension import handle_of, mark_as_run
@@ -65,6 +66,7 @@ class Calls:
         self.must_wait = False  # the user has set how long a call waits for an approval
         self.parent_pauses = False  # the run is a child, and its parent pauses for an approval
         self.repeats = Repeats(opened.id, None)
+        self.ancestors: tuple[Ancestor, ...] = ()  # the runs above this one, nearest first
         self.runner = runner
         self.handle = handle_of(opened)  # None in off mode
         self.is_enforced = self.handle is not None and self.handle.is_enforced
@@ -147,8 +149,9 @@ class Calls:
 
     def credit(self, tool: str, call_id: str, turn: str | None) -> None:
         """Record a sub-agent's successful call as a step without an effect. The caller must be in the run. Blocks."""
-        contract = Contract(tool, Effect.NONE, duplicates=ALLOW)
-        step = recorder.step(tool, {}, contract=contract, tool_call_id=call_id, reuse=True)
+        name = f"{tool}.by_sub_agent"  # under the tool's own name, it could pass for a call of an undo's `agent_tool`
+        contract = Contract(name, Effect.NONE, duplicates=ALLOW, attributes={CALLED_AS: tool})
+        step = recorder.step(name, {}, contract=contract, tool_call_id=call_id, reuse=True)
         try:
             with outside_current_step(), mark_as_run(step):
                 step.succeed()
@@ -219,6 +222,7 @@ class Calls:
             position.reset(tokens[1])
             if self.is_enforced:
                 client_hook.tool_ended(passing)
+                report_changes(self.journal.changes, self.ancestors)
                 self.repeats.note_attempt(tool, passing.records)
         return self._end(tool, route, passing)
 
@@ -270,6 +274,7 @@ class Calls:
             position.reset(tokens[1])
             if self.is_enforced:
                 client_hook.tool_ended(passing)
+                report_changes(self.journal.changes, self.ancestors)
                 self.repeats.note_attempt(tool, passing.records)
         return self._end(tool, route, passing)
 
@@ -386,6 +391,9 @@ def _reply(last: Invocation | Answer) -> Any:
         return Answer(note=f"{last.call.name} did not finish its task: {last.error.message}", is_error=True)
     if last.error is not None:
         raise last.error
+    if last.doubt and last.verdict is Verdict.OK and (is_unanswered or len(last.records) == 1):
+        note = f"{last.call.name} was not run again, because it has already succeeded with these arguments"
+        return Answer(last.value if is_unanswered else last.output(), f"{note}; {last.doubt}. Its earlier result:")
     return Answer(last.value) if is_unanswered else last.result
 
 

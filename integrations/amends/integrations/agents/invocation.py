@@ -24,8 +24,8 @@ from amends.integrations.agents.subagents.credits import REPEAT
 from amends.integrations.agents.subagents.repeats import DoneCall
 from amends.integrations.agents.toolbox import KnownTool, Route
 from amends.producers.extension import WorkflowHandle, clock
-from amends.producers.extension.model import Call, CallInterceptor
-from amends.schemas.contract import REFUSE, Effect
+from amends.producers.extension.model import Call, CallFlow, CallInterceptor
+from amends.schemas.contract import ALLOW, REFUSE, Effect
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import decode_payload, encode_payload
 from amends.schemas.payload.values import to_json_value
@@ -64,6 +64,7 @@ class Invocation(CallInterceptor):
         is_repeatable: Whether every attempt with an unknown outcome can safely be sent again.
         has_delegated: Whether a declared tool or a protected agent was called.
         is_repeat: Whether the tool is not run, because another agent of the task has made an equal call.
+        doubt: Why a result that was taken from the record may be out of date, or "".
         running: The attempts that have started and not ended.
         may_wait: Whether a call waits in place for an operator's approval.
         pending: The error for the steps and child workflows that wait for an operator, if any do.
@@ -100,6 +101,7 @@ class Invocation(CallInterceptor):
         self.is_repeatable = True
         self.has_delegated = False
         self.is_blocked = self.is_repeat = False
+        self.doubt = self._doubt_if_repeat = ""
         self.running: set[str] = set()
         self.children = 0
         self.sub_agents: set[str] = set()
@@ -221,6 +223,21 @@ class Invocation(CallInterceptor):
         self._steps.append(step := StepObserver(bound, self, self._handle, rules))
         return step
 
+    def flow(self, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
+        """Let a repeat run again if the effect of the earlier call is gone."""
+        contract, handle = call.contract, self._handle
+        may_repeat = call.tool_call_id and call.call_id is None and contract.duplicates != ALLOW
+        if not may_repeat or contract.repeatable or handle is None or not handle.is_enforced:
+            return proceed(call)
+        is_known = self.journal.changes.has_tool(contract.tool_name)
+        return self._check_repeat(call, handle, proceed) if is_known else proceed(call)
+
+    def _check_repeat(self, call: Call, handle: WorkflowHandle, proceed: Callable[[Call], CallFlow]) -> CallFlow:
+        journal, bytes_max = self.journal, handle.config.limits.captured_bytes_max
+        checking = journal.changes.check_repeat(call, handle.digest(call), journal.inherited, bytes_max)
+        call, self._doubt_if_repeat = yield from checking
+        return (yield from proceed(call))
+
     def withdraw_own_step(self, reason: str) -> None:
         """Withdraw the unclassified step of a tool without a contract, which must not have done anything yet."""
         if self.own_step is None or self._handle is None or self.is_withdrawn or self._has_contract:
@@ -255,6 +272,7 @@ class Invocation(CallInterceptor):
             self.refusal = Rejected(message, which="result not kept")
         else:
             self.value = to_json_value(done.value)
+            self.doubt = "another agent made that call, and amends has not checked whether it still holds"
         step_id = f"{REPEAT}{done.tool}/{done.find_key()}"
         record = CallRecord(called_as(contract), True, True, "", Effect.NONE, step_id, step_id)
         record._turn, record._call_id = self.call.turn, self.call.id or ""
@@ -281,6 +299,7 @@ class Invocation(CallInterceptor):
         if isinstance(error, AlreadyRunning | NotApproved):
             return
         digest = handle.digest(call)
+        self.doubt = self._doubt_if_repeat if error is None else ""
         is_done = error is None or is_already_done(error)
         took_effect = None if isinstance(error, OutcomeUnknown) else is_done
         step_id = "" if took_effect is False else getattr(error, "step", "") or self.journal.find_step(digest)

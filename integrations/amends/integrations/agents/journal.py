@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, NotRun
+from amends.integrations.agents.subagents.changes import MIRROR, Changes
 from amends.producers.extension.model import qualified_name
 from amends.schemas.contract import DECLARED, Contract, Effect
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, LATE, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
@@ -49,6 +50,7 @@ class Journal:
         self._dropped: set[str] = set()  # steps that a service accepted and never carried out
         self._given_up: set[str] = set()  # attempts whose result nobody waits for
         self._wrappers: dict[str, bool] = {}  # call id of a wrapper's own step -> whether it succeeded
+        self.changes = Changes()
         self.has_error_text = False
         self.inherited: set[str] = set()  # the steps of earlier processes
 
@@ -67,6 +69,8 @@ class Journal:
         for event in history:
             if isinstance(event, StepEvent) and _WRAPPER in event.call_id:
                 self.note_wrapper(event)
+            elif isinstance(event, StepEvent) and event.call_id.endswith(MIRROR):
+                continue
             elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED:
                 self.begin(event, _contract_of(event), name_turn(event.call_id))
             elif isinstance(event, StepEvent):
@@ -79,6 +83,7 @@ class Journal:
                 record = self.add(CallRecord(tool, succeeded, succeeded, why, Effect(effect), digest, step_id))
                 record._turn, record._call_id = name_turn(call_id), call_id
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.HEARTBEAT:
+                self.changes.load(event.attributes)
                 kept, abandoned = steps_in(event.attributes, KEPT), steps_in(event.attributes, ABANDONED)
                 for call in self.calls() if kept or abandoned else ():
                     call.succeeded = call._step_id in kept or (call.succeeded and call._step_id not in abandoned)
@@ -95,15 +100,19 @@ class Journal:
         record._call_id, record._overwrites = event.call_id, event.captured is not None
         record._is_request = event.is_request
         self._attempts.setdefault(event.attempt, record)
+        if effect is not Effect.NONE:
+            self.changes.begin(event, contract)
 
     def end(self, event: StepEvent) -> CallRecord | None:
         """Apply a later event of an attempt. Return the attempt if the event is its outcome and it was made."""
         record, status, error = self._attempts.get(event.attempt), event.status, event.error
         if status is StepStatus.NOT_EXECUTED or (error is not None and error.type in _NOT_FAILURES):
             self._attempts.pop(event.attempt, None)
+            self.changes.drop(event.attempt)
             return None
         if record is None or status not in _OUTCOMES:
             return None
+        self.changes.end(event)
         record.took_effect = None if status is StepStatus.UNKNOWN else status is StepStatus.SUCCEEDED
         if error is not None and error.type == _ERROR_TEXT:
             record._is_error_text = self.has_error_text = True

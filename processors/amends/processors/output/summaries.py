@@ -96,7 +96,10 @@ def _is_withdrawn(workflow: Workflow, step: Step) -> bool:
     """Whether a step was never sent, and another step may stand for the same tool call, as with an MCP proxy.
 
     That applies to an unclassified step and to a try of a proxied call. "Did not happen" would mislead the model.
+    It also applies to a step that only counts a sub-agent's call for its parent, since the child workflow is listed.
     """
+    if step.effect is Effect.NONE and step.call_id.startswith("sub-agent/"):
+        return True
     if not step.attempts or any(attempt.state is not AttemptState.NOT_EXECUTED for attempt in step.attempts):
         return False
     if call_status(step) is not ABSENT or step.number in workflow.outstanding:
@@ -161,6 +164,8 @@ def fate(workflow: Workflow, step: Step) -> str:
     undo = step.undo
     if step.origin is Origin.EXISTED:
         return "found its effect already there: nothing to undo"
+    if what is ABSENT and step.effect is Effect.NONE and call_status(step) is not ABSENT:
+        return _OF_UNDO[UndoState.NOTHING]
     if what is ABSENT and (undo is None or undo.state not in CLOSED_UNDO):
         return "did not happen"
     if undo is None:

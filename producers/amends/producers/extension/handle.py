@@ -148,6 +148,13 @@ class WorkflowHandle:
         """Record a call that has succeeded without a step, in the epoch of `status`. Never waits and never rejects."""
         CallExecution(self._scope, call, None).run(observed_flow(call, self._scope.terms, status), lambda _: None)
 
+    def record_past_undo(self, call: Call, status: StatusView) -> None:
+        """Like `record_past_call`, for a call of an undo's `agent_tool`, whose order among the steps matters."""
+        execution = CallExecution(self._scope, call, None)
+        execution.run(observed_flow(call, self._scope.terms, status), lambda _: None)
+        if execution.started is not None:
+            self._scope.events.place_queued(execution.started)
+
     def running_steps(self) -> dict[str, StepEvent]:
         """Return the STARTED event of each attempt that is running, by the attempt's name."""
         return self._scope.heartbeats.running_steps()

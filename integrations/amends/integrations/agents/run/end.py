@@ -16,6 +16,7 @@ from amends.integrations.agents.identity import task_workflow_id
 from amends.integrations.agents.run.approvals import RunApprovals
 from amends.integrations.agents.run.start import REPEATED_ID
 from amends.integrations.agents.subagents.credits import find_credits
+from amends.integrations.agents.subagents.reporting import report_changes
 from amends.producers import Story, Succeeded
 from amends.producers.extension.model import TURNED_PHASES
 from amends.schemas.commands import Phase
@@ -115,6 +116,8 @@ class RunEnd(RunApprovals):
 
     def _hand_over_calls(self) -> None:
         """Let the task's other agents recognise repeats of the calls of a sub-agent that has succeeded."""
+        if self._is_judged():
+            report_changes(self._open().journal.changes, self._open().ancestors, has_succeeded=True)
         if self.is_sub_agent and self._outer is not None and not self._outer._has_ended and self._is_judged():
             self._open().repeats.hand_over()
             parent = self._outer._open()

@@ -270,6 +270,9 @@ class RunStart(ABC):
         self._calls = Calls(self, self._workflow, runner, self._adapter, self._settings, self._toolbox)
         self._runtime, handle = recording_runtime(self._settings.of_workflow.get("runtime")), self._calls.handle
         self._names.handle = handle
+        above = self._outer._calls if self._outer is not None and self._is_child else None
+        if above is not None and above.handle is not None:
+            self._calls.ancestors = ((above.journal.changes, above.handle), *above.ancestors)
         if self.is_sub_agent and self._outer is not None:
             self._calls.repeats = Repeats(self.workflow_id, self._outer._open().repeats)
         if self._runtime is not None and handle is not None:

@@ -235,6 +235,11 @@ class EventTracker:
                 self.outbox = Outbox(self._send, self._status.changed.announce)
         self.outbox.put(event)
 
+    def place_queued(self, started: StepEvent) -> None:
+        """Order a queued STARTED after every acknowledged event. Later calls wait for it, so they come after it."""
+        with self._lock:
+            self.call_log.placed(started, self.acknowledged_to + 1)
+
     def withdraw(self, ended: StepEvent) -> None:
         """Queue the NOT_EXECUTED event of a running attempt. It also replaces the outcome that its flow writes."""
         self.queue(ended)
