@@ -110,9 +110,10 @@ def _find_unused(catalogs: list[Catalog], used: set[str]) -> list[str]:
 
 def _inspect(reference: str, value: object, catalog: Catalog) -> list[CheckedAgent]:
     agents = list(inspect_agents(value, catalog))
-    if any(agent.tools or agent.refusal or agent.protection.sub_agents for agent in agents):
+    if any(agent.tools or agent.protection.sub_agents for agent in agents):
         return agents
-    raise ContractError(f"found no tool in {reference}, a {type(value).__name__}. Name the list of its tools instead.")
+    why = next((agent.refusal for agent in agents if agent.refusal), "Name the list of its tools instead.")
+    raise ContractError(f"found no tool in {reference}, a {type(value).__name__}. {why}")
 
 
 def _load_attribute(reference: str) -> object:

@@ -185,13 +185,14 @@ several = [agent, without_tool_node]
 """
 
 
-@pytest.mark.parametrize("name", ["without_tool_node", "several"])
-def test_an_agent_that_protect_refuses_fails_the_check(check, tmp_path, name):
+@pytest.mark.parametrize(("name", "exit_code"), [("without_tool_node", 2), ("several", 1)])
+def test_an_agent_that_protect_refuses_fails_the_check(check, tmp_path, name, exit_code):
     pytest.importorskip("langchain")
     (tmp_path / "trip_graphs.py").write_text(GRAPHS)
     result = check(f"trip_graphs:{name}", "c.yaml")
-    assert result.exit_code == 1
-    assert f"- trip_graphs:{name}: The graph 'LangGraph' has no ToolNode" in result.stdout
+    assert result.exit_code == exit_code
+    assert f"trip_graphs:{name}" in result.output
+    assert "The graph 'LangGraph' has no ToolNode" in result.output
 
 
 def test_a_refusal_while_a_module_is_imported_is_named(check, tmp_path):
