@@ -114,6 +114,26 @@ def test_a_sub_agent_continues_from_its_checkpoint(backend, world, invoke):
     assert world.requests() == ["hotel Rome", "payment 5"]
 
 
+@pytest.mark.parametrize("answer", [True, False])
+def test_an_early_resume_does_not_run_the_delegating_tool(backend, world, invoke, answer):
+    inner, tasks = create_agent(ScriptedModel(script=Script(hotel(), payment(), "Paid.")), [travel.book_hotel, pay]), []
+
+    def delegate(task: str) -> str:
+        """Ask the hotel agent."""
+        tasks.append(task)
+        return inner.invoke(asking(task))["messages"][-1].text
+
+    graph = build(call("delegate", task="A hotel."), "Done.", tools=[delegate], checkpointer=InMemorySaver())
+    invoke(graph, asking("Pay."))
+    invoke(graph, Command(resume=True))
+    assert (len(tasks), [request.tool for request in graph.last_run.approvals]) == (1, ["pay"])
+    approve_all(backend)
+    invoke(graph, Command(resume=answer))
+    backend.settle()
+    assert world.booked() == ["hotel Rome", "payment 5"] * answer
+    assert backend.phase(graph.last_run.workflow_id) == "SUCCEEDED"
+
+
 def test_the_requests_of_a_protected_node_are_those_of_its_graph(backend, world, invoke):
     builder = StateGraph(MessagesState).add_node("inner", build(payment(), "Paid.")).add_edge(START, "inner")
     builder.add_node("tools", ToolNode([travel.book_flight]))

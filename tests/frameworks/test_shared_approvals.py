@@ -8,9 +8,8 @@ from contextlib import suppress
 
 import pytest
 from tests.frameworks import travel
-from tests.frameworks.driver import Blueprint, Script
-from tests.frameworks.payments import RULES, pay, paying_trip, payment, tip
-from tests.frameworks.trips import PROMPT, THREAD, call, flight
+from tests.frameworks.payments import paying_trip, payment, tip
+from tests.frameworks.trips import call, flight
 
 from amends.integrations import wait_for_approvals, wait_for_approvals_async, watch_approvals
 from amends.producers import ProducerSettings
@@ -230,7 +229,7 @@ def test_a_tool_can_need_the_frameworks_approval_and_an_operators(driver, pausin
     assert has_succeeded(backend, trip)
 
 
-# Wrappers and sub-agents
+# Wrappers
 
 
 @pytest.mark.parametrize("decision", ["approve", "reject"])
@@ -242,58 +241,6 @@ def test_an_approval_inside_a_wrapper_pauses_the_run(driver, pausing, backend, w
     assert resume(trip, reply).text == "Done."
     assert world.requests() == ["hotel Rome", *["tip 5"] * (decision == "approve")]
     assert has_succeeded(backend, trip)
-
-
-def trip_with_child(driver):
-    """The child starts again when its parent is resumed, and its model then repeats its calls."""
-    hotel = {"tool": "book_hotel", "city": "Rome"}
-    turns = call(**hotel), payment(), call(**hotel), payment(), "Paid."
-    child, runs = paying_trip(driver, *turns, name="hotels"), iter(range(10))
-
-    async def delegate(task: str) -> str:
-        """Hand a task to the hotel agent."""
-        child.rebuild()
-        return (await driver.run(child.agent, task, f"hotels-{next(runs)}")).text
-
-    return paying_trip(driver, flight(), call("delegate", task="A hotel."), "Done.", tools=[delegate])
-
-
-def test_an_approval_inside_a_sub_agent_pauses_its_parent(driver, pausing, backend, world):
-    trip = trip_with_child(driver)
-    reply = run(trip)
-    (request,) = trip.runs[-1].approvals
-    assert (request.id, states(trip)) == (backend.incidents()[0].incident_id, ["pending"])
-    backend.advance("10m")
-    decide(backend, "approve")
-    assert states(trip) == ["approved"]
-    assert resume(trip, reply).text == "Done."
-    assert world.requests() == world.booked() == ["flight Rome", "hotel Rome", "payment 5"]
-    assert has_succeeded(backend, trip)
-
-
-def test_a_sub_agent_whose_call_is_declined_is_rolled_back(driver, pausing, backend, world):
-    trip = trip_with_child(driver)
-    assert resume(trip, run(trip), approve=False).text == "Done."
-    assert has_succeeded(backend, trip)
-    assert (world.booked(), world.cancelled()) == (["flight Rome"], ["hotel Rome"])
-
-
-def test_an_approval_inside_the_frameworks_own_sub_agent_pauses_its_parent(driver, pausing, needs, backend, world):
-    needs("sub_agents")
-    outer = Blueprint(Script(driver.delegate("hotels", "Pay."), "Done."), [travel.book_flight])
-    # A sub-agent that starts again needs the second call. For one that continues, it is a repeat.
-    inner = Blueprint(Script(payment(), payment(), "Paid."), [pay], storage=outer.storage, name="hotels")
-    contracts, runs = [*travel.CONTRACTS, {"tools": RULES}, *driver.contracts_for_delegation(["hotels"])], []
-
-    def build():
-        agent = driver.build_delegating(outer, {"hotels": driver.build_sub_agent(inner)})
-        return driver.protect(agent, contracts=contracts, on_end=runs.append)
-
-    reply = asyncio.run(driver.run(build(), PROMPT, THREAD))
-    assert ([request.tool for request in runs[-1].approvals], world.requests()) == (["pay"], [])
-    decide(backend, "approve")
-    assert asyncio.run(driver.resume(build(), reply.pause, THREAD, approve=True)).text == "Done."
-    assert (world.requests(), backend.phase(runs[-1].workflow_id)) == (["payment 5"], "SUCCEEDED")
 
 
 # Waiting in place

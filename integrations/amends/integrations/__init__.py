@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from amends.integrations.agents import (
+        ApprovalOverdue,
         ApprovalPending,
         ApprovalRequest,
         CallRecord,
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from amends.integrations.outgoing import Interception, intercept
 
 __all__ = [
+    "ApprovalOverdue",
     "ApprovalPending",
     "ApprovalRequest",
     "CallRecord",

@@ -152,6 +152,7 @@ def _may_have_tools(agent: AbstractAgent[Any, Any], options: dict[str, Any]) -> 
 
 class _PydanticAIAdapter(Adapter):
     name = "Pydantic AI"
+    reports_progress = True
 
     def judge_error(self, error: BaseException) -> Verdict:
         return Verdict.CONTROL if isinstance(error, ApprovalRequired | CallDeferred) else Verdict.ERROR
@@ -361,6 +362,7 @@ class _Recorder(AbstractCapability[Any]):
         return _RecordingToolset(toolset, self)
 
     async def before_model_request(self, ctx: RunContext[Any], request_context: Any) -> Any:
+        self.run.note_progress()
         self.run.check()
         await self.run.decline_async(*self.run.find_left_out())  # Every call has its answer by now.
         return request_context

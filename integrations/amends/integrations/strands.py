@@ -184,6 +184,7 @@ def _function(tool: Any) -> Callable[..., Any] | None:
 
 class _Adapter(Adapter):
     name = "Strands"
+    reports_progress = True
 
     def judge_result(self, result: Any) -> Verdict:
         if isinstance(result, ToolInterruptEvent):
@@ -236,6 +237,7 @@ def _stream(
                     # Not before the first event: a prompt that Strands refuses must not replace a paused task.
                     if event.get("init_event_loop"):
                         agent.state.set(_TASK, run.task)
+                        run.note_progress()
                     # Strands turns a middleware's exception into a tool result and would ask the model again.
                     if "message" in event or "start_event_loop" in event:
                         run.check()

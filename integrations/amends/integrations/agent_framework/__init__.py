@@ -224,6 +224,7 @@ def _changes_only_the_session(function: object) -> bool:
 
 class _Adapter(Adapter):
     name = "Agent Framework"
+    reports_progress = True
 
     def judge_error(self, error: BaseException) -> Verdict:
         if isinstance(error, _FunctionArgumentValidationError):
@@ -395,6 +396,8 @@ class _OutermostChat(ChatMiddleware):  # type: ignore[misc]
             run = self._runs.find()
         except NotProtected:  # A copy of the agent is stopped at its first call.
             run = None
+        if run is not None:
+            run.note_progress()
         await (call_next() if run is None else _ENDINGS[run].around_request(context, call_next))
 
 

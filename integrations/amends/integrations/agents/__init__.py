@@ -9,7 +9,7 @@ from amends.integrations.agents.approvals.held_calls import ApprovalPending
 from amends.integrations.agents.approvals.requests import ApprovalRequest
 from amends.integrations.agents.approvals.waiting import wait_for_approvals, wait_for_approvals_async, watch_approvals
 from amends.integrations.agents.ending import CallRecord, Ending
-from amends.integrations.agents.errors import EarlierTaskOpen, NotProtected, RolledBack
+from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected, RolledBack
 from amends.integrations.agents.options import Options
 from amends.integrations.agents.protection import Protection
 from amends.integrations.agents.run import Run
@@ -17,6 +17,7 @@ from amends.integrations.agents.run import Run
 __all__ = [
     "Adapter",
     "Answer",
+    "ApprovalOverdue",
     "ApprovalPending",
     "ApprovalRequest",
     "CallRecord",

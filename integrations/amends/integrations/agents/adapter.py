@@ -23,6 +23,8 @@ class Adapter:
     """Interprets one framework's results and exceptions. The defaults suit plain functions."""
 
     name = "the framework"
+    reports_progress = False
+    """Whether the adapter calls `Run.note_progress`, so that a resume which its framework rejects can be recognised."""
 
     def judge_result(self, result: Any) -> Verdict:
         """Return the meaning of what the framework returned for a tool call."""

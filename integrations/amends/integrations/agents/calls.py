@@ -12,6 +12,7 @@ from typing import Any
 from uuid import uuid4
 
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
+from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import Interrupted, NotRun, RolledBack
 from amends.integrations.agents.invocation import NO_RESULT, Invocation
@@ -64,6 +65,7 @@ class Calls:
         self.journal = Journal()
         self._stopped: AmendsError | None = None
         self.must_wait = False  # the user has set how long a call waits for an approval
+        self.paused_calls = PausedCalls()
         self.parent_pauses = False  # the run is a child, and its parent pauses for an approval
         self.repeats = Repeats(opened.id, None)
         self.ancestors: tuple[Ancestor, ...] = ()  # the runs above this one, nearest first
@@ -290,6 +292,7 @@ class Calls:
         if route is Route.BLOCKED:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
         passing = Invocation(call, adapter, self.journal, self.stop, self.handle, tool, self._toolbox.rules_of)
+        passing.paused_calls = self.paused_calls
         passing.may_wait = self.must_wait or not (call.can_pause or self.parent_pauses)
         if self.is_enforced and (done := self.repeats.find(tool, call)) is not None:
             passing.repeat(done)

@@ -40,11 +40,22 @@ class EarlierTaskOpen(AmendsError):
     """A task was not started, because an earlier task of its thread is in the way.
 
     That task has not been rolled back within `report_within`, or it can be kept open and is answering another message.
+    A task that has started also stops with this error, at a call that the rollback of a paused task would revert.
     """
 
     effect = CallEffect.NOT_CALLED
     retry_safe = True
     what_to_do = "Send the request again later. If this persists, check the compensators with `amends doctor`."
+
+
+class ApprovalOverdue(AmendsError):
+    """A sub-agent that cannot be paused has waited too long for an operator's decision, so the whole task fails."""
+
+    effect = CallEffect.NOT_CALLED
+    what_to_do = (
+        "Give the tool to the outer agent, which can pause, or let the call wait longer with "
+        "AMENDS_PRODUCER__APPROVAL_WITHIN_MS."
+    )
 
 
 class RepeatedWorkflowId(AmendsError):

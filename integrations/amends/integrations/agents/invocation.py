@@ -16,6 +16,7 @@ from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdic
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, Held, build_pending
 from amends.integrations.agents.approvals.requests import HeldStep
 from amends.integrations.agents.conversation.notes import save_notes
+from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
 from amends.integrations.agents.journal import Journal, build_note, called_as, declared_effect
@@ -107,6 +108,7 @@ class Invocation(CallInterceptor):
         self.sub_agents: set[str] = set()
         self.stop = stop
         self.may_wait = True
+        self.paused_calls: PausedCalls | None = None
         self.pending: ApprovalPending | None = None
         self._holds: list[Held] = []  # appending is thread-safe
         self._steps: list[StepObserver] = []
@@ -207,6 +209,9 @@ class Invocation(CallInterceptor):
         rules = self._rules_of(bound.tool)
         if self.is_wrapper and bound.tool is self.tool:
             return WrapperObserver(bound, self, self._handle, rules)
+        if self.paused_calls is not None and (conflict := self.paused_calls.find_conflict(bound)) is not None:
+            self.stop(conflict)
+            raise conflict
         self.has_delegated = True
         options, number = bound.options, len(self._steps)
         equal = next((each for each in reversed(self._steps) if _is_equal(each.bound, bound)), None) if number else None

@@ -205,6 +205,7 @@ async def _invoke(
         try:
             async with aclosing(run_async(**changed)) as stream:
                 async for event in stream:
+                    run.note_progress()
                     waiting |= event.long_running_tool_ids or set()
                     if is_agent_tool:  # It takes a long-running tool's first response for the answer.
                         waiting -= {reply.id for reply in event.get_function_responses()}
@@ -270,6 +271,7 @@ class _Result:
 
 class _Adapter(Adapter):
     name = "Google ADK"
+    reports_progress = True
 
     def judge_result(self, result: _Result) -> Verdict:
         return result.verdict
@@ -372,6 +374,7 @@ class _Plugin(BasePlugin):  # type: ignore[misc]
     async def before_model_callback(self, *, callback_context: Any, llm_request: Any) -> None:
         # An error callback may have shown the model why the run must stop, instead of stopping it.
         self.protection.current().check()
+        self.protection.current().note_progress()
         self.current_endings().on_request(callback_context)
 
     async def before_tool_callback(self, *, tool: BaseTool, tool_args: dict[str, Any], tool_context: Any) -> None:

@@ -39,6 +39,7 @@ class ToolResult:
 
 class LangChainAdapter(Adapter):
     name = "LangChain"
+    reports_progress = True
 
     def judge_result(self, result: ToolResult) -> Verdict:
         message = _message_in(result.split()[0])

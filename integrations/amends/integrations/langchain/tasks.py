@@ -96,6 +96,8 @@ class Invocation:
         """Return the configuration of a run that has started, and may have continued an earlier task."""
         if self._is_subgraph:
             run.forbid_keeping("the graph runs inside another graph, which starts it afresh for each message")
+            if self._saver:
+                run.note_checkpoints()
         elif self._thread is not None and not self._saver:
             run.forbid_keeping("the graph has no checkpointer, so no message could continue it")
         return merge_configs(self.config, {"metadata": {TASK_KEY: run.task}})

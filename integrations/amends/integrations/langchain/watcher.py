@@ -39,6 +39,7 @@ class RunWatcher(GraphCallbackHandler):
         if self._graph_run_id is None:
             self._graph_run_id, self._task = run_id, metadata.get(TASK_KEY)
         elif (node := self._find_node(metadata)) is not None and node not in list(self._nodes.values()):
+            self._run.note_progress()
             self._nodes[run_id] = node  # the runnables inside a node start after it
             self._progress.node_started(node, metadata["langgraph_step"])
         # The graph may have turned the error that stops the run into a tool message. No further node may start.

@@ -170,6 +170,7 @@ class _Protected(Agent[Any]):
     async def get_system_prompt(self, run_context: RunContextWrapper[Any]) -> str | None:
         # The SDK calls this before each model request. An error raised in a tool would only reach the model.
         scope = await current_scope()
+        scope.run.note_progress()
         scope.run.check()
         await scope.run.decline_async(*scope.run.find_left_out())  # Every call has its answer by now.
         scope.turn = uuid.uuid4().hex

@@ -75,6 +75,7 @@ async def current_scope() -> Scope:
 
 class OpenAIAgentsAdapter(Adapter):
     name = "OpenAI Agents"
+    reports_progress = True
 
     def judge_result(self, result: Invocation) -> Verdict:
         if result.paused:

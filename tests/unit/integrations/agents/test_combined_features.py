@@ -6,8 +6,8 @@ from contextlib import suppress
 import pytest
 from tests.support.fake_framework import Agent, Ask, FakeAdapter
 
-from amends.integrations import ApprovalPending, RolledBack
-from amends.integrations.agents import ToolCall
+from amends.integrations import ApprovalPending, EarlierTaskOpen, RolledBack
+from amends.integrations.agents import Run, ToolCall
 from amends.integrations.tool_loop import protect
 from amends.producers import ProducerSettings, look_up
 from amends.schemas.commands import Phase
@@ -151,7 +151,28 @@ def test_a_call_that_arrives_after_the_end_of_a_turn_leaves_the_task_paused(desk
 # --- approvals --------------------------------------------------------------------------------------------------------
 
 
-def test_a_sub_agent_whose_call_was_approved_is_left_alone_by_the_next_message(desk, box):
+@pytest.fixture
+def checkpoints(monkeypatch):
+    """Treat each sub-agent as one that a resume continues, which only LangGraph can do."""
+    monkeypatch.setattr(Run, "_is_checkpointed", True)
+
+
+def test_the_next_task_is_told_that_a_paused_task_is_in_effect(desk):
+    tools = desk.protect()
+    paused = wait_for_operator(tools, [hold("1A"), ("pay", {"cents": 5}, "call_1")])
+    assert "still in effect, so do not repeat them" in answer(tools, "Not yet.", after=paused).run.note
+    assert desk.seats == ["1A"]
+
+
+def test_a_sub_agent_cannot_repeat_a_call_of_the_paused_task(desk):
+    tools = desk.protect()
+    paused = wait_for_operator(tools, [hold("1A"), ("pay", {"cents": 5}, "call_1")])
+    with pytest.raises(EarlierTaskOpen, match="would revert both"):
+        answer(tools, "Held.", [delegating(hold("1A"))], after=paused)
+    assert desk.seats == ["1A"]
+
+
+def test_a_sub_agent_whose_call_was_approved_is_left_alone_by_the_next_message(desk, box, checkpoints):
     tools, calls = desk.protect(), [delegating(hold("1A"), ("pay", {"cents": 5}, "call_1"))]
     paused = wait_for_operator(tools, calls)
     box.decide(box.incidents()[0], "approve")
@@ -163,7 +184,7 @@ def test_a_sub_agent_whose_call_was_approved_is_left_alone_by_the_next_message(d
     assert (desk.seats, desk.paid, box.phase(last.run.workflow_id)) == (["1A"], [5], Phase.SUCCEEDED)
 
 
-def test_a_sub_agent_whose_call_was_approved_is_left_alone_after_a_crash(desk, box):
+def test_a_sub_agent_whose_call_was_approved_is_left_alone_after_a_crash(desk, box, checkpoints):
     tools, calls = desk.protect(), [delegating(hold("1A"), ("pay", {"cents": 5}, "call_1"))]
     paused = wait_for_operator(tools, calls)
     box.decide(box.incidents()[0], "approve")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Collection, Generator, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +16,7 @@ from amends.integrations.agents.approvals.requests import (
     build_list,
     find_list,
     find_requests,
+    judge_request,
 )
 from amends.integrations.agents.conversation.call_ids import digest
 from amends.integrations.agents.conversation.notes import save_notes
@@ -94,6 +95,8 @@ class HeldCalls:
         self._postponed: set[str] = set()
         self._declined: set[str] = set()
         self._recorded: dict[HeldStep, RecordedRequest] = {}
+        self._undecided: set[HeldStep] = set()  # as of the start of this run
+        self._withdrawn: set[HeldStep] = set()
         self._has_list = False
         self._lock = threading.RLock()  # the garbage collector may end a run at any point
 
@@ -102,6 +105,7 @@ class HeldCalls:
         listed = find_list(history)
         found = read_requests(self._ledger, listed.steps(), {self._handle.config.workflow_id: history})
         self._recorded = {each.step: each for each in found}
+        self._undecided = {each.step for each in found if self._judge(each).state == "pending"}
         self._declined, self._has_list = set(listed.declined), listed.offset >= 0
         for id, own_id, is_confirmed, steps in listed.calls:
             if held := {step: self._recorded[step].describe() for step in steps if step in self._recorded}:
@@ -117,6 +121,31 @@ class HeldCalls:
         """Return all calls that wait."""
         with self._lock:
             return {**self._inherited, **self._fresh}
+
+    @property
+    def has_earlier_requests(self) -> bool:
+        """Whether any call waited when the workflow was last paused."""
+        return bool(self._recorded)
+
+    def is_undecided(self, id: str, own_id: str) -> bool:
+        """Return whether a call from before the resume had a pending request when this run began."""
+        call = self._inherited.get(id)
+        return call is not None and call.own_id == own_id and not self._undecided.isdisjoint(call.steps)
+
+    def find_unused_grants(self, made: Collection[str]) -> list[ApprovalRequest]:
+        """Return the approved requests from before the resume that were neither declined nor `made`. Blocks."""
+        own_id = self._handle.config.workflow_id
+        left = (
+            self._judge(request)
+            for step, request in self._recorded.items()
+            if step not in self._withdrawn and not (step.workflow_id == own_id and step.step_id in made)
+        )
+        return [request for request in left if request.state == "approved"]
+
+    def _judge(self, request: RecordedRequest) -> ApprovalRequest:
+        id = request.step.workflow_id
+        status = self._handle.status if id == self._handle.config.workflow_id else self._ledger.last_status(id)
+        return judge_request(request, status, clock.wall_ms())
 
     def hold(self, id: str, call: HeldCall, asked: ToolCall | None = None) -> None:
         """Note that a call waits. `asked` tells it from others with its id. Calls without an id share an entry."""
@@ -156,6 +185,7 @@ class HeldCalls:
         if (call := self.release(id)) is None:
             return
         self._declined.add(call.own_id)
+        self._withdrawn.update(call.steps)
         for child in dict.fromkeys(step.child for step in call.steps if step.child):
             self._fail_child(child)
         own = [step for step in call.steps if not step.child and self._may_be_open(step)]

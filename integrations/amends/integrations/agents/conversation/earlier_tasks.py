@@ -21,6 +21,7 @@ from collections.abc import Collection
 from contextlib import ExitStack
 from weakref import WeakValueDictionary
 
+from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
 from amends.integrations.agents.conversation.turns import REASON
 from amends.integrations.agents.errors import EarlierTaskOpen
@@ -49,6 +50,10 @@ SILENT_FACTOR = 3
 """A dead task's rollback must first wait for leases. With the defaults, that of a call in progress takes a minute."""
 
 _FAILED = "task in this conversation did not succeed, whatever was said above."
+_PAUSED = (
+    "The previous task in this conversation is paused and not finished. Its actions are still in effect, so do not "
+    "repeat them. They are undone only if that task fails or is not resumed in time."
+)
 
 _lock = threading.Lock()
 _unfinished: dict[str, deque[str]] = {}  # thread -> the workflows that this process ran in it and has not seen end
@@ -69,6 +74,7 @@ class EarlierTasks:
         self._statuses: dict[str, WorkflowEcho | None] = {}
         self._watched: dict[str, TaskEvents | None] = {}  # the tasks that were running, and may yet be stopped
         self._undone: list[str] = []
+        self.paused_calls = PausedCalls()
         self._settling = threading.Lock()
         self._is_closed = False
         _running[os.getpid(), self._id] = self
@@ -130,7 +136,7 @@ class EarlierTasks:
             if status is not None and status.phase in TURNED_PHASES:
                 return f"The previous {_FAILED} {status.story}"
             if status is not None and status.phase is Phase.RUNNING and not self._undone:
-                return "The previous task in this conversation was not finished. Its actions will be undone."
+                return _PAUSED
         if not self._undone:
             return ""
         is_whole = all((seen := self._statuses[id]) and seen.phase is Phase.COMPENSATED for id in self._undone)
@@ -164,6 +170,8 @@ class EarlierTasks:
             self._watched[id] = events
             return
         self._watched.pop(id, None)
+        if state is TaskState.LEFT_OPEN and (status := self._statuses[id]) is not None:
+            self.paused_calls.read(self._ledger, status)
         if state is TaskState.OVER:
             _forget(self._thread, id)
 

@@ -111,6 +111,7 @@ class Run(RunEnd):
 
     def skipped(self, id: str | None, name: str = "") -> None:
         """Report a call that the framework answered without running a tool."""
+        self.note_progress()
         self._passed_names.append(name)
         if id:
             self._passed.add(id)
@@ -122,6 +123,13 @@ class Run(RunEnd):
     def give_up(self, reason: str) -> None:
         """Report that the framework ends the run unfinished without raising, as at a step limit. The run then fails."""
         self._gave_up = self._gave_up or reason
+
+    def note_progress(self) -> None:
+        """Report that the framework has accepted the input and begins to work, at the latest before a model request.
+
+        If the adapter `reports_progress`, a resumed run that raises before this point leaves its task paused.
+        """
+        self._has_progressed = True
 
     def note_cancellation(self) -> None:
         """Report that the caller has cancelled the run, if the framework ends it with an ordinary exception then."""

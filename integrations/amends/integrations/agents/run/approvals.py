@@ -12,6 +12,7 @@ from amends.integrations.agents.adapter import Answer, ToolCall
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, build_pending
 from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
+from amends.integrations.agents.errors import ApprovalOverdue
 from amends.integrations.agents.run.start import RunStart
 from amends.tools.errors import AmendsError, NotApproved
 
@@ -20,6 +21,8 @@ logger = logging.getLogger(__name__)
 
 class RunApprovals(RunStart):
     """The part of a `Run` that concerns a contract's `approval=`."""
+
+    _is_checkpointed = False
 
     @property
     def approvals(self) -> tuple[ApprovalRequest, ...]:
@@ -36,6 +39,18 @@ class RunApprovals(RunStart):
     def waits_in_place(self) -> bool:
         """Whether an undecided call stops this run even if the adapter could pause it."""
         return self._open().must_wait or self._is_in_tool
+
+    def note_checkpoints(self) -> None:
+        """Report, after the start, that resuming this run's parent continues this run from where it stopped.
+
+        Only then does a child pause its parent for an operator. Any other child would do its work a second time.
+        """
+        outer, call = self._outer, self._outer_call
+        if outer is None or call is None or not self._is_child or outer._would_restart:
+            return
+        if isinstance(outer._adapter, type(self._adapter)):
+            self._is_checkpointed = True
+            self._open().parent_pauses = not call.may_wait
 
     def needs_approval(self, call: ToolCall) -> bool:
         """Return whether the contract of a call's own tool asks for an operator's approval."""
@@ -96,9 +111,41 @@ class RunApprovals(RunStart):
 
     def _check_waiting(self, id: str, call: ToolCall) -> Answer | None:
         """Return the answer to a call that has been declined. Raise `ApprovalPending` if it has been postponed."""
+        if self._held is not None and self._is_too_early(id, call):
+            self._held.postpone(id)
         if self._held is None or self.stopped is not None or self._held.admit(id, call):
             return None
         return Answer(note=f"{call.name} was not run, because the user declined it.", is_error=True)
+
+    def _is_too_early(self, id: str, call: ToolCall) -> bool:
+        """Return whether a wrapper or a delegating tool would run again, only to reach a request that is pending."""
+        if self._held is None or not call.can_pause or self.waits_in_place:
+            return False
+        return self._held.is_undecided(id, call.id or "") and not self.needs_approval(call)
+
+    def _drop_unmade_calls(self) -> None:
+        """Decline the calls that the run has gone on without. An unused approval fails the run. Blocks."""
+        if self._held is None:
+            return
+        if unused := self._held.find_unused_grants({call._step_id for call in self._open().journal.calls()}):
+            reason = f"an operator approved {' and '.join(each.tool for each in unused)}, but the call was never made"
+            logger.warning("workflow %r: %s", self.workflow_id, reason)
+            self._gave_up = self._gave_up or reason
+        self.decline(*self.waiting_calls)
+
+    async def _drop_unmade_calls_async(self) -> None:
+        if self._held is not None and (self._held.has_earlier_requests or self.waiting_calls):
+            await asyncio.to_thread(self._drop_unmade_calls)
+
+    def _fail_if_overdue(self, cause: BaseException | None) -> BaseException | None:
+        """Return `cause`, or the error that fails the whole task if a child that cannot pause still has a request."""
+        if self._would_restart and self._held is not None and self._held.fresh and self._awaits_operator(cause):
+            tools = " and ".join(dict.fromkeys(request.tool for request in self._held.fresh.values()))
+            return ApprovalOverdue(
+                f"no operator approved {tools} in time, so that call was not made. The sub-agent of workflow "
+                f"{self.workflow_id!r} cannot pause, because a resume would start it again."
+            )
+        return cause
 
     def _limit_pausing(self, call: ToolCall) -> ToolCall:
         """Keep a child from pausing by itself, because the tool that runs it would take the pause for an answer."""
@@ -107,6 +154,10 @@ class RunApprovals(RunStart):
     @property
     def _is_in_tool(self) -> bool:
         return self._is_child and self._outer_call is not None
+
+    @property
+    def _would_restart(self) -> bool:
+        return self._is_in_tool and not self._is_checkpointed
 
     def _hold(self, id: str, call: ToolCall, pending: ApprovalPending) -> None:
         if self._held is not None and pending.workflow_id == self.workflow_id:

@@ -51,7 +51,7 @@ class RunEnd(RunApprovals):
                     if self._stopped_children and self._has_unsettled():  # the next task would not find them
                         self._settle_running_tasks()
                     if cause is None:
-                        self.decline(*self.waiting_calls)  # the run has gone on without them
+                        self._drop_unmade_calls()
                         self._calls.resolve()
                     cause = self._decide(cause)
                 except Exception as own:  # from the ledger or the user's rule
@@ -88,7 +88,7 @@ class RunEnd(RunApprovals):
                     if self._stopped_children and self._has_unsettled():
                         await asyncio.to_thread(self._settle_running_tasks)
                     if cause is None:
-                        await self.decline_async(*self.waiting_calls)
+                        await self._drop_unmade_calls_async()
                         await self._calls.resolve_async()
                     cause = self._decide(cause)
                 except Exception as own:  # from the ledger or the user's rule
@@ -147,10 +147,14 @@ class RunEnd(RunApprovals):
             self._earlier.close()
         if error is not None and self._adapter.judge_error(error) is Verdict.CONTROL:
             self._pause_reason, error = self._pause_reason or "interrupt", None
+        elif error is not None and self._is_rejected_resume(error):
+            error.add_note(f"amends: nothing has run, so workflow {self.workflow_id!r} is still paused.")
+            self._pause_reason, error = "its last resume was rejected", None
         if error is not None and not isinstance(error, Exception):
             cause: BaseException | None = error
         else:
             cause = self.stopped or error or self._find_bypass() or self._find_unreported_pause()
+        cause = self._fail_if_overdue(cause)
         awaits_operator = self._awaits_operator(cause)
         if not (awaits_operator and self._hold_in_parent()):
             self._stop_parent(cause)
@@ -173,6 +177,11 @@ class RunEnd(RunApprovals):
             self._abandon_unreported()
             self._workflow.pause(self._pause_reason, lasting=self._settings.pause)
         return cause
+
+    def _is_rejected_resume(self, error: BaseException) -> bool:
+        """Return whether the framework has raised before it did anything, and so still waits at its interrupt."""
+        is_untouched = self._was_interrupted and self._adapter.reports_progress and not self._has_progressed
+        return is_untouched and isinstance(error, Exception) and self.stopped is None and not self._is_cancelled
 
     def _find_bypass(self) -> NotProtected | None:
         names = {name or id for id, name in self._seen.items() if id not in self._passed}

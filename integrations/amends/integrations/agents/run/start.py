@@ -17,7 +17,7 @@ from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.notes import save_notes
 from amends.integrations.agents.conversation.open_tasks import OpenTasks, build_busy_error
 from amends.integrations.agents.conversation.turns import KEPT_OPEN, REASON, Turns
-from amends.integrations.agents.errors import NotProtected, RolledBack
+from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected, RolledBack
 from amends.integrations.agents.identity import find_id_form, join_id, task_workflow_id
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.subagents.repeats import Repeats
@@ -26,6 +26,7 @@ from amends.producers import Outcome, Runtime, Story, look_up, workflow
 from amends.producers.extension import configure, recording_runtime, unbind
 from amends.producers.extension.model import Tracking
 from amends.schemas.commands import Phase
+from amends.schemas.facts import WorkflowEvent
 from amends.tools.calling.blocks import find_owner
 from amends.tools.definition.durations import Duration
 from amends.tools.errors import AmendsError, Fault, LedgerUnavailable, NotApproved, WorkflowTurned
@@ -78,6 +79,7 @@ class RunStart(ABC):
         self._running_tasks: list[str] = []  # the thread's tasks that were in the middle of a run when this one began
         self._is_continuing = False  # a new message continues a task that was kept open
         self._is_cancelled = False
+        self._was_interrupted = self._has_progressed = False
         self._why_not_continuable = self._not_kept = self._remedy_for_unsaved = self._pause_note = ""
         self._result: Any = None
         self._pause_reason: str | None = None
@@ -280,7 +282,8 @@ class RunStart(ABC):
             self._earlier = EarlierTasks(handle, self._runtime.ledger, thread, self._settings.report_within)
             self._held = HeldCalls(handle, self._runtime.ledger, self._settings)
             self._calls.must_wait = "approval_within_ms" in self._runtime.settings.model_fields_set
-            self._calls.parent_pauses = bool(self._is_child and self._outer_call and not self._outer_call.may_wait)
+            parent = self._outer._calls if self._is_child and self._outer is not None else None
+            self._calls.paused_calls = self._earlier.paused_calls if parent is None else parent.paused_calls
         if self._outer is not None and self._outer._held is not None:
             self._outer._held.release(self.workflow_id)
         self._has_repeated_id = self._may_repeat_id and self._workflow.status() in (Phase.FINISHING, Phase.SUCCEEDED)
@@ -300,6 +303,9 @@ class RunStart(ABC):
             if self._resuming:  # a run that begins again cannot recognise its responses, so their ids must match
                 self._names.ids.load(events)
                 self._names.message = Turns(events).continued
+                own = calls.handle.config.instance
+                before = Turns(each for each in events if isinstance(each, WorkflowEvent) and each.instance != own)
+                self._was_interrupted = before.is_paused and not before.is_kept
             calls.journal.load(events, self._names.find_turn)
             calls.repeats.load(events)
 
@@ -378,7 +384,8 @@ class RunStart(ABC):
         """Stop the run that called this one, whose framework might show the error to its model and continue."""
         waits = isinstance(error, NotApproved) and not error.rejected
         faults = (Fault.LEDGER, Fault.DEVELOPER) if self.is_sub_agent else (Fault.LEDGER,)
-        if self._outer_call and isinstance(error, AmendsError) and (waits or error.whose_fault in faults):
+        ends_task = waits or (self._is_child and isinstance(error, ApprovalOverdue | EarlierTaskOpen))
+        if self._outer_call and isinstance(error, AmendsError) and (ends_task or error.whose_fault in faults):
             self._outer_call.stop(error)
 
     def _look_up(self) -> Story | None:
