@@ -109,7 +109,7 @@ class HeldCalls:
         self._declined, self._has_list = set(listed.declined), listed.offset >= 0
         for id, own_id, is_confirmed, steps in listed.calls:
             if held := {step: self._recorded[step].describe() for step in steps if step in self._recorded}:
-                self._inherited[id] = HeldCall(own_id, is_confirmed, held)
+                self._inherited[id] = HeldCall(own_id, is_confirmed, held, listed.digests.get(id, ""))
 
     @property
     def fresh(self) -> Held:
@@ -152,7 +152,8 @@ class HeldCalls:
         with self._lock:
             self._asked[id] = _identify(asked)
             before = self._fresh.get(id, call)
-            self._fresh[id] = call._replace(steps={**before.steps, **call.steps})
+            shared = call.digest if call.digest == before.digest else ""
+            self._fresh[id] = call._replace(steps={**before.steps, **call.steps}, digest=shared)
 
     def release(self, id: str) -> HeldCall | None:
         """Forget that a call waits, and return it."""
@@ -176,15 +177,25 @@ class HeldCalls:
             raise build_pending(self._handle.config.workflow_id, call.steps, has_waited=False)
         return not asked.id or asked.id not in self._declined
 
-    def decline(self, id: str) -> None:
+    def find_resumed(self, id: str, own_id: str | None) -> HeldCall | None:
+        """Return the call of an earlier run that is about to be made again under these ids, if there is one."""
+        call = self._inherited.get(id)
+        is_same = call is not None and bool(own_id) and call.own_id == own_id
+        return call if is_same and id not in self._fresh and id not in self._postponed else None
+
+    def decline(self, id: str, *, is_replaced: bool = False) -> None:
         """Withdraw a call's requests and any grants, and roll back the child workflows that wait for them. Blocks.
+
+        Args:
+            is_replaced: A call with other arguments takes this one's id, and must not be answered as declined.
 
         Raises:
             LedgerUnavailable, LedgerUncertain: The ledger cannot be read or written.
         """
         if (call := self.release(id)) is None:
             return
-        self._declined.add(call.own_id)
+        if not is_replaced:
+            self._declined.add(call.own_id)
         self._withdrawn.update(call.steps)
         for child in dict.fromkeys(step.child for step in call.steps if step.child):
             self._fail_child(child)

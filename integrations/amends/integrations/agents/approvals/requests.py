@@ -79,11 +79,13 @@ class HeldCall(NamedTuple):
     Attributes:
         own_id: The id that is unique in the workflow, whereas a later response may reuse the model's.
         is_confirmed: As in `ToolCall`.
+        digest: A digest of the tool and of the arguments that are not secret, or "" if that is unknown.
     """
 
     own_id: str
     is_confirmed: bool
     steps: Mapping[HeldStep, ApprovalRequest]
+    digest: str = ""
 
 
 class PauseList(NamedTuple):
@@ -92,11 +94,13 @@ class PauseList(NamedTuple):
     Attributes:
         calls: The model's id, the `own_id`, `is_confirmed` and the steps of each call that waits.
         declined: The `own_id` of each call that has been declined. A framework may make such a call again.
+        digests: The `digest` of each call that waits, by the model's id.
     """
 
     offset: int
     calls: list[tuple[str, str, bool, list[HeldStep]]]
     declined: list[str]
+    digests: dict[str, str]
 
     def steps(self) -> list[HeldStep]:
         """Return the steps of all calls."""
@@ -106,7 +110,8 @@ class PauseList(NamedTuple):
 def build_list(calls: Mapping[str, HeldCall], declined: Iterable[str]) -> dict[str, str]:
     """Return the attributes of the heartbeat that holds a `PauseList`."""
     entries = [[id, call.own_id, call.is_confirmed, list(call.steps)] for id, call in calls.items()]
-    return {_AWAITS: json.dumps({"calls": entries, "declined": sorted(declined)})}
+    digests = {id: call.digest for id, call in calls.items()}
+    return {_AWAITS: json.dumps({"calls": entries, "declined": sorted(declined), "digests": digests})}
 
 
 def find_list(history: History) -> PauseList:
@@ -115,8 +120,8 @@ def find_list(history: History) -> PauseList:
         if isinstance(event, WorkflowEvent) and _AWAITS in event.attributes:
             stored = json.loads(event.attributes[_AWAITS])
             calls = [(each[0], each[1], each[2], [HeldStep(*step[:4]) for step in each[3]]) for each in stored["calls"]]
-            return PauseList(offset, calls, stored["declined"])
-    return PauseList(-1, [], [])
+            return PauseList(offset, calls, stored["declined"], stored.get("digests", {}))
+    return PauseList(-1, [], [], {})
 
 
 def find_requests(history: History) -> dict[str, tuple[int, StepEvent]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from typing import Any
 
 from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.conversation.call_ids import CallIds, digest
@@ -39,15 +40,19 @@ class CallNames:
 
     def name_child(self, call: ToolCall, tool: KnownTool, number: int) -> str:
         """Return the last part of the id of a call's child workflow. No secret argument is a part of it."""
-        secrets = {name for each in (tool.entry.tool, *tool.tools) for name in each.shape.secrets}
-        arguments = {name: value for name, value in call.arguments.items() if name not in secrets}
-        part = self.ids.for_child(call.id or "", number, call.name, arguments)
+        part = self.ids.for_child(call.id or "", number, call.name, omit_secrets(call, tool))
         self.save()
         return part
 
     def save(self, *more: dict[str, str], is_last: bool = False) -> None:
         """Record which response has used each id, and then `more` attributes, for a process that resumes the run."""
         save_notes(self.handle, lambda: (*self.ids.take_unsaved(), *more), is_last=is_last)
+
+
+def omit_secrets(call: ToolCall, tool: KnownTool) -> dict[str, Any]:
+    """Return the arguments of a call whose digest may be recorded."""
+    secrets = {name for each in (tool.entry.tool, *tool.tools) for name in each.shape.secrets}
+    return {name: value for name, value in call.arguments.items() if name not in secrets}
 
 
 def _qualify(message: int, turn: str | None) -> str | None:

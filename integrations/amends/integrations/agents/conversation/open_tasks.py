@@ -7,7 +7,7 @@ from uuid import uuid4
 
 from amends.integrations.agents.conversation.earlier_tasks import list_unfinished
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState
-from amends.integrations.agents.conversation.turns import CLAIM, Turns
+from amends.integrations.agents.conversation.turns import CLAIM, ONLY_IF_KEPT, Turns
 from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.integrations.agents.identity import IdForm
 from amends.producers.extension import clock
@@ -54,7 +54,7 @@ class OpenTasks:
             except HistoryGone:  # it cannot be resumed, so a new task begins and its model is told
                 continue
             if turns.is_kept:
-                self._claim(status, turns, events.next_offset)
+                self._claim(status, turns, events.next_offset, must_be_kept=True)
                 return id, task
             if events.judge() in (TaskState.RUNNING, TaskState.SILENT) and not status.vacant_since_ms:
                 self.running.append(id)
@@ -78,7 +78,7 @@ class OpenTasks:
                 f"workflow {id!r} was not accepted, because its run waits at an interrupt or for an approval. Resume "
                 "the run or roll the task back."
             )
-        self._claim(status, turns, events.next_offset)
+        self._claim(status, turns, events.next_offset, must_be_kept=must_be_kept)
 
     def _read(self, status: WorkflowEcho) -> tuple[Turns, TaskEvents]:
         first = status.workflow_offset
@@ -87,7 +87,7 @@ class OpenTasks:
         events.add(history)
         return Turns(event for _, event in history), events
 
-    def _claim(self, status: WorkflowEcho, turns: Turns, next_offset: int) -> None:
+    def _claim(self, status: WorkflowEcho, turns: Turns, next_offset: int, *, must_be_kept: bool) -> None:
         id, claim = status.workflow_id, uuid4().hex
         event = WorkflowEvent(
             id,
@@ -97,7 +97,7 @@ class OpenTasks:
             workflow_offset=status.workflow_offset,
             instance=claim,
             timestamp_ms=clock.wall_ms(),
-            attributes={CLAIM: claim},
+            attributes={CLAIM: claim, ONLY_IF_KEPT: "true"} if must_be_kept else {CLAIM: claim},
         )
         if not isinstance(write := self._ledger.write(event), Acknowledged):
             raise not_written(f"claim to the open task {id!r}", write, "HEARTBEAT", "The task is still open.")

@@ -22,6 +22,9 @@ KEPT_OPEN = "kept_open"
 CLAIM = "continued_by"
 """The attribute of a heartbeat that claims a paused task. Its value is unique to the claim."""
 
+ONLY_IF_KEPT = "only_if_kept"
+"""The attribute of a claim that is void if another run has since paused the task at an interrupt or for an approval."""
+
 CLAIM_LASTS_MS = 30_000
 REASON = "kept open for the next message"
 
@@ -59,7 +62,8 @@ class Turns:
                     self.is_paused, self.is_kept = True, self._is_announced
 
     def _add_claim(self, event: WorkflowEvent) -> None:
-        if self.is_paused and (not self.claim or event.timestamp_ms - self._claimed_at_ms > CLAIM_LASTS_MS):
+        is_claimable = self.is_kept if ONLY_IF_KEPT in event.attributes else self.is_paused
+        if is_claimable and (not self.claim or event.timestamp_ms - self._claimed_at_ms > CLAIM_LASTS_MS):
             self.continued += not self.claim
             self.claim, self._claimed_at_ms = event.attributes[CLAIM], event.timestamp_ms
 

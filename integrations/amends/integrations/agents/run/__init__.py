@@ -60,6 +60,8 @@ class Run(RunEnd):
             AmendsError: The run must stop. See `stopped`.
         """
         id, call = call.id or "", self._admit(call)
+        if self._is_edited(id, call):
+            self._withdraw_edited(id)
         if self._must_settle_before(call):
             self._settle_running_tasks()
         try:
@@ -71,6 +73,8 @@ class Run(RunEnd):
     async def call_async(self, call: ToolCall, invoke: Callable[[dict[str, Any]], Awaitable[Any]]) -> Any:
         """Async version of `call`."""
         id, call = call.id or "", self._admit(call)
+        if self._is_edited(id, call):
+            await asyncio.to_thread(self._withdraw_edited, id)
         if self._must_settle_before(call):
             await asyncio.to_thread(self._settle_running_tasks)
         try:

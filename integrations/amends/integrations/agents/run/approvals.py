@@ -12,6 +12,8 @@ from amends.integrations.agents.adapter import Answer, ToolCall
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, build_pending
 from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
+from amends.integrations.agents.conversation.call_ids import digest
+from amends.integrations.agents.conversation.call_names import omit_secrets
 from amends.integrations.agents.errors import ApprovalOverdue
 from amends.integrations.agents.run.start import RunStart
 from amends.tools.errors import AmendsError, NotApproved
@@ -109,6 +111,24 @@ class RunApprovals(RunStart):
                     self.workflow_id,
                 )
 
+    def _digest_call(self, call: ToolCall) -> str:
+        with suppress(AmendsError):  # the call reports a contract that does not fit
+            return digest([call.name, omit_secrets(call, self._toolbox.find(call))])
+        return ""
+
+    def _is_edited(self, id: str, call: ToolCall) -> bool:
+        """Return whether a call that waited for an operator is resumed with other arguments."""
+        before = self._held.find_resumed(id, call.id) if self._held is not None and self._resuming else None
+        return before is not None and before.digest not in ("", self._digest_call(call))
+
+    def _withdraw_edited(self, id: str) -> None:
+        """Withdraw the requests that a call made with its old arguments. Blocks."""
+        assert self._held is not None
+        try:
+            self._held.decline(id, is_replaced=True)
+        except AmendsError as error:
+            self._open().stop(error)
+
     def _check_waiting(self, id: str, call: ToolCall) -> Answer | None:
         """Return the answer to a call that has been declined. Raise `ApprovalPending` if it has been postponed."""
         if self._held is not None and self._is_too_early(id, call):
@@ -161,7 +181,9 @@ class RunApprovals(RunStart):
 
     def _hold(self, id: str, call: ToolCall, pending: ApprovalPending) -> None:
         if self._held is not None and pending.workflow_id == self.workflow_id:
-            self._held.hold(id, HeldCall(call.id or "", call.is_confirmed, pending._held), call)
+            self._held.hold(
+                id, HeldCall(call.id or "", call.is_confirmed, pending._held, self._digest_call(call)), call
+            )
 
     def _find_unreported_pause(self) -> ApprovalPending | None:
         """Return the error for a run that would end although a call waits, as when middleware swallows an interrupt."""

@@ -20,6 +20,7 @@ from amends.integrations.agents.conversation.turns import KEPT_OPEN, REASON, Tur
 from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected, RolledBack
 from amends.integrations.agents.identity import find_id_form, join_id, task_workflow_id
 from amends.integrations.agents.options import Settings
+from amends.integrations.agents.subagents.open_children import OpenChildren, find_open_children
 from amends.integrations.agents.subagents.repeats import Repeats
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Outcome, Runtime, Story, look_up, workflow
@@ -69,6 +70,7 @@ class RunStart(ABC):
         self._has_children = False
         self._paused_sub_agents: dict[str, str | None] = {}  # workflow id -> task id
         self._stopped_children: dict[str, str | None] = {}  # workflow id -> the id of the call that ran it
+        self._inherited_children = OpenChildren([], {})
         self._calls: Calls | None = None
         self._runtime: Runtime | None = None
         self._earlier: EarlierTasks | None = None
@@ -258,6 +260,13 @@ class RunStart(ABC):
         save_notes(self._names.handle, self._open().repeats.take_unsaved, is_last=True)
         if self._held is not None:
             self._held.save()
+        # The children that were cancelled together with this run are continued by the run that resumes it.
+        inherited, is_pausing = self._inherited_children, self._pause_reason is not None
+        stopped = {
+            id: call for id, call in self._stopped_children.copy().items() if is_pausing or id in inherited.stopped
+        }
+        if (children := OpenChildren(list(self._paused_sub_agents), stopped)) != inherited:
+            self._names.save(children.build_note(), is_last=True)
 
     def _leave_as_found(self) -> None:
         if self._is_continuing:
@@ -308,6 +317,19 @@ class RunStart(ABC):
                 self._was_interrupted = before.is_paused and not before.is_kept
             calls.journal.load(events, self._names.find_turn)
             calls.repeats.load(events)
+            self._inherit_children(find_open_children(events))
+
+    def _inherit_children(self, children: OpenChildren) -> None:
+        """Take over the children that an earlier run has left unfinished. Blocks."""
+        assert self._runtime is not None
+        self._inherited_children = children
+        self._stopped_children.update(children.stopped)
+        waiting = () if self._held is None else self._held.calls().values()
+        held = {step.child for call in waiting for step in call.steps}  # these are rolled back if they are left out
+        for id in set(children.paused) - held:
+            status = self._runtime.ledger.last_status(id)  # a run that was killed could not update the list
+            if status is None or status.phase is Phase.RUNNING:
+                self._paused_sub_agents[id] = None
 
     def _may_have_earlier_tasks(self) -> bool:
         return self._previous_id is not None or (self._is_new_task and bool(self._thread) and not self._is_first)
