@@ -224,7 +224,7 @@ class Calls:
             position.reset(tokens[1])
             if self.is_enforced:
                 client_hook.tool_ended(passing)
-                report_changes(self.journal.changes, self.ancestors)
+                report_changes(self.journal.changes, self.handle, self.ancestors)
                 self.repeats.note_attempt(tool, passing.records)
         return self._end(tool, route, passing)
 
@@ -276,7 +276,7 @@ class Calls:
             position.reset(tokens[1])
             if self.is_enforced:
                 client_hook.tool_ended(passing)
-                report_changes(self.journal.changes, self.ancestors)
+                report_changes(self.journal.changes, self.handle, self.ancestors)
                 self.repeats.note_attempt(tool, passing.records)
         return self._end(tool, route, passing)
 

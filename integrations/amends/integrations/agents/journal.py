@@ -8,11 +8,12 @@ from collections.abc import Callable, Iterable, Mapping
 
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, NotRun
-from amends.integrations.agents.subagents.changes import MIRROR, Changes
+from amends.integrations.agents.subagents.changes import Changes
 from amends.producers.extension.model import qualified_name
 from amends.schemas.contract import DECLARED, Contract, Effect
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, LATE, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT, steps_in
+from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 CALLED_AS = "called_as"
@@ -69,7 +70,7 @@ class Journal:
         for event in history:
             if isinstance(event, StepEvent) and _WRAPPER in event.call_id:
                 self.note_wrapper(event)
-            elif isinstance(event, StepEvent) and event.call_id.endswith(MIRROR):
+            elif isinstance(event, StepEvent) and event.call_id.endswith(UNDONE_BY_RELATIVE):
                 continue
             elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED:
                 self.begin(event, _contract_of(event), name_turn(event.call_id))

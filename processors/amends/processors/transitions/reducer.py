@@ -64,6 +64,7 @@ from amends.schemas.facts import (
 from amends.schemas.rules.amounts import AMOUNT
 from amends.schemas.rules.incident_decisions import IF_OPEN, KIND
 from amends.schemas.rules.operator_actions import Action, action_of
+from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 
 _STARTED: Final = StepStatus.STARTED
 _HEARTBEAT: Final = StepStatus.HEARTBEAT
@@ -235,7 +236,8 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     after = call_attempts.apply_step_event(step, event, workflow.contract_of(step), offset, at_ms)
     if AMOUNT in event.attributes:
         after = with_amount(after, event.attributes)
-    if workflow.header.phase is _SUCCEEDED and not workflow.is_marked_step(after):
+    is_kept = workflow.header.phase is _SUCCEEDED and not workflow.is_marked_step(after)
+    if is_kept and not event.call_id.endswith(UNDONE_BY_RELATIVE):
         after = _after_success(step, after, offset, at_ms)
     if status is not _HEARTBEAT:
         after = approvals.after_step_event(workflow, after, event, offset, at_ms)

@@ -85,6 +85,10 @@ class WorkflowHandle:
         """Write an event in the background, after those that are pending. Never waits."""
         self._scope.events.queue(event)
 
+    def queue_for_child(self, event: StepEvent) -> None:
+        """Like `queue`, for an event of a finished child workflow that must precede this workflow's later events."""
+        self._scope.events.queue_untracked(event)
+
     def read_earlier_events(self) -> History:
         """Read the events that this run of a resumed workflow had before this block was entered. Blocks."""
         status, started_offset = self._scope.standing, self._scope.started_offset

@@ -18,6 +18,8 @@ UNBORN = "unborn"
 """On CHILD_CLOSED: the announced child has not started."""
 CHILD_OFFSET = "child_workflow_offset"
 """On the CHILD_CLOSED that a child's agent writes before it reports success: the offset of the child's STARTED."""
+UNDONE_BY_RELATIVE = "#undone-by-sub-agent"
+"""Ends the call id of a step that is a copy of another workflow's call of an undo's `agent_tool`, and has no effect."""
 
 
 def int_attribute(event: WorkflowEvent, name: str) -> int:

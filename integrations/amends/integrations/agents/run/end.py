@@ -117,7 +117,8 @@ class RunEnd(RunApprovals):
     def _hand_over_calls(self) -> None:
         """Let the task's other agents recognise repeats of the calls of a sub-agent that has succeeded."""
         if self._is_judged():
-            report_changes(self._open().journal.changes, self._open().ancestors, has_succeeded=True)
+            calls = self._open()
+            report_changes(calls.journal.changes, calls.handle, calls.ancestors, has_succeeded=True)
         if self.is_sub_agent and self._outer is not None and not self._outer._has_ended and self._is_judged():
             self._open().repeats.hand_over()
             parent = self._outer._open()

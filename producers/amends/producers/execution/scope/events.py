@@ -229,7 +229,10 @@ class EventTracker:
     def queue(self, event: OutboxEvent) -> None:
         """Queue an event to be written in the background. Never waits."""
         tracked = self.outgoing(event, is_awaited=False)
-        event = tracked if isinstance(event, StepEvent) else event
+        self.queue_untracked(tracked if isinstance(event, StepEvent) else event)
+
+    def queue_untracked(self, event: OutboxEvent) -> None:
+        """Queue an event without noting it among this workflow's calls. Never waits."""
         with self._lock:
             if self.outbox is None:
                 self.outbox = Outbox(self._send, self._status.changed.announce)
