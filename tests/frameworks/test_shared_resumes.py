@@ -10,10 +10,10 @@ from tests.frameworks.driver import Blueprint, Script
 from tests.frameworks.payments import RULES, pay, paying_trip, payment, tip
 from tests.frameworks.trips import PROMPT, THREAD, ModelDown, Trip, call, caused_by, flight, hotel
 
-from amends.integrations import ApprovalOverdue, EarlierTaskOpen, RolledBack
+from amends.integrations import ApprovalOverdue, ApprovalPending, EarlierTaskOpen, RolledBack
 from amends.producers import ProducerSettings
 from amends.testing import Sandbox
-from amends.tools import contract
+from amends.tools import NotApproved, contract
 
 
 def approve_all(backend):
@@ -105,7 +105,7 @@ def test_a_sub_agent_can_wait_in_place_for_the_operator(driver, world, build):
         assert world.requests() == world.booked() == ["flight Rome", "hotel Rome", "payment 5"]
 
 
-def test_a_sub_agent_continues_after_a_late_decision_or_else_fails_the_task(framework, driver, backend, world, build):
+def test_a_late_decision_pauses_or_fails_a_sub_agents_task(framework, driver, backend, world, build, caplog):
     agent = build(driver, runs := [])
     if framework == "langchain" and build is with_own_sub_agent:
         reply = asyncio.run(driver.run(agent, PROMPT, THREAD))
@@ -113,6 +113,17 @@ def test_a_sub_agent_continues_after_a_late_decision_or_else_fails_the_task(fram
         assert asyncio.run(driver.resume(agent, reply.pause, THREAD, approve=True)).text == "Done."
         assert world.requests() == world.booked() == ["flight Rome", "hotel Rome", "payment 5"]
         return
+    if build is with_separate_child:
+        if "pauses" in driver.lacks:
+            with fails_with(ApprovalPending):
+                asyncio.run(driver.run(agent, PROMPT, THREAD))
+        else:
+            assert asyncio.run(driver.run(agent, PROMPT, THREAD)).pause is not None
+        backend.settle()
+        assert (world.booked(), runs[-1].paused) == (["flight Rome", "hotel Rome"], True)
+        assert "A resume starts its agent again" in caplog.text
+        return
+    assert issubclass(ApprovalOverdue, NotApproved)
     with fails_with(ApprovalOverdue):
         asyncio.run(driver.run(agent, PROMPT, THREAD))
     backend.settle()

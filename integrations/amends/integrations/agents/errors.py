@@ -7,7 +7,7 @@ from typing import Any
 
 from amends.producers import Story
 from amends.producers.extension.model import NotDone
-from amends.tools.errors import AmendsError, CallEffect, Fault, WorkflowTurned
+from amends.tools.errors import AmendsError, CallEffect, Fault, NotApproved, WorkflowTurned
 
 
 class RolledBack(WorkflowTurned):
@@ -48,10 +48,12 @@ class EarlierTaskOpen(AmendsError):
     what_to_do = "Send the request again later. If this persists, check the compensators with `amends doctor`."
 
 
-class ApprovalOverdue(AmendsError):
-    """A sub-agent that cannot be paused has waited too long for an operator's decision, so the whole task fails."""
+class ApprovalOverdue(NotApproved):
+    """A sub-agent that cannot be paused has waited too long for an operator's decision, so the whole task fails.
 
-    effect = CallEffect.NOT_CALLED
+    `rejected` is true, because the outcome is final.
+    """
+
     what_to_do = (
         "Give the tool to the outer agent, which can pause, or let the call wait longer with "
         "AMENDS_PRODUCER__APPROVAL_WITHIN_MS."

@@ -161,9 +161,18 @@ class RunApprovals(RunStart):
         """Return `cause`, or the error that fails the whole task if a child that cannot pause still has a request."""
         if self._would_restart and self._held is not None and self._held.fresh and self._awaits_operator(cause):
             tools = " and ".join(dict.fromkeys(request.tool for request in self._held.fresh.values()))
+            if not self.is_sub_agent:  # a child with its own `protect` pauses, as it has since 0.3.0
+                logger.warning(
+                    "workflow %r waits for the approval of %s. A resume starts its agent again, so calls without a "
+                    "contract or with other arguments run a second time.",
+                    self.workflow_id,
+                    tools,
+                )
+                return cause
             return ApprovalOverdue(
                 f"no operator approved {tools} in time, so that call was not made. The sub-agent of workflow "
-                f"{self.workflow_id!r} cannot pause, because a resume would start it again."
+                f"{self.workflow_id!r} cannot pause, because a resume would start it again.",
+                rejected=True,
             )
         return cause
 
