@@ -14,13 +14,13 @@ from amends.tools import contract
 CHARGES, REFUNDS = [], []
 
 
-def charge(order: str) -> dict:
+def charge(order: str, amount: int) -> dict:
     """Charge for an order."""
     CHARGES.append(order)
     return {"order": order}
 
 
-def refund(order: str) -> str:
+def refund(order: str, amount: int) -> str:
     """Refund an order."""
     REFUNDS.append(order)
     if order == "order-504":
@@ -31,8 +31,8 @@ def refund(order: str) -> str:
 charges = contract("charge", effect="compensable")
 
 
-@charges.undo(arguments={"order": "input.order"}, agent_tool="refund", lane=travel.LANE)
-def undo_charge(order: str) -> None:
+@charges.undo(arguments={"order": "input.order", "amount": "input.amount"}, agent_tool="refund", lane=travel.LANE)
+def undo_charge(order: str, amount: int) -> None:
     REFUNDS.append(order)
 
 
@@ -40,11 +40,11 @@ CONTRACTS = [*travel.CONTRACTS, charges, contract("refund", effect="irreversible
 
 
 def pay(number=1):
-    return call("charge", order=f"order-{number}")
+    return call("charge", order=f"order-{number}", amount=10)
 
 
 def pay_back(number=1):
-    return call("refund", order=f"order-{number}")
+    return call("refund", order=f"order-{number}", amount=10)
 
 
 @pytest.fixture(params=[False, True], ids=["sub-agent", "own protect"])
@@ -100,11 +100,19 @@ def test_each_charge_is_refunded_once(team, backend, turns):
     assert sorted(REFUNDS) == sorted(CHARGES)
 
 
-def test_a_refund_after_a_pause_is_not_paid_again(team, needs, backend):
+def test_a_refund_after_a_long_pause_is_not_paid_again(team, needs, backend):
     needs("pauses")
-    trip = team((pay(), pay(2)), flight(), pay_back(), ModelDown(), needs_approval=["book_flight"])
-    roll_back(backend, trip.resume(asyncio.run(trip.run())))
+    trip = team((pay(), pay(2)), flight(), pay_back(), ModelDown(), needs_approval=["book_flight"], pause="7d")
+    reply = asyncio.run(trip.run())
+    backend.advance("3d")
+    roll_back(backend, trip.resume(reply))
     assert REFUNDS == CHARGES == ["order-1", "order-2"]
+
+
+def test_an_operator_decides_after_a_partial_refund(team, backend):
+    roll_back(backend, team((pay(), pay(2)), call("refund", order="order-1", amount=4), ModelDown()).run())
+    assert REFUNDS == ["order-1", "order-2"]
+    assert any(each.summary.startswith("charge") for each in backend.incidents())
 
 
 def test_a_task_that_succeeds_after_such_a_refund_needs_no_operator(team, backend):
