@@ -120,6 +120,18 @@ def test_a_sub_agent_that_was_cancelled_before_a_pause_does_not_revert_a_later_c
     assert (desk.seats, box.phase(task.run.workflow_id)) == (["1A"], Phase.SUCCEEDED)
 
 
+@pytest.mark.parametrize("is_continued", [False, True])
+def test_a_resumed_run_warns_of_a_sub_agent_that_was_cancelled_with_it_and_not_continued(desk, caplog, is_continued):
+    desk.then = "hang"
+    with suppress(asyncio.CancelledError), desk.tools.task(thread="chat") as task:
+        state = task.state
+        task.call_tools([call("delegate")])
+        raise asyncio.CancelledError
+    desk.then = "finish"
+    desk.run(*[call("delegate")] * is_continued, text="Done.", resume=state)
+    assert ("without continuing its unfinished child" in caplog.text) is not is_continued
+
+
 @pytest.mark.parametrize(("tool", "seats"), [("pay", []), ("delegate", ["1A"])])
 def test_a_call_that_is_resumed_with_other_arguments_withdraws_its_request(desk, box, tool, seats):
     desk.then = "pay"

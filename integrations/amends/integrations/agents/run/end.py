@@ -308,6 +308,13 @@ class RunEnd(RunApprovals):
             self._earlier.close()
         if self._earlier is not None and isinstance(self.outcome, Succeeded):
             self._earlier.forget()
+            for child in sorted(self._unlisted_children):
+                logger.warning(
+                    "workflow %r has succeeded without continuing its unfinished child %r. That child is rolled back "
+                    "when its lease or pause expires, which can revert later work on the same records.",
+                    self.workflow_id,
+                    child,
+                )
         if self._settings.on_end is not None:
             try:
                 self._settings.on_end(self)

@@ -20,7 +20,7 @@ from amends.integrations.agents.conversation.turns import KEPT_OPEN, REASON, Tur
 from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected, RolledBack
 from amends.integrations.agents.identity import find_id_form, join_id, task_workflow_id
 from amends.integrations.agents.options import Settings
-from amends.integrations.agents.subagents.open_children import OpenChildren, find_open_children
+from amends.integrations.agents.subagents.open_children import OpenChildren, find_open_children, find_unclosed_children
 from amends.integrations.agents.subagents.repeats import Repeats
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Outcome, Runtime, Story, look_up, workflow
@@ -71,6 +71,7 @@ class RunStart(ABC):
         self._paused_sub_agents: dict[str, str | None] = {}  # workflow id -> task id
         self._stopped_children: dict[str, str | None] = {}  # workflow id -> the id of the call that ran it
         self._inherited_children = OpenChildren([], {})
+        self._unlisted_children: set[str] = set()  # left running by an earlier run, and not continued by this one
         self._calls: Calls | None = None
         self._runtime: Runtime | None = None
         self._earlier: EarlierTasks | None = None
@@ -117,6 +118,7 @@ class RunStart(ABC):
             outer._has_children = True
             outer._paused_sub_agents.pop(self.workflow_id, None)
             outer._stopped_children.pop(self.workflow_id, None)
+            outer._unlisted_children.discard(self.workflow_id)
         if call is not None and self.is_sub_agent:
             call.sub_agents.add(self.workflow_id)
         self._is_child = is_child
@@ -317,9 +319,9 @@ class RunStart(ABC):
                 self._was_interrupted = before.is_paused and not before.is_kept
             calls.journal.load(events, self._names.find_turn)
             calls.repeats.load(events)
-            self._inherit_children(find_open_children(events))
+            self._inherit_children(find_open_children(events), find_unclosed_children(events))
 
-    def _inherit_children(self, children: OpenChildren) -> None:
+    def _inherit_children(self, children: OpenChildren, unclosed: set[str]) -> None:
         """Take over the children that an earlier run has left unfinished. Blocks."""
         assert self._runtime is not None
         self._inherited_children = children
@@ -330,6 +332,10 @@ class RunStart(ABC):
             status = self._runtime.ledger.last_status(id)  # a run that was killed could not update the list
             if status is None or status.phase is Phase.RUNNING:
                 self._paused_sub_agents[id] = None
+        for id in unclosed.difference(children.paused, children.stopped, held):
+            status = self._runtime.ledger.last_status(id)
+            if status is not None and status.phase is Phase.RUNNING:
+                self._unlisted_children.add(id)
 
     def _may_have_earlier_tasks(self) -> bool:
         return self._previous_id is not None or (self._is_new_task and bool(self._thread) and not self._is_first)

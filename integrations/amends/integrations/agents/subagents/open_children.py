@@ -9,7 +9,7 @@ import json
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from amends.schemas.facts import WorkflowEvent
+from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 
 _OPEN_CHILDREN = "open_children"
 
@@ -37,3 +37,9 @@ def find_open_children(events: Sequence[object]) -> OpenChildren:
             stored = json.loads(event.attributes[_OPEN_CHILDREN])
             return OpenChildren(stored["paused"], stored["stopped"])
     return OpenChildren([], {})
+
+
+def find_unclosed_children(events: Sequence[object]) -> set[str]:
+    """Return the ids of the children that have started and not reported their end. A killed run leaves no list."""
+    last = {each.child_workflow_id: each.status for each in events if isinstance(each, WorkflowEvent)}
+    return {id for id, status in last.items() if id and status is WorkflowStatus.CHILD_STARTED}
