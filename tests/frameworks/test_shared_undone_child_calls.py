@@ -115,7 +115,8 @@ def test_an_operator_decides_after_a_partial_refund(team, backend):
     assert any(each.summary.startswith("charge") for each in backend.incidents())
 
 
-def test_a_task_that_succeeds_after_such_a_refund_needs_no_operator(team, backend):
+def test_a_task_that_succeeds_after_such_a_refund_needs_no_operator(team, backend, caplog):
     asyncio.run(team((pay(), pay(2)), pay_back(), "Done.").run())
     backend.settle()
     assert (REFUNDS, list(backend.incidents())) == (["order-1"], [])
+    assert "a second time" not in caplog.text

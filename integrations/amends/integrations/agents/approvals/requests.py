@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal, NamedTuple
 
-from amends.producers.extension.model import History
+from amends.producers.extension.model import History, StatusView
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.keys import incident_id
@@ -134,7 +134,7 @@ def find_requests(history: History) -> dict[str, tuple[int, StepEvent]]:
     return {id: each for id, each in latest.items() if each[1].approval and not is_withdrawal(each[1].approval)}
 
 
-def judge_request(recorded: RecordedRequest, status: WorkflowEcho | None, now_ms: int) -> ApprovalRequest:
+def judge_request(recorded: RecordedRequest, status: WorkflowEcho | StatusView | None, now_ms: int) -> ApprovalRequest:
     """Return a request with its state, given the latest status of its own workflow."""
     request, event = recorded.describe(), recorded.event
     assert event.approval is not None

@@ -170,7 +170,7 @@ class EarlierTasks:
             self._watched[id] = events
             return
         self._watched.pop(id, None)
-        if state is TaskState.LEFT_OPEN and (status := self._statuses[id]) is not None:
+        if state is TaskState.LEFT_OPEN and (status := self._statuses[id]) and PAUSED in status.attributes:
             self.paused_calls.read(self._ledger, status)
         if state is TaskState.OVER:
             _forget(self._thread, id)

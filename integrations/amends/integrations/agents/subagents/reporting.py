@@ -43,6 +43,7 @@ def report_changes(
         parent, handle = ancestors[0]
         added = parent.of_children.add(own.list_for_parent(own_handle.status.epoch))
         save_notes(handle, [step.build_note() for step in added].copy)
+        own_handle.hand_over_undos()
 
 
 def _report_to_children(attempt: Attempt, runs: Sequence[Ancestor]) -> None:

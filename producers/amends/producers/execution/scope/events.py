@@ -49,6 +49,7 @@ from amends.producers.model.ledger import History, Ledger, filter_by_run
 from amends.producers.model.savepoints import LedgerPosition
 from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
+from amends.schemas.contract import Contract
 from amends.schemas.facts import (
     BEHIND,
     PAUSED,
@@ -99,6 +100,7 @@ class EventTracker:
         self._parent: EventTracker | None = None
         self._withdrawn: dict[str, StepEvent] = {}  # by attempt, until its flow has ended
         self._made_ids = FamilyIds()  # shared with the parent and children in this process
+        self._child_undos: dict[str, set[str]] = {}  # also shared: `agent_tool` -> the children whose calls it undoes
 
     # --- calls ------------------------------------------------------------------------------------------------------
 
@@ -116,7 +118,32 @@ class EventTracker:
                 call.contract.tool_name,
                 retried_step(admission.attempt),
             )
+        if type(admission) is Admitted and (self._parent is not None or self._child_undos):
+            self._check_child_undos(call.contract)
         return admission if self._results is None else self._answered(admission)
+
+    def _check_child_undos(self, contract: Contract) -> None:
+        """Warn of a call that may undo a child's call, because a processor matches those only within one workflow."""
+        if self._parent is not None and contract.undo is not None and contract.undo.agent_tool:
+            self._child_undos.setdefault(contract.undo.agent_tool, set()).add(self._terms.workflow_id)
+        children = set(self._child_undos.get(contract.tool_name, ()))
+        tracker: EventTracker | None = self
+        while children and tracker is not None:
+            children.discard(tracker._terms.workflow_id)
+            tracker = tracker._parent
+        if children:
+            logger.warning(
+                "workflow %r calls %s, which may undo a call of the child workflow %r. amends cannot match the two, "
+                "so a rollback may undo that call a second time. Make both calls in one workflow.",
+                self._terms.workflow_id,
+                contract.tool_name,
+                min(children),
+            )
+
+    def hand_over_undos(self) -> None:
+        """Note that the caller now matches `agent_tool` calls with this child's steps, so they need no warning."""
+        for children in tuple(self._child_undos.values()):
+            children.discard(self._terms.workflow_id)
 
     def admit_again(self, effect: AdmitAgain) -> Admission:
         """Decide again about a call that was admitted before more of the history was known."""
@@ -336,7 +363,7 @@ class EventTracker:
     def adopt(self, child: EventTracker) -> None:
         """Share generated ids with a child in this process, and learn of its deletions. The caller holds the lock."""
         child._parent = self
-        child._made_ids = self._made_ids
+        child._made_ids, child._child_undos = self._made_ids, self._child_undos
 
     def _report_deletion(self, deletion: str) -> None:
         """Note a deletion in this scope and the enclosing ones, and tell the parent of each."""
