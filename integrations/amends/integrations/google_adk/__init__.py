@@ -202,6 +202,8 @@ async def _invoke(
             changed["new_message"] = message.model_copy(update={"parts": parts})
         waiting = _waiting([event for event in history if _last_task([event]) == task], replies)
         last = None
+        if replies:
+            await run.decline_async(*_approvals.find_declined(history, replies))
         try:
             async with aclosing(run_async(**changed)) as stream:
                 async for event in stream:

@@ -73,6 +73,23 @@ async def take_answer(run: Run, context: Any) -> None:
     context.tool_confirmation = _find_own_confirmation(context)
 
 
+def find_declined(history: list[Event], replies: list[types.FunctionResponse]) -> list[str]:
+    """Return the ids of the calls that these replies decline. ADK may answer those itself, without calling the tool."""
+    targets = {call.id: _find_target(call) for event in history for call in event.get_function_calls()}
+    return [
+        target
+        for reply in replies
+        if (target := targets.get(reply.id)) and reply.response is not None and _is_declined(reply.response)
+    ]
+
+
+def _is_declined(response: dict[str, Any]) -> bool:
+    try:
+        return not ToolConfirmation.from_response_dict(response).confirmed
+    except ValueError:  # ADK reports the malformed answer
+        return False
+
+
 def must_confirm_first(run: Run, call: ToolCall, tool: Any, context: Any) -> bool:
     """Return whether ADK will only ask for a confirmation, or report its refusal. That would use up a grant."""
     is_confirmed = context.tool_confirmation is not None and context.tool_confirmation.confirmed
