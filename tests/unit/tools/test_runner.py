@@ -358,11 +358,12 @@ def test_a_call_is_bound_as_python_binds_it(given: tuple[int, ...], named: dict[
         return a, b, c
 
     try:
-        bound = inspect.signature(tool).bind(*given, **named)
+        inspect.unwrap(tool)(*given, **named)
     except TypeError as error:
         with pytest.raises(TypeError, match=re.escape(str(error))):
             tool.tool.bind(given, named, NO_OPTIONS)
         return
+    bound = inspect.signature(tool).bind(*given, **named)
     bound.apply_defaults()
     call = tool.tool.bind(given, named, NO_OPTIONS)
     assert list(call.arguments.items()) == list(bound.arguments.items())
