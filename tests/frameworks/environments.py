@@ -49,12 +49,7 @@ TOOL_LOOP_TESTS = {"test_tool_loop", "test_tool_loop_sdks"}
 # This model provider of deepagents, which no test uses, would hold back a package that LangChain shares with it.
 EXCLUDED = {"langchain": ("langchain-google-genai",)}
 # Files that need a further distribution of an environment. They are skipped everywhere else, also in `make test`.
-FURTHER_TESTS = {
-    "test_langchain_approvals": "langchain",
-    "test_langchain_open_tasks": "langchain",
-    "test_openai_agents_open_tasks": "openai_agents",
-    "test_deepagents": "langchain",
-}
+FURTHER_TESTS = {"test_deepagents": "langchain"}
 EXTRAS = "processors,compensators,overlay,console"
 COMMON = ["psutil", "pytest", "pytest-timeout"]
 SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "-q", "-p", "no:cacheprovider", "tests/frameworks"]
@@ -95,7 +90,8 @@ def missing_cases(name, report):
 
     A test may be skipped only if it is about another framework, or if the driver declares that it lacks the feature.
     """
-    others = {f"test_{other}" for other in FRAMEWORKS if other != name} | TOOL_LOOP_TESTS
+    files = (file for other in FRAMEWORKS if other != name for file in LOCKS.parent.glob(f"test_{other}*.py"))
+    others = {file.stem for file in files} | TOOL_LOOP_TESTS
     others |= {file for file, owner in FURTHER_TESTS.items() if owner != name}
     shared, skipped = 0, []
     for case in ElementTree.fromstring(report).iter("testcase"):
