@@ -131,6 +131,7 @@ def test_a_failed_workflow_is_undone(installed, engine, kafka, redis_url, topic_
         "AMENDS_COMPENSATOR__REDIS_URL": redis_url,
         "AMENDS_COMPENSATOR__REGISTRY_PREFIX": topic_prefix,
         "AMENDS_COMPENSATOR__PROCESSES": "1",
+        "AMENDS_PRODUCER__STANDING_WITHIN_MS": "60s",  # the agent waits for the processor to start
     }
     amends, world = installed / "amends", tmp_path / "world.txt"
     shutil.copy(Path(__file__).with_name("shop.py"), tmp_path)
