@@ -10,6 +10,7 @@ import gc
 import logging
 import os
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 
@@ -24,6 +25,7 @@ LOOKS_PER_LEASE = 12
 
 INTERVAL_MIN_MS = 20
 INTERVAL_MAX_MS = 500  # pending writes are retried at least this often
+DRAIN_WITHIN_MS = 3_000
 
 _collecting = False
 
@@ -85,11 +87,23 @@ class HeartbeatThread:
             self._wake.set()
 
     def stop(self) -> None:
-        """Stop the thread."""
+        """Stop the thread, and wait a limited time for the pending writes."""
         self._stopped = True
         self._wake.set()
         if self._thread is not None:
             self._thread.join(timeout=5)
+        self._run_deferred()
+        with self._lock:
+            owing = [(each.terms.workflow_id, each.events.outbox) for each in self._scopes if each.events.outbox]
+        for _, outbox in owing:
+            outbox.retry()
+        # An outbox sends one event at a time, so a flush of the ledger's client would deliver only the first.
+        give_up_at = time.monotonic() + DRAIN_WITHIN_MS / 1000
+        while any(outbox.is_advancing() for _, outbox in owing) and time.monotonic() < give_up_at:
+            time.sleep(0.005)
+        for workflow_id, outbox in owing:
+            if outbox:
+                logger.warning("workflow %r: closing before the ledger has %d of its events", workflow_id, len(outbox))
 
     def _run(self) -> None:
         pid = os.getpid()
@@ -98,11 +112,7 @@ class HeartbeatThread:
             self._wake.clear()
             if os.getpid() != pid:  # under gevent or eventlet, this thread is a greenlet and survives a fork
                 return
-            while self._deferred:
-                try:
-                    self._deferred.popleft()()
-                except Exception:
-                    logger.exception("could not end an abandoned workflow")
+            self._run_deferred()
             with self._lock:
                 scopes = tuple(self._scopes)
             for scope in scopes:
@@ -112,6 +122,13 @@ class HeartbeatThread:
                         self.remove(scope)
                 except Exception:  # a bug in one scope must not stop the heartbeats of the others
                     logger.exception("could not send the heartbeat of workflow %s", scope.terms.workflow_id)
+
+    def _run_deferred(self) -> None:
+        while self._deferred:
+            try:
+                self._deferred.popleft()()
+            except Exception:
+                logger.exception("could not end an abandoned workflow")
 
     def _plan_next_round(self) -> float | None:
         """Return the seconds until the next round, or None if there are no scopes."""

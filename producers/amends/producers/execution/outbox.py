@@ -32,11 +32,16 @@ class Outbox:
         self._changed = changed
         self._lock = threading.Lock()
         self._pending: deque[OutboxEvent] = deque()
-        self._in_flight = False
+        self._in_flight = self._has_failed = False
         self._dropped = 0
 
     def __len__(self) -> int:
         return len(self._pending)
+
+    def is_advancing(self) -> bool:
+        """Return whether events are pending and are being written without the help of `retry`."""
+        with self._lock:
+            return self._in_flight or (bool(self._pending) and not self._has_failed)
 
     def put(self, event: OutboxEvent) -> None:
         """Queue an event without blocking. If the queue is full, the event is dropped."""
@@ -65,7 +70,7 @@ class Outbox:
     def _written(self, write: Write) -> None:
         acknowledged = isinstance(write, Acknowledged)
         with self._lock:
-            self._in_flight = False
+            self._in_flight, self._has_failed = False, not acknowledged
             if acknowledged:
                 self._pending.popleft()
             elif isinstance(write, Unwritten) and write.too_large and isinstance(event := self._pending[0], StepEvent):

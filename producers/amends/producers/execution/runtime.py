@@ -115,7 +115,7 @@ class Runtime:
             self._heartbeat_thread.run_outside_collection(action)
 
     def close(self) -> None:
-        """Wait a limited time for writes in progress, then stop the threads. Closing twice is harmless."""
+        """Wait a limited time for pending writes, then stop the threads. Closing twice is harmless."""
         with self._lock:
             heartbeat_thread, self._heartbeat_thread = self._heartbeat_thread, None
             made, self._made = self._made, None
