@@ -63,6 +63,7 @@ def test_a_record_sent_to_a_frozen_broker_may_be_written_and_one_never_sent_is_n
         assert publisher.publish_sync(topic, key=b"k", value=b"0", partition=0).offset == 0
         os.kill(own_embedded_kafka.pid, signal.SIGSTOP)
         try:
+            os.waitpid(own_embedded_kafka.pid, os.WUNTRACED)  # its threads run on for a moment after the signal
             with pytest.raises(MaybeWritten):
                 publisher.publish_sync(topic, key=b"k", value=b"in flight", partition=0)
             with pytest.raises(NotWritten, match="never sent"):
