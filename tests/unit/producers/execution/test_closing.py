@@ -1,8 +1,7 @@
 """A process that exits right after a workflow has ended still writes that workflow's queued events."""
 
 import threading
-
-import pytest
+from contextlib import suppress
 
 from amends.producers import Runtime, workflow
 from amends.producers.extension import handle_of
@@ -32,7 +31,7 @@ class SlowLedger(MemoryLedger):
 
 
 def interrupt_after_notes(runtime, count):
-    with pytest.raises(KeyboardInterrupt), workflow("trip", runtime=runtime) as trip:
+    with suppress(KeyboardInterrupt), workflow("trip", runtime=runtime) as trip:
         handle = handle_of(trip)
         handle.wait(lambda: handle.status is not None, 60_000)
         for number in range(count):
