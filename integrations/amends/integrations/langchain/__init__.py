@@ -1,4 +1,4 @@
-"""Protects LangChain agents and LangGraph graphs. Needs the extra `langchain`."""
+"""Protects LangChain agents and LangGraph graphs. See docs/guide/frameworks/langchain.md."""
 
 from amends.integrations._extras import needs_extra
 
