@@ -61,6 +61,11 @@ def _digest(*parts: str) -> str:
     return sha256(data).hexdigest()[:32]
 
 
+CREDIT_PREFIX = "sub-agent/"
+"""Begins the call id of a step that has no effect, and only counts a sub-agent's call for its parent."""
+MCP_CALL_MARK = "#mcp/"
+"""Follows the tool-call id in the call id of an MCP call that the tool makes."""
+
 SALT_SUFFIX = "+salt"
 """Ends the scope id in a workflow's STARTED if that id is part of the workflow's step ids.
 

@@ -28,6 +28,7 @@ from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import Call, CallFlow, CallInterceptor
 from amends.schemas.contract import ALLOW, REFUSE, Effect
 from amends.schemas.facts import StepEvent
+from amends.schemas.keys import MCP_CALL_MARK
 from amends.schemas.payload.codec import decode_payload, encode_payload
 from amends.schemas.payload.values import to_json_value
 from amends.schemas.rules.approvals import ApprovalState
@@ -255,7 +256,7 @@ class Invocation(CallInterceptor):
     def name_inner_call(self, digest: str) -> str | None:
         """Return a call id for an MCP call that the tool makes. It is the same when the tool runs again."""
         number = sum(each.succeeded and each._digest == digest for each in self.records)
-        return f"{self.call.id}#mcp/{digest[:16]}/{number}" if self.call.id else None
+        return f"{self.call.id}{MCP_CALL_MARK}{digest[:16]}/{number}" if self.call.id else None
 
     def hold(self, held: Held, *, has_waited: bool) -> ApprovalPending:
         """Note steps that wait for an operator. Unless the adapter pauses the run for them, the run stops."""

@@ -20,7 +20,7 @@ from amends.processors.model.step_queries import call_status, is_marked, outstan
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Origin
-from amends.schemas.keys import undo_key
+from amends.schemas.keys import CREDIT_PREFIX, MCP_CALL_MARK, undo_key
 from amends.schemas.rules.incident_decisions import command_for, decisions_for
 from amends.schemas.rules.incident_kinds import find_kind
 from amends.schemas.text import escape_line
@@ -98,14 +98,14 @@ def _is_withdrawn(workflow: Workflow, step: Step) -> bool:
     That applies to an unclassified step and to a try of a proxied call. "Did not happen" would mislead the model.
     It also applies to a step that only counts a sub-agent's call for its parent, since the child workflow is listed.
     """
-    if step.effect is Effect.NONE and step.call_id.startswith("sub-agent/"):
+    if step.effect is Effect.NONE and step.call_id.startswith(CREDIT_PREFIX):
         return True
     if not step.attempts or any(attempt.state is not AttemptState.NOT_EXECUTED for attempt in step.attempts):
         return False
     if call_status(step) is not ABSENT or step.number in workflow.outstanding:
         return False
     contract = workflow.contract_of(step)
-    return "#mcp/" in step.call_id or (contract is not None and contract.effect is Effect.UNCLASSIFIED)
+    return MCP_CALL_MARK in step.call_id or (contract is not None and contract.effect is Effect.UNCLASSIFIED)
 
 
 def reported_steps(workflow: Workflow) -> list[Step]:

@@ -21,6 +21,7 @@ from amends.producers import Story, Succeeded
 from amends.producers.extension.model import TURNED_PHASES
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
+from amends.schemas.keys import CREDIT_PREFIX
 from amends.tools.definition.durations import duration_ms
 from amends.tools.errors import AlreadyRunning, WorkflowTurned
 
@@ -71,10 +72,7 @@ class RunEnd(RunApprovals):
             cause = taken
         finally:
             self._notify()
-        self._raise_for(cause, error)
-        if cause is None:
-            self._hand_over_calls()
-        if cause is None and (credits := self._find_credits()):
+        if credits := self._conclude(cause, error):
             self._credit_parent(credits)
 
     async def end_async(self, error: BaseException | None = None) -> None:
@@ -108,11 +106,16 @@ class RunEnd(RunApprovals):
             cause = taken
         finally:
             self._notify()
-        self._raise_for(cause, error)
-        if cause is None:
-            self._hand_over_calls()
-        if cause is None and (credits := self._find_credits()):
+        if credits := self._conclude(cause, error):
             await asyncio.to_thread(self._credit_parent, credits)
+
+    def _conclude(self, cause: BaseException | str | None, error: BaseException | None) -> list[str]:
+        """Raise what the caller must get. After a success, return the tools whose calls count for the parent."""
+        self._raise_for(cause, error)
+        if cause is not None:
+            return []
+        self._hand_over_calls()
+        return self._find_credits()
 
     def _hand_over_calls(self) -> None:
         """Let the task's other agents recognise repeats of the calls of a sub-agent that has succeeded."""
@@ -139,7 +142,7 @@ class RunEnd(RunApprovals):
         turn = None if self._outer_call is None else self._outer_call.call.turn
         with self._outer.active():
             for number, tool in enumerate(tools):
-                self._outer._open().credit(tool, f"sub-agent/{child}/{number}", turn)
+                self._outer._open().credit(tool, f"{CREDIT_PREFIX}{child}/{number}", turn)
 
     def _find_cause(self, error: BaseException | None) -> BaseException | None:
         """Return the exception that ends the workflow, and pause the workflow if the run can be resumed."""
