@@ -22,6 +22,10 @@ class Truncated:
     text: str
 
 
+class Filtered(Truncated):
+    """A text that the provider's content filter cut off."""
+
+
 class ModelServer(ThreadingHTTPServer):
     """`turns` are lists of `Call`, texts, `Truncated` or `OUTAGE`. Arguments that are a string are sent as they are."""
 
@@ -88,7 +92,7 @@ def _fragments(text):
 
 
 class _ChatCompletions:
-    REASONS = {list: "tool_calls", str: "stop", Truncated: "length"}  # noqa: RUF012
+    REASONS = {list: "tool_calls", str: "stop", Truncated: "length", Filtered: "content_filter"}  # noqa: RUF012
 
     @staticmethod
     def read(messages):
@@ -124,7 +128,7 @@ class _ChatCompletions:
 
 
 class _Messages:
-    REASONS = {list: "tool_use", str: "end_turn", Truncated: "max_tokens"}  # noqa: RUF012
+    REASONS = {list: "tool_use", str: "end_turn", Truncated: "max_tokens", Filtered: "refusal"}  # noqa: RUF012
 
     @staticmethod
     def read(messages):

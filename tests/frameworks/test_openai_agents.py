@@ -16,9 +16,6 @@ from agents import (
     CustomTool,
     LocalShellTool,
     MaxTurnsExceeded,
-    ModelSettings,
-    OpenAIChatCompletionsModel,
-    RunConfig,
     RunHooks,
     Runner,
     RunState,
@@ -30,7 +27,6 @@ from agents import run as sdk
 from agents.mcp import MCPServer
 from agents.testing import ScriptedModel, assistant_message
 from mcp.types import CallToolResult, TextContent, Tool
-from openai import AsyncOpenAI
 from openai.types.responses import (
     ResponseApplyPatchToolCall,
     ResponseComputerToolCall,
@@ -41,7 +37,6 @@ from openai.types.responses.response_output_item import LocalShellCall
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
 from tests.frameworks.drivers.openai_agents import scripted_model
-from tests.frameworks.model_server import Truncated, running_model
 from tests.frameworks.trips import call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
@@ -335,21 +330,3 @@ def test_a_decorated_function_that_a_hook_calls_is_recorded(backend, world, is_s
     with pytest.raises(RolledBack):
         asyncio.run(run())
     assert (world.booked(), world.cancelled()) == ([], ["hotel Rome"])
-
-
-@pytest.mark.parametrize("set_on", ["agent", "run"])
-def test_a_chat_completion_that_is_cut_off_fails_the_run(backend, world, set_on):
-    async def run(server):
-        async with AsyncOpenAI(base_url=f"{server.url}/v1", api_key="dummy") as client:
-            settings = ModelSettings(max_tokens=3 if set_on == "agent" else 100)
-            config = RunConfig(model_settings=ModelSettings(max_tokens=3) if set_on == "run" else None)
-            model, tools = OpenAIChatCompletionsModel("scripted", client), [function_tool(travel.book_flight)]
-            agent = protected(Agent(name="travel", model=model, model_settings=settings, tools=tools))
-            await Runner.run(agent, "Book.", run_config=config)
-
-    with running_model() as server:
-        server.turns += [flight("Oslo"), "All booked.", flight("Rome"), Truncated("I will now")]
-        asyncio.run(run(server))
-        with pytest.raises(RolledBack, match="cut off"):
-            asyncio.run(run(server))
-    assert (world.booked(), world.cancelled()) == (["flight Oslo"], ["flight Rome"])

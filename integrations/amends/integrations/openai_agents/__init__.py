@@ -26,6 +26,8 @@ FRAGILE_NAMES = (
     "agents:FunctionTool._mcp_server_ref",
     "agents:Handoff._agent_ref",
     "agents.lifecycle:RunHooksBase.on_tool_end",
+    "agents.models.chatcmpl_stream_handler:ChatCmplStreamHandler.handle_stream",
+    "agents:OpenAIChatCompletionsModel._fetch_response",
     "agents:RunContextWrapper._approval_records_for_key",
     "agents:RunContextWrapper._tool_invocations",
     "agents.run_context:_ToolInvocationRecord.executed",

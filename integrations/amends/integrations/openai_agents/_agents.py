@@ -174,5 +174,6 @@ class _Protected(Agent[Any]):
         scope.run.check()
         await scope.run.decline_async(*scope.run.find_left_out())  # Every call has its answer by now.
         scope.turn = uuid.uuid4().hex
+        scope.finish_reasons.clear()
         prompt = await super().get_system_prompt(run_context)
         return "\n\n".join(filter(None, (prompt, scope.run.note))) if scope.run.note else prompt

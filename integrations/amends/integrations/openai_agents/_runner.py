@@ -17,6 +17,7 @@ from amends.integrations._tasks import swap_last_task
 from amends.integrations.agents import NotProtected
 from amends.integrations.openai_agents._agents import guard_of
 from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
+from amends.integrations.openai_agents._finish_reasons import watch_models
 from amends.integrations.openai_agents._session import find_open_task, mark_open_task
 from amends.integrations.openai_agents._tools import INVOCATION, SCOPE, Invocation, Scope
 
@@ -113,9 +114,13 @@ class _Execution:
                 self.scope.run.saw(context.tool_call_id, tool.qualified_name)
             await hooks.on_tool_end(context, agent, tool, result)
 
+        async def on_llm_start(*args: Any, **kwargs: Any) -> None:
+            watch_models()  # The SDK may just have imported the model's class.
+            await hooks.on_llm_start(*args, **kwargs)
+
         witness: RunHooks[Any] = RunHooks()
         callbacks = {name: getattr(hooks, name) for name in dir(witness) if name.startswith("on_")}
-        for name, callback in {**callbacks, "on_tool_end": on_tool_end}.items():
+        for name, callback in {**callbacks, "on_tool_end": on_tool_end, "on_llm_start": on_llm_start}.items():
             setattr(witness, name, partial(self.scope.call_back, callback))
         return witness
 
@@ -169,7 +174,7 @@ class _Execution:
             result._tool_use_tracker_snapshot = {**result._tool_use_tracker_snapshot, **ours}
             if self._caller:
                 self._caller.paused = True
-        elif reason := explain_last_response(result, self.options.get("run_config")):
+        elif reason := explain_last_response(result, self.options.get("run_config"), self.scope.finish_reasons):
             run.give_up(reason)
         run.finish(result)
 

@@ -41,6 +41,7 @@ class Scope:
     guard: Any
     started: asyncio.Event = field(default_factory=asyncio.Event)
     turn: str | None = None  # The id of the latest model request.
+    finish_reasons: dict[str, str | None] = field(default_factory=dict)  # Since that request, by the response's text.
 
     async def call_back(self, callback: Callable[..., Awaitable[Any]], /, *args: Any, **kwargs: Any) -> Any:
         """Run a user's callback in the workflow, which the loop of a streamed run is not in."""
