@@ -68,12 +68,15 @@ _TASK = "amends_task"
 _PAUSED = "amends_paused"
 _TURN = "amends_turn"
 _INNER = "amends_inner"
+_REPLACEMENT = "_replacement_approval_request"
 _HAND_OFF = re.compile(r"agent_framework_orchestrations\._handoff:.*\.<locals>\._handoff_tool")
 FRAGILE_NAMES = (
     "agent_framework:Agent.default_options",
     "agent_framework:Agent.run(middleware)",
     "agent_framework:FunctionTool._instance",
     "agent_framework:ResponseStream.with_result_hook",
+    # `_build_request` imitates this function, whose name is also the key that marks its requests.
+    f"agent_framework._tools:{_REPLACEMENT}",
 )
 # For the middleware that stays on the agent between runs.
 _ENDINGS: WeakKeyDictionary[Run, Endings] = WeakKeyDictionary()
@@ -457,7 +460,7 @@ def _build_request(context: FunctionInvocationContext, call: ToolCall, pending: 
     id = f"{occurrence}:amends:{uuid.uuid4().hex}"
     properties = {
         _APPROVAL_REQUEST_ID_KEY: id,
-        "_replacement_approval_request": True,
+        _REPLACEMENT: True,
         "amends": build_payload(pending.workflow_id, pending.approvals),
     }
     return Content.from_function_approval_request(id=id, function_call=asked, additional_properties=properties)
