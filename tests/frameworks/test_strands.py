@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+from contextlib import nullcontext
 
 import pytest
 
@@ -67,6 +68,36 @@ def test_an_agent_in_a_graph_is_protected(world):
     with pytest.raises(RolledBack):
         builder.build()("Go.")
     assert world.cancelled() == ["flight Rome"]
+
+
+def chain(*agents):
+    builder = GraphBuilder()
+    for number, agent in enumerate(agents):
+        builder.add_node(agent, f"step{number}")
+        if number:
+            builder.add_edge(f"step{number - 1}", f"step{number}")
+    return builder.build()
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("is_one_task", [False, True])
+def test_a_graph_is_one_task_or_is_reported(backend, world, caplog, is_one_task, is_nested):
+    first = protected(flight(), "Booked.")
+    graph = chain(chain(first) if is_nested else first, protected(hotel(), car("Full"), "Sorry.", name="cars"))
+    with pytest.raises(RolledBack), workflow("trip") if is_one_task else nullcontext():
+        graph("Go.")
+    backend.settle()
+    assert (world.booked(), backend.incidents()) == ([] if is_one_task else ["flight Rome"], [])
+    assert caplog.text.count("runs outside a workflow") == (not is_one_task)
+
+
+def test_a_node_that_was_left_unprotected_is_named_once(caplog):
+    writer = Agent(model=ScriptedModel(Script("Done.", "Done.")), name="writer", callback_handler=None)
+    graph = chain(protected("Hello.", "Hello."), new_agent("Hello.", "Hello.", name="cars"), writer)
+    graph("Go.")
+    graph("Go.")
+    assert caplog.text.count("has agents with tools that are not protected: 'cars'. ") == 1
+    assert caplog.text.count("runs outside a workflow") == 1
 
 
 def test_an_interrupt_inside_a_tool_pauses_the_workflow(backend, world):

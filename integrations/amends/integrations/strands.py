@@ -46,6 +46,8 @@ with needs_extra("strands"):
     from strands.hooks import AfterToolCallEvent, BeforeInvocationEvent, BeforeModelCallEvent, BeforeToolCallEvent
     from strands.interrupt import Interrupt, InterruptException
     from strands.middleware import ExecuteToolContext, ExecuteToolStage, InvokeModelStage, ToolResultEvent
+    from strands.multiagent import Swarm
+    from strands.multiagent.graph import Graph
     from strands.types._events import ToolInterruptEvent
     from strands.vended_plugins.goal import GoalLoop
 
@@ -75,6 +77,8 @@ FRAGILE_NAMES = (
     "strands:Agent.session_id",
     "strands:Agent.stream_async",
     "strands.agent._agent_as_tool:_AgentAsTool.agent",
+    "strands.multiagent.graph:Graph.nodes",
+    "strands.multiagent.graph:Graph.stream_async",
     "strands.plugins.registry:_PluginRegistry._plugins",
 )
 
@@ -88,6 +92,7 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     require_names("strands", *FRAGILE_NAMES)
     _protect(agent, options, is_automatic=False)
     _watch_inner_agents()
+    _watch_graphs()
     return agent
 
 
@@ -145,6 +150,51 @@ def _watch_inner_agents() -> None:
         return _stream(agent, functools.partial(original, agent), prompt, kwargs, _INNER[agent])
 
     replace_method(Agent, "stream_async", stream_async)
+
+
+@functools.cache
+def _watch_graphs() -> None:
+    """Warn once for each graph whose protected agents would keep their calls if another node failed."""
+    original = Graph.stream_async
+    reported: weakref.WeakSet[Graph] = weakref.WeakSet()
+
+    def stream_async(graph: Graph, *args: Any, **kwargs: Any) -> Any:
+        if graph not in reported and _warn_of_graph(graph):
+            reported.add(graph)
+        return original(graph, *args, **kwargs)
+
+    replace_method(Graph, "stream_async", stream_async)
+
+
+def _warn_of_graph(graph: Graph) -> bool:
+    """Log why a graph with a protected agent cannot be rolled back as a whole, and return whether that is so."""
+    members = list(_list_members(graph))
+    protected = [each for each in members if _in_place.is_protected(each) and not each._amends_is_automatic]
+    if not protected or find_parent(_Adapter) is not None:  # In a tool, all of its agents are children.
+        return False
+    others = [each for each in members if isinstance(each, Agent) and not _in_place.is_protected(each)]
+    if unprotected := [repr(each.name) for each in others if each.tool_registry.registry]:
+        logger.warning(
+            "The graph of %r has agents with tools that are not protected: %s. Their calls are not undone, unless "
+            "they are decorated and the graph runs inside a workflow. Protect each agent.",
+            protected[0].name,
+            ", ".join(unprotected),
+        )
+    is_split = len(members) > 1 and _in_place.is_outside_workflow()
+    if is_split:
+        logger.warning(
+            "The graph of %r runs outside a workflow. Each node's run is then a task of its own, so its calls stay if "
+            "another node fails. To make them one task, run the graph inside `with workflow(...)`.",
+            protected[0].name,
+        )
+    return is_split or bool(unprotected)
+
+
+def _list_members(team: Any) -> Iterator[Any]:
+    """Yield the agents of a graph, including those of the graphs and swarms that are its nodes."""
+    for node in team.nodes.values():
+        is_team = isinstance(node.executor, Graph | Swarm)
+        yield from _list_members(node.executor) if is_team else (node.executor,)
 
 
 def _describe(agent: Agent) -> AgentTools:
