@@ -7,16 +7,18 @@ import pytest
 pytest.importorskip("llama_index.core")
 
 from llama_index.core.agent.workflow import AgentWorkflow, FunctionAgent, ReActAgent
+from llama_index.core.memory import ChatMemoryBuffer, Memory
 from llama_index.core.tools import FunctionTool
-from llama_index.core.workflow import HumanResponseEvent, InputRequiredEvent
+from llama_index.core.workflow import Context, HumanResponseEvent, InputRequiredEvent
 from tests.frameworks import travel
 from tests.frameworks.driver import Blueprint, Script
 from tests.frameworks.drivers.llama_index import end_with_chunks, scripted_model, with_approval
 from tests.frameworks.guide_pages import check_example
-from tests.frameworks.trips import call, car, flight, hotel
+from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
-from amends.integrations import NotProtected, RolledBack
+from amends.integrations import NotProtected, RolledBack, llama_index
 from amends.integrations.llama_index import protect
+from amends.testing import AgentKilled
 from amends.tools import ContractError, contract
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -157,3 +159,74 @@ def test_a_tool_of_the_user_that_is_named_handoff_is_recorded(backend):
         asyncio.run(run(protected(agent)))
     backend.settle()
     assert len(backend.incidents()) == 1
+
+
+def test_a_killed_first_message_is_found_by_the_session_id_of_its_memory(backend, world):
+    async def send():
+        agent = protected(new_agent(call("write_itinerary", text="Rome"), hotel(), "Planned."))
+        await agent.run("Go.", memory=Memory.from_defaults(session_id="chat-7", tokenizer_fn=str.split))
+
+    async def kill_and_resend():
+        backend.kill_in(travel.book_hotel, after_effect=False)
+        with pytest.raises(AgentKilled):
+            await send()
+        await send()
+
+    asyncio.run(kill_and_resend())
+    backend.advance("2m")
+    assert (world.itinerary.read_text(), world.booked()) == ("Rome", ["hotel Rome"])
+
+
+def test_a_conversation_without_a_name_gets_one_warning(world, caplog):
+    async def begin_two_conversations():
+        agent = protected(new_agent("Hello.", "Hello."))
+        for _ in range(2):
+            await agent.run("Hello.", ctx=Context(agent))
+
+    llama_index._warn_of_unnamed_conversation.cache_clear()
+    asyncio.run(begin_two_conversations())
+    assert caplog.text.count("conversation has no name") == 1
+
+
+@pytest.mark.parametrize(("as_team", "has_memory"), [(False, True), (True, True), (False, False)])
+@pytest.mark.parametrize("kind", [FunctionAgent, ReActAgent])
+def test_the_note_follows_the_results_of_an_unfinished_task(world, kind, as_team, has_memory):
+    fly = 'Thought: Fly.\nAction: book_flight\nAction Input: {"city": "Rome"}' if kind is ReActAgent else flight()
+    script = Script(fly, ModelDown())
+    agent = kind(llm=scripted_model(script), tools=list(travel.TOOLS))
+    agent = protected(AgentWorkflow([agent]) if as_team else agent)
+
+    async def fail_and_continue():
+        context, memory = Context(agent), ChatMemoryBuffer.from_defaults() if has_memory else None
+        with pytest.raises(ModelDown):
+            await agent.run("Go.", ctx=context, memory=memory)
+        script.turns[:] = ["Thought: Done.\nAnswer: Nothing is booked."]
+        await agent.run("Carry on.", ctx=context, memory=memory)
+
+    asyncio.run(fail_and_continue())
+    before, _, after = script.requests[-1].partition("Carry on.")
+    assert "book_flight" in before.partition("Go.")[2] or not has_memory
+    assert "did not succeed" in after
+    assert "'role': <MessageRole.ASSISTANT" not in after
+
+
+def test_a_call_that_was_cancelled_is_not_left_without_a_result(world):
+    script, has_begun = Script(flight(), call("wait"), "Nothing is booked."), asyncio.Event()
+
+    async def wait() -> None:
+        """Wait."""
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    agent = protected(FunctionAgent(llm=scripted_model(script), tools=[*travel.TOOLS, wait]))
+
+    async def cancel_and_continue():
+        context, memory = Context(agent), ChatMemoryBuffer.from_defaults()
+        handler = agent.run("Go.", ctx=context, memory=memory)
+        await has_begun.wait()
+        await handler.cancel_run()
+        await asyncio.gather(handler, return_exceptions=True)
+        await agent.run("Carry on.", ctx=context, memory=memory)
+        return [message.role.value for message in await memory.aget_all()]
+
+    assert asyncio.run(cancel_and_continue()) == ["user", "assistant", "tool", "user", "user", "assistant"]

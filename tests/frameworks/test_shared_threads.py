@@ -77,15 +77,13 @@ class Chat(Trip):
 
 
 @pytest.fixture
-def move(framework, monkeypatch):
+def move(monkeypatch):
     """A function that continues a chat in a new process, which has the framework's storage only if it was `saved`."""
 
     def to_another_process(chat, *, saved):
         monkeypatch.setattr(earlier_tasks, "_unfinished", {})
         monkeypatch.setattr(earlier_tasks, "_running", {})
         monkeypatch.setattr(_tasks, "_last", {})
-        if framework == "llama_index":  # its Context is the conversation, so there is no thread without it
-            return
         if not saved:
             chat.blueprint.storage.clear()
         chat.rebuild()
@@ -115,7 +113,9 @@ def test_a_stopped_task_is_undone_before_the_next_one_acts(driver, needs, backen
     assert asyncio.run(stop_and_resend()).text == "Planned."
     backend.advance("2h")
     assert_only_the_second_task_remains(backend, world)
-    assert "did not succeed" in chat.script.requests[-1]
+    # A task that fails at once is over before the next one begins, and only a saved conversation still names it.
+    if where != "elsewhere with nothing saved" or "plain_cancellation" not in driver.lacks:
+        assert "did not succeed" in chat.script.requests[-1]
 
 
 @pytest.mark.parametrize("saved", [True, False])

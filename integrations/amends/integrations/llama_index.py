@@ -39,6 +39,7 @@ with needs_extra("llama-index"):
     from llama_index.core.agent.workflow import AgentStream, AgentWorkflow, BaseWorkflowAgent
     from llama_index.core.agent.workflow.multi_agent_workflow import handoff
     from llama_index.core.llms import ChatMessage
+    from llama_index.core.memory.types import DEFAULT_CHAT_STORE_KEY
     from llama_index.core.tools import FunctionTool, ToolOutput
     from workflows import Context
     from workflows.errors import WorkflowCancelledByUser
@@ -148,7 +149,10 @@ def _protected_class(base: Any) -> type:
 
         @functools.wraps(base.init_run)
         async def init_run(self, ctx: Any, ev: Any) -> Any:
-            run = await _current().open(ctx, new_task=True)
+            memory = await ctx.store.get("memory", default=None) or ev.get("memory", default=None)
+            run = await _current().open(ctx, new_task=True, name=_find_conversation_name(memory))
+            if run.note:
+                await _save_unfinished_steps(self, ctx, memory)
             _current().inherit(await ctx.store.get("current_tool_calls", default=()))
             started = await super().init_run(ctx, ev)
             if run.note:
@@ -204,6 +208,40 @@ def _current() -> _Invocation:
     if (invocation := _invocation.get()) is None:
         raise NotProtected("This agent is part of an AgentWorkflow, which runs its tools. Protect the AgentWorkflow.")
     return invocation
+
+
+def _find_conversation_name(memory: Any) -> str | None:
+    """Return the id under which a memory stores its conversation. A Context has no id."""
+    memory = getattr(memory, "primary_memory", memory)
+    name = getattr(memory, "session_id", None) or getattr(memory, "chat_store_key", None)
+    return name if isinstance(name, str) and name != DEFAULT_CHAT_STORE_KEY else None
+
+
+@functools.cache
+def _warn_of_unnamed_conversation() -> None:
+    logger.warning(
+        "a LlamaIndex conversation has no name. If the process dies during its first message and the message is sent "
+        "again, the late rollback can revert the second run's work. Pass `memory=Memory.from_defaults(session_id=...)` "
+        "or a memory with its own `chat_store_key` to run()."
+    )
+
+
+async def _save_unfinished_steps(agent: Any, ctx: Any, memory: Any) -> None:
+    """Move an unfinished task's steps to the memory. The model would otherwise see them after the newest message.
+
+    A Context can lose its memory when it is serialized. The steps are then dropped, like the request that they answer.
+    """
+    unfinished: list[ChatMessage] = []
+    for member in agent.agents.values() if isinstance(agent, AgentWorkflow) else [agent]:
+        if (key := getattr(member, "scratchpad_key", None)) and (messages := await ctx.store.get(key, default=None)):
+            # Providers reject a history in which a call has no result.
+            unfinished += messages[:-1] if messages[-1].role == "assistant" else messages
+            await ctx.store.set(key, [])
+        if (key := getattr(member, "reasoning_key", None)) and (steps := await ctx.store.get(key, default=None)):
+            unfinished.append(ChatMessage(role="assistant", content="\n".join(step.get_content() for step in steps)))
+            await ctx.store.set(key, [])
+    if unfinished and memory is not None and await memory.aget_all():
+        await memory.aput_messages(unfinished)
 
 
 def _explain_response(raw: Any, depth: int = 3) -> str:
@@ -300,18 +338,25 @@ class _Invocation:
         """Note the calls that an unfinished task has left in the Context. The next task's result lists them too."""
         self._called.update(call.tool_id for call in calls)
 
-    async def open(self, ctx: Any, *, new_task: bool = False) -> Run:
-        """Return the open run, after starting or resuming the workflow if necessary."""
+    async def open(self, ctx: Any, *, new_task: bool = False, name: str | None = None) -> Run:
+        """Return the open run, after starting or resuming the workflow if necessary.
+
+        Args:
+            name: The application's id for the conversation, which a Context that has had a task does not need.
+        """
         async with self._lock:
             if self._run is not None and self._is_open:
                 return self._run
-            thread, last_task, last_id = await ctx.store.get(_IDS, default=None) or (uuid.uuid4().hex, None, None)
+            thread, last_task, last_id = await ctx.store.get(_IDS, default=None) or (name, None, None)
+            is_first, thread = not thread, thread or uuid.uuid4().hex
             # An earlier release did not record a child, so the Context that it saved for one has no ids.
             if not new_task and last_task is None and not self._is_child:
                 raise NotProtected("This Context was saved by a run that amends did not protect.")
             task = uuid.uuid4().hex if new_task else last_task
             if new_task:
-                run = self._protection.run(thread=thread, task=task, previous=last_task, is_first=last_task is None)
+                run = self._protection.run(thread=thread, task=task, previous=last_task, is_first=is_first)
+                if is_first and self._has_context and _in_place.is_outside_workflow():
+                    _warn_of_unnamed_conversation()
             else:
                 run = self._protection.run(thread=thread, task=task, workflow_id=last_id, resuming=True)
             if not self._has_context:

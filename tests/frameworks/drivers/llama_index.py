@@ -15,6 +15,7 @@ from llama_index.core.agent.workflow import AgentWorkflow, BaseWorkflowAgent, Fu
 from llama_index.core.base.llms.types import ToolCallBlock
 from llama_index.core.llms import ChatMessage, ChatResponse
 from llama_index.core.llms.mock import MockFunctionCallingLLM
+from llama_index.core.memory import ChatMemoryBuffer
 from llama_index.core.workflow import Context, HumanResponseEvent, InputRequiredEvent, JsonPickleSerializer, StopEvent
 from pydantic import BaseModel
 from tests.frameworks.driver import Driver, EarlyEnding, Reply
@@ -102,15 +103,15 @@ class LlamaIndexDriver(Driver):
     def protect(self, agent, **options):
         return protect(agent, **options)
 
-    def _context(self, agent, thread):
-        contexts = self.contexts[id(agent)]
-        return contexts.setdefault(thread, Context(agent))
+    def _conversation(self, agent, thread):
+        context = self.contexts[id(agent)].setdefault(thread, Context(agent))
+        return {"ctx": context, "memory": ChatMemoryBuffer.from_defaults(chat_store_key=thread, token_limit=100_000)}
 
     async def run(self, agent, prompt, thread):
-        return await _reply(agent.run(prompt, ctx=self._context(agent, thread)))
+        return await _reply(agent.run(prompt, **self._conversation(agent, thread)))
 
     async def stream(self, agent, prompt, thread):
-        handler = agent.run(prompt, ctx=self._context(agent, thread))
+        handler = agent.run(prompt, **self._conversation(agent, thread))
         try:
             async with aclosing(handler.stream_events()) as events:
                 async for event in events:
