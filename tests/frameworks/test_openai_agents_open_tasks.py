@@ -23,7 +23,7 @@ def trip(backend):
 @pytest.fixture
 def send(trip, backend, tmp_path, monkeypatch):
     """A function that streams an answer as a new process would, when no status record is recent any more."""
-    monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix: [])
+    monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix, **_: [])
 
     async def stream():
         monkeypatch.setattr(earlier_tasks, "_unfinished", {})

@@ -279,7 +279,7 @@ def test_captured_messages_continue_an_open_task_much_later_and_in_a_stream(back
     async def converse():
         with capture_run_messages() as messages, pytest.raises(ModelDown):
             await agent.run("Book.")
-        monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix: [])
+        monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix, **_: [])
         monkeypatch.setattr(earlier_tasks, "_unfinished", {})
         monkeypatch.setattr(_tasks, "_last", {})
         script.turns[:] = "A hotel too?", hotel(), "Booked."
@@ -305,6 +305,23 @@ def test_an_open_task_that_no_message_names_is_rolled_back_before_it_is_lost(bac
     backend.advance("5m")
     assert world.cancelled() == ["flight Rome"]
     assert "capture_run_messages" in raised.value.__notes__[-1]
+
+
+def test_an_open_task_that_no_message_names_is_found_on_a_busy_cluster(backend, world, monkeypatch):
+    ledger = type(backend.runtime.ledger)
+    read = ledger.recent_statuses
+
+    def read_when_busy(self, prefix, *, however_many=False):
+        return read(self, prefix) if however_many else []
+
+    monkeypatch.setattr(ledger, "recent_statuses", read_when_busy)
+    with pytest.raises(ModelDown):
+        asyncio.run(with_open_errors(flight(), ModelDown()).run("Book.", conversation_id="busy"))
+    monkeypatch.setattr(earlier_tasks, "_unfinished", {})
+    monkeypatch.setattr(_tasks, "_last", {})
+    asyncio.run(with_open_errors(flight(), "Booked.").run("Book.", conversation_id="busy"))
+    backend.advance("1h")
+    assert (world.requests(), world.booked()) == (["flight Rome"], ["flight Rome"])
 
 
 @pytest.mark.parametrize("capture", [capture_run_messages, capture_run_conversation])

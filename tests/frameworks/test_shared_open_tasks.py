@@ -101,7 +101,7 @@ def chat(new_chat):
 @pytest.fixture
 def _only_stored_state(backend, monkeypatch):
     """The next message comes so late that the thread's status records are no longer recent."""
-    monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix: [])
+    monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix, **_: [])
 
 
 def notes_of(error):

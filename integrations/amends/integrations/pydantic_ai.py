@@ -280,13 +280,15 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
                 is_first=not (is_named or messages),
                 may_be_unsaved=True,  # A run that raises returns no messages.
             )
+        if not recorder.is_captured:
+            recorder.run.note_unsaved("run the agent inside `capture_run_messages()` and store those messages")
         try:
             await recorder.run.start_async()
         finally:
             recorder.task = recorder.run.task or ""
             swap_last_task(thread, recorder.task)
-        if not recorder.is_captured and earlier.get("task") != recorder.task:
-            recorder.run.note_unsaved("run the agent inside `capture_run_messages()` and store those messages")
+        if earlier.get("task") == recorder.task:
+            recorder.run.note_unsaved("")  # The history names the task already.
         recorder.started = True
         recorder.can_pause = agent_run.ctx.deps.output_schema.allows_deferred_tools
 

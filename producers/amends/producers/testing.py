@@ -129,7 +129,7 @@ class MemoryLedger:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read from the ledger.")
         return self._statuses.get(workflow_id)
 
-    def recent_statuses(self, prefix: str) -> list[WorkflowEcho]:
+    def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
         """Return the newest status record of each workflow id that starts with `prefix`."""
         return [status for id in list(self._statuses) if id.startswith(prefix) and (status := self.last_status(id))]
 

@@ -69,7 +69,7 @@ class _Connection:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read, because {_DOWN}.")
         return self._processor.statuses().get(workflow_id)
 
-    def recent_statuses(self, prefix: str) -> list[WorkflowEcho]:
+    def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
         if self._down.is_set():
             raise LedgerUnavailable(f"the statuses of workflows {prefix!r}* cannot be read, because {_DOWN}.")
         return [status for id, status in self._processor.statuses().items() if id.startswith(prefix)]

@@ -40,7 +40,7 @@ class EarlierTaskOpen(AmendsError):
     """A task was not started, because an earlier task of its thread is in the way.
 
     That task has not been rolled back within `report_within`, or it can be kept open and is answering another message.
-    A task that has started also stops with this error, at a call that the rollback of a paused task would revert.
+    A task that has started also stops with this error, at a call that the rollback of an open task would revert.
     """
 
     effect = CallEffect.NOT_CALLED

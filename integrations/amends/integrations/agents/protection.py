@@ -14,6 +14,7 @@ from amends.integrations.agents.conversation.open_tasks import OpenTasks
 from amends.integrations.agents.errors import NotProtected, RolledBack
 from amends.integrations.agents.options import Options, read_options
 from amends.integrations.agents.run import Run, find_run
+from amends.integrations.agents.subagents.foreign_agents import warn_of_foreign_agents
 from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.agents.toolbox import Route, Toolbox
 from amends.producers.extension import check_id, recording_runtime
@@ -59,6 +60,9 @@ class Protection:
         self._settings = read_options(options)
         catalog = Catalog(options.get("contracts") or ())
         self._toolbox = Toolbox(catalog, self._settings, tools, schemas or {}, gated, Protection, unblocked, inner)
+        for name, _, function in self._toolbox.listed:
+            if function is not None and self.find_contract(ToolCall(name, {}, function=function)).effect is Effect.NONE:
+                warn_of_foreign_agents(name, function, adapter.name)
 
     def __deepcopy__(self, memo: object) -> Protection:
         return self  # frameworks copy agents together with their hooks

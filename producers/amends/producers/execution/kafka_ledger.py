@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import secrets
+import sys
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 
@@ -40,7 +41,7 @@ SHARD_LEAD_MS = 60_000
 """How far back a lookup reads the shards. They lead `amends.workflows` by a quarter of a second, or by a failover."""
 SHARD_LEAD_RECORDS = 2_000
 RECENT_MS = 15 * 60_000
-"""How far back `recent_statuses` reads. It also reads at most `RECENT_RECORDS` of each partition."""
+"""How far back `recent_statuses` reads. By default, it also reads at most `RECENT_RECORDS` of each partition."""
 RECENT_RECORDS = 2_000
 
 _STARTED = WorkflowStatus.STARTED
@@ -163,11 +164,12 @@ class KafkaLedger:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read ({error}).") from error
         return max(reversed(found), key=lambda status: status.folded_to, default=None)
 
-    def recent_statuses(self, prefix: str) -> list[WorkflowEcho]:
+    def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
         start, found = record_key(prefix), list[WorkflowEcho]()
+        records_max = sys.maxsize if however_many else RECENT_RECORDS
         try:
             with RecentReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:
-                recent = reader.read_since(self._settings.topics.workflows, clock.wall_ms() - RECENT_MS, RECENT_RECORDS)
+                recent = reader.read_since(self._settings.topics.workflows, clock.wall_ms() - RECENT_MS, records_max)
                 for batch in itertools.chain(self._shard_batches(reader), recent):
                     stored = (r for r in batch if r.key is not None and r.key.startswith(start))
                     found += [decode_as(WorkflowEcho, record.value, record) for record in stored if record.value]

@@ -90,10 +90,11 @@ class Ledger(Protocol):
         """
         ...
 
-    def recent_statuses(self, prefix: str) -> list[WorkflowEcho]:
+    def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
         """Return the latest status record of each workflow whose id starts with `prefix`. Blocks.
 
-        To limit the cost, this may leave out workflows whose status has not changed recently.
+        To limit the cost, this may leave out workflows whose status has not changed recently. What is recent
+        depends on the time and, unless `however_many` is set, on the number of status records since.
 
         Raises:
             LedgerUnavailable: The status records cannot be read.

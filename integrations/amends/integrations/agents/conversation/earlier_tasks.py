@@ -73,6 +73,7 @@ class EarlierTasks:
         self._id = handle.config.workflow_id
         self._statuses: dict[str, WorkflowEcho | None] = {}
         self._watched: dict[str, TaskEvents | None] = {}  # the tasks that were running, and may yet be stopped
+        self._running_statuses: dict[str, WorkflowEcho] = {}  # possibly old, but they show where the events begin
         self._undone: list[str] = []
         self.paused_calls = PausedCalls()
         self._settling = threading.Lock()
@@ -112,10 +113,21 @@ class EarlierTasks:
         self._watched.setdefault(id, None)
 
     def settle_running(self) -> None:
-        """Like `settle`, for the tasks that were running then and have stopped or failed since."""
+        """Like `settle`, for the tasks that were running then and have stopped or failed since.
+
+        The calls that the others have made by now are added to `paused_calls`.
+        """
         with self._settling:
             for id, events in list(self._watched.items()):
                 self._settle(id, events)
+                if id in self._watched:
+                    self._read_running(id)
+
+    def _read_running(self, id: str) -> None:
+        status = self._statuses.get(id) or self._running_statuses.get(id) or self._ledger.last_status(id)
+        if status is not None and not status.parent_workflow_id:
+            self._running_statuses[id] = status
+            self.paused_calls.read(self._ledger, status, is_running=True)
 
     def find_unfinished(self, ids: Collection[str]) -> str | None:
         """Return one of these tasks that is still open after `settle`, allowing a moment for a cancellation."""
@@ -170,6 +182,7 @@ class EarlierTasks:
             self._watched[id] = events
             return
         self._watched.pop(id, None)
+        self.paused_calls.forget(id)
         if state is TaskState.LEFT_OPEN and (status := self._statuses[id]) and PAUSED in status.attributes:
             self.paused_calls.read(self._ledger, status)
         if state is TaskState.OVER:

@@ -28,9 +28,14 @@ class OpenTasks:
         self._ledger = ledger
         self.running: list[str] = []
 
-    def search(self, thread: str, form: IdForm, agent: str) -> dict[str, str]:
-        """Return the task id for each open workflow of this agent and thread that is recent, or that ran here."""
-        statuses = {status.workflow_id: status for status in self._ledger.recent_statuses(form.prefix)}
+    def search(self, thread: str, form: IdForm, agent: str, *, is_only_source: bool = False) -> dict[str, str]:
+        """Return the task id for each open workflow of this agent and thread that is recent, or that ran here.
+
+        Args:
+            is_only_source: Nothing else may name the task, so a busy cluster must not shorten the search.
+        """
+        recent = self._ledger.recent_statuses(form.prefix, however_many=is_only_source)
+        statuses = {status.workflow_id: status for status in recent}
         local = (self._ledger.last_status(id) for id in list_unfinished(thread) if id not in statuses)
         return {
             status.workflow_id: form.find_task(status.workflow_id)

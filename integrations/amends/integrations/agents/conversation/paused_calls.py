@@ -1,7 +1,9 @@
-"""Keeps a new task from making a call that the rollback of its thread's paused task would revert.
+"""Keeps a new task from making a call that the rollback of its thread's paused or running task would revert.
 
-A paused task is rolled back when its pause expires. If a newer task had set the same value or held the same seat in the
-meantime, that rollback would take its work back without a word. So the newer task stops before such a call.
+A paused task is rolled back when its pause expires, and a running one can still fail. If a newer task had set the same
+value or held the same seat in the meantime, that rollback would take its work back without a word. So the newer task
+stops before such a call. The contracts do not say what one tool's undo does to the work of another tool, so a call of
+another tool only gets a warning, if its arguments include the values by which that undo finds its target.
 
 An undo that uses the call's result, such as a booking's id, is taken to revert only its own call. An undo that compares
 notices any other write, and so only mistakes an equal call for its own.
@@ -9,9 +11,11 @@ notices any other write, and so only mistakes an equal call for its own.
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations.agents.errors import EarlierTaskOpen
@@ -20,21 +24,35 @@ from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import COMPARE, HANDLER, Contract, Effect
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload, encode_payload
+from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.runner import BoundCall
+
+logger = logging.getLogger(__name__)
 
 _INPUT = re.compile(r"\binput\b(?:\.(\w+))?")
 _OUTPUT = re.compile(r"\boutput\b")
 
 
+@dataclass(frozen=True, slots=True)
+class _EarlierCall:
+    task: str
+    is_running: bool
+    tool: str
+    arguments: Mapping[str, Any]
+    target: list[Any]
+
+
 class PausedCalls:
-    """The calls that may be in effect in a thread's paused tasks, as of the start of a new task."""
+    """The calls that may be in effect in a thread's paused and running tasks, as of their latest `read`."""
 
     def __init__(self) -> None:
-        self._calls: dict[str, list[tuple[str, Mapping[str, Any]]]] = {}  # tool -> the task and the arguments
+        self._calls: dict[str, list[_EarlierCall]] = {}  # by task
+        self._reported: set[tuple[str, str]] = set()  # each is a task and a tool of the new task
 
-    def read(self, ledger: Ledger, task: WorkflowEcho) -> None:
-        """Add the calls of a paused task and of its child workflows that have not been rolled back. Blocks."""
+    def read(self, ledger: Ledger, task: WorkflowEcho, *, is_running: bool = False) -> None:
+        """Read the calls of an open task and of its child workflows that have not been rolled back. Blocks."""
         statuses, seen = [task], {task.workflow_id}
+        calls: list[_EarlierCall] = []
         for status in statuses:  # The list grows.
             first = status.workflow_offset
             try:
@@ -55,26 +73,59 @@ class PausedCalls:
             for step in started.values():
                 with suppress(UnreadablePayload):
                     arguments = decode_payload(step.input_payload or b"{}")
-                    self._calls.setdefault(step.tool_name, []).append((task.workflow_id, arguments))
+                    target = _find_target(step, arguments)
+                    calls.append(_EarlierCall(task.workflow_id, is_running, step.tool_name, arguments, target))
+        self._calls[task.workflow_id] = calls
+
+    def forget(self, task: str) -> None:
+        """Drop the calls of a task that has ended."""
+        self._calls.pop(task, None)
 
     def find_conflict(self, call: BoundCall) -> EarlierTaskOpen | None:
-        """Return the error for a call that a paused task's rollback would revert, or None."""
+        """Return the error for a call that an open task's rollback would revert, or None. Warn of one that it might."""
         tool = call.tool
-        if not (earlier := self._calls.get(tool.name)):
+        if not (earlier := [each for calls in list(self._calls.values()) for each in calls]):
             return None
         arguments = decode_payload(encode_payload(dict(call.arguments)))
         names = _find_target_names(tool.contract, arguments.keys() - set(tool.shape.secrets))
-        for task, theirs in earlier:
-            if names is not None and all(arguments.get(name) == theirs.get(name) for name in names):
-                error = EarlierTaskOpen(
-                    f"{tool.name} was not called, because the thread's paused task {task!r} has made that call too, "
-                    "and a rollback of that task would revert both."
+        for each in earlier if names is not None else ():
+            if each.tool == tool.name and all(arguments.get(name) == each.arguments.get(name) for name in names or ()):
+                return _build_error(each)
+        for each in earlier if tool.contract.effect is not Effect.NONE else ():
+            is_on_target = each.target and all(value in arguments.values() for value in each.target)
+            if each.tool != tool.name and is_on_target and (key := (each.task, tool.name)) not in self._reported:
+                self._reported.add(key)
+                logger.warning(
+                    "%s acts on the same target as a call of %s in the thread's unfinished task %r. If that task is "
+                    "rolled back, its undo could revert this call too. Finish that task, or check the target then.",
+                    tool.name,
+                    each.tool,
+                    each.task,
                 )
-                error.what_to_do = (
-                    f"Resume that task or end it with `protection.roll_back({task!r})`, and send the request again."
-                )
-                return error
         return None
+
+
+def _build_error(earlier: _EarlierCall) -> EarlierTaskOpen:
+    task, state = earlier.task, "running" if earlier.is_running else "paused"
+    error = EarlierTaskOpen(
+        f"{earlier.tool} was not called, because the thread's {state} task {task!r} has made that call too, and a "
+        "rollback of that task would revert both."
+    )
+    error.what_to_do = (
+        "Send the request again when that task has ended."
+        if earlier.is_running
+        else f"Resume that task or end it with `protection.roll_back({task!r})`, and send the request again."
+    )
+    return error
+
+
+def _find_target(step: StepEvent, arguments: Mapping[str, Any]) -> list[Any]:
+    """Return the values by which a step's undo finds what it reverts, if they come from the step's arguments."""
+    try:
+        contract = decode_as(Contract, step.contract or b"")
+    except UnreadableRecord:
+        return []
+    return [arguments[name] for name in _find_target_names(contract, set(arguments)) or ()]
 
 
 def _find_target_names(contract: Contract, names: set[str]) -> set[str] | None:

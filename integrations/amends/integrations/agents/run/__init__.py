@@ -147,6 +147,8 @@ class Run(RunEnd):
         """Report that no stored state will name this task if the run raises, and what the user can do about that.
 
         Another process then finds the task only while its status record is recent, so it is not kept open for longer.
+        Before the start, this also makes the run read all recent status records in its search for such a task. An
+        empty `remedy` withdraws the report.
         """
         self._remedy_for_unsaved = remedy
 

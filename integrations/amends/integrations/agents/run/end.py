@@ -122,6 +122,8 @@ class RunEnd(RunApprovals):
         if self._is_judged():
             calls = self._open()
             report_changes(calls.journal.changes, calls.handle, calls.ancestors, has_succeeded=True)
+        if self._is_child and self._outer is not None and not self._outer._has_ended and self._is_judged():
+            self._outer._open().repeats.compare_child(self._open().repeats)
         if self.is_sub_agent and self._outer is not None and not self._outer._has_ended and self._is_judged():
             self._open().repeats.hand_over()
             parent = self._outer._open()

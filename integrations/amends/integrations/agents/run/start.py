@@ -236,8 +236,9 @@ class RunStart(ABC):
         tasks = {self._previous_id: self._previous} if self._previous_id and self._previous else {}
         if self._may_be_unsaved and self._thread and self._id_form is not None:
             agent = self._options.get("agent")
+            agent = runtime.settings.agent_id if agent is None else agent
             tasks |= open_tasks.search(
-                self._thread, self._id_form, runtime.settings.agent_id if agent is None else agent
+                self._thread, self._id_form, agent, is_only_source=bool(self._remedy_for_unsaved)
             )
         kept = open_tasks.claim_kept(tasks)
         self._running_tasks = open_tasks.running

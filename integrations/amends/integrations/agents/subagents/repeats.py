@@ -6,8 +6,11 @@ sub-agents and its own that have succeeded. A failure undoes none of these unles
 
 An earlier call is in doubt if an undo's `agent_tool` or another write with a before-image may have reverted it since.
 After a resume, it is also in doubt if it has such a contract, or arguments that are secret or not JSON. An equal call
-then runs, with a warning. Sub-agents that run at the same time do not see each other's calls, and calls that a tool's
-own code makes are not compared.
+then runs, with a warning.
+
+Sub-agents that run at the same time do not share their calls, because either may yet fail and undo its own. Neither
+does an agent with its own `protect`. Both equal calls then run, and a warning is logged once one workflow holds both,
+unless the task was resumed in between. Calls that a tool's own code makes are not compared.
 """
 
 from __future__ import annotations
@@ -68,6 +71,7 @@ class Repeats:
         self._calls: list[DoneCall] = parent._calls if parent else []
         self._undoing: set[str] = parent._undoing if parent else set()  # the `agent_tool` of each undo
         self._undoable: set[str] = parent._undoable if parent else set()  # the tools whose calls those revert
+        self._unshared: list[DoneCall] = []  # the calls of succeeded children that have their own `protect`
 
     def find(self, tool: KnownTool, call: ToolCall) -> DoneCall | None:
         """Return the call of another agent that this one repeats."""
@@ -76,7 +80,8 @@ class Repeats:
         if all(each.maker == self._id for each in seen) or not _can_repeat(tool):
             return None
         key = _build_key(call.arguments, _find_secrets(tool))
-        equal = [each for each in seen if _is_equal(each, call, key) and all(one.succeeded for one in each.records)]
+        equal = [each for each in seen if _is_equal(each, call.arguments, key)]
+        equal = [each for each in equal if all(one.succeeded for one in each.records)]
         if not equal or (last := equal[-1]).maker == self._id:
             return None
         if not last.is_in_doubt:
@@ -111,7 +116,34 @@ class Repeats:
             done = DoneCall(tool.entry.tool.name, self._id, self._id, call.arguments, value)
             done.records = tuple(each for each in records if not each._is_handled)
             done.secrets, done.overwrites = _find_secrets(tool), bool(tool.entry.contract.captures)
+            self._warn_if_made_twice(done)
             self._calls.append(done)
+
+    def compare_child(self, child: Repeats) -> None:
+        """Warn of the calls that this run and a child that has succeeded have both made. Call it before `hand_over`."""
+        held = child._list_held()
+        for each in held:
+            self._warn_if_made_twice(each)
+        self._unshared += child._unshared if child._parent is self else held
+
+    def _list_held(self) -> list[DoneCall]:
+        held = (*(each for each in tuple(self._calls) if each.holder == self._id), *self._unshared)
+        return [each for each in held if not each.is_in_doubt and all(one.succeeded for one in each.records)]
+
+    def _warn_if_made_twice(self, new: DoneCall) -> None:
+        for old in self._list_held():
+            is_comparable = old.tool == new.tool and old.maker != new.maker and old.arguments is not None
+            if is_comparable and _is_equal(old, new.arguments, new.find_key()):
+                logger.warning(
+                    "workflows %r and %r of one task have both called %s with the same arguments, so it has run twice. "
+                    "Sub-agents that run at the same time or have their own `protect` do not see each other's calls. "
+                    "If the second effect is not wanted, undo it, and protect only the outer agent or delegate one job "
+                    'at a time. If it is, declare duplicates="allow".',
+                    old.maker,
+                    new.maker,
+                    new.tool,
+                )
+                return
 
     def hand_over(self) -> None:
         """Note that this sub-agent has succeeded, so that its calls now belong to its parent."""
@@ -152,9 +184,9 @@ def _build_key(arguments: Mapping[str, Any], secrets: frozenset[str]) -> str:
     return digest({name: value for name, value in arguments.items() if name not in secrets})
 
 
-def _is_equal(done: DoneCall, call: ToolCall, key: str) -> bool:
+def _is_equal(done: DoneCall, arguments: Mapping[str, Any] | None, key: str) -> bool:
     try:
-        return done.find_key() == key and (done.arguments is None or done.arguments == call.arguments)
+        return done.find_key() == key and (done.arguments is None or done.arguments == arguments)
     except Exception:  # an argument that a framework has converted can define any comparison
         return False
 

@@ -1,0 +1,149 @@
+"""Agents and tasks that act on the same things without seeing each other's calls."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from tests.support.fake_framework import Agent, Ask
+
+from amends.integrations import EarlierTaskOpen, RolledBack
+from amends.integrations.agents.conversation import earlier_tasks
+from amends.integrations.tool_loop import protect
+from amends.testing import Sandbox
+from amends.tools import contract
+
+
+@pytest.fixture
+def box():
+    with Sandbox() as sandbox:
+        yield sandbox
+
+
+class Shop:
+    """Charges cards. Each of its sub-agents makes one charge, and then succeeds unless it is told to crash."""
+
+    def __init__(self, *, is_separate):
+        self.charges, self.made, self.is_separate = {}, 0, is_separate
+        charges = contract("charge", effect="compensable")
+
+        @charges.undo(arguments={"id": "output.id"})
+        def refund(id: int) -> None:
+            del self.charges[id]
+
+        self.contracts = [charges, contract("delegate", effect="none"), contract("wait", effect="none")]
+        self.agent = Agent(self.charge, self.delegate, contracts=self.contracts)
+
+    def charge(self, cents: int) -> dict:
+        self.made += 1
+        self.charges[self.made] = cents
+        return {"id": self.made}
+
+    async def delegate(self, amounts: list[int], crashes: bool = False) -> None:
+        together = asyncio.Barrier(len(amounts))
+
+        async def wait() -> None:
+            await together.wait()
+
+        async def run(cents: int, crashes: bool) -> None:
+            inner = Agent(self.charge, wait, contracts=self.contracts)
+            if not self.is_separate:
+                inner.protection = self.agent.protection.for_child()
+            with suppress(ZeroDivisionError):
+                asks = Ask("charge", {"cents": cents}), Ask("wait")
+                await inner.ainvoke(*asks, *[lambda: 1 / 0] * crashes)
+
+        await asyncio.gather(*(run(cents, crashes and not number) for number, cents in enumerate(amounts)))
+
+
+def delegate(*amounts, **options):
+    return Ask("delegate", {"amounts": list(amounts), **options})
+
+
+@pytest.mark.parametrize(
+    ("is_separate", "asks"),
+    [
+        (False, [delegate(5, 5)]),
+        (True, [delegate(5), delegate(5)]),
+        (True, [delegate(5), Ask("charge", {"cents": 5})]),
+        (True, [Ask("charge", {"cents": 5}), delegate(5)]),
+    ],
+    ids=["concurrent", "separate", "parent_last", "parent_first"],
+)
+def test_an_equal_charge_by_two_agents_is_reported_and_both_are_undone(box, caplog, is_separate, asks):
+    shop = Shop(is_separate=is_separate)
+    with pytest.raises(ZeroDivisionError):
+        asyncio.run(shop.agent.ainvoke(*asks, lambda: 1 / 0))
+    box.settle()
+    assert (shop.made, shop.charges, box.incidents()) == (2, {}, [])
+    assert caplog.text.count("have both called charge") == 1
+
+
+@pytest.mark.parametrize("is_separate", [False, True])
+def test_different_charges_and_one_that_was_undone_are_not_reported(box, caplog, is_separate):
+    shop = Shop(is_separate=is_separate)
+    asyncio.run(shop.agent.ainvoke(delegate(5, 5, 7, crashes=True)))
+    assert (sorted(shop.charges.values()), "have both called" in caplog.text) == ([5, 7], False)
+
+
+class Desk:
+    """Holds seats. Releasing a seat also takes back its upgrade."""
+
+    def __init__(self):
+        self.seats = {}
+        holds = contract("hold", effect="compensable")
+
+        @holds.undo(arguments={"seat": "input.seat"})
+        def release(seat: str) -> None:
+            self.seats.pop(seat, None)
+
+        self.tools = protect([self.hold, self.upgrade], contracts=[holds, contract("upgrade", effect="irreversible")])
+
+    def hold(self, seat: str) -> None:
+        self.seats[seat] = "held"
+
+    def upgrade(self, place: str) -> None:
+        self.seats[place] = "upgraded"
+
+    def run(self, tool, **arguments):
+        with self.tools.task(thread="chat") as task:
+            task.call_tools([(tool, arguments, "call_2")])
+            task.finish("Done.")
+
+
+@pytest.mark.parametrize("where", ["here", "elsewhere"])
+def test_a_new_task_cannot_do_what_a_running_tasks_rollback_would_revert(box, monkeypatch, where):
+    desk = Desk()
+    with pytest.raises(RolledBack), desk.tools.task(thread="chat") as first:  # noqa: PT012
+        first.call_tools([("hold", {"seat": "1A"}, "call_1")])
+        if where == "elsewhere":
+            monkeypatch.setattr(earlier_tasks, "_running", {})
+        desk.run("hold", seat="2B")
+        with pytest.raises(EarlierTaskOpen, match="running task"):
+            desk.run("hold", seat="1A")
+    desk.run("hold", seat="1A")
+    box.advance("2m")
+    assert sorted(desk.seats) == ["1A", "2B"]
+
+
+def test_a_task_that_has_succeeded_in_the_meantime_is_no_obstacle(box):
+    desk = Desk()
+    first = desk.tools.task(thread="chat").__enter__()
+    first.call_tools([("hold", {"seat": "1A"}, "call_1")])
+    with desk.tools.task(thread="chat") as second:
+        second.call_tools([("hold", {"seat": "2B"}, "call_2")])
+        first.finish("Done.")
+        first.__exit__(None, None, None)
+        second.call_tools([("hold", {"seat": "1A"}, "call_3")])
+        second.finish("Done.")
+    box.advance("2m")
+    assert sorted(desk.seats) == ["1A", "2B"]
+
+
+@pytest.mark.parametrize(("place", "warnings"), [("1A", 1), ("2B", 0)])
+def test_another_tools_call_on_the_target_of_a_paused_tasks_undo_is_reported(box, caplog, place, warnings):
+    desk = Desk()
+    with desk.tools.task(thread="chat") as first:
+        first.call_tools([("hold", {"seat": "1A"}, "call_1")])
+        first.pause()
+    desk.run("upgrade", place=place)
+    assert caplog.text.count("could revert this call too") == warnings
