@@ -25,8 +25,12 @@ STEPS_MAX = 10
 
 
 def can_continue(ending: Ending) -> bool:
-    """Keep the bookings while the user answers a question, or tries again after the provider's error."""
-    return ending.text.endswith("?") or isinstance(ending.error, OpenAIError)
+    """Keep the bookings while the user answers a question, or tries again after the provider's error.
+
+    A question alone is not enough: after "Booked. Anything else?", a user who leaves would lose the finished trip.
+    """
+    is_unfinished = bool(ending.unrecovered or ending.missing)
+    return (is_unfinished and ending.text.endswith("?")) or isinstance(ending.error, OpenAIError)
 
 
 tools = protect(TOOLS, keep_open=can_continue, alternatives={"book_car": ["book_taxi"]}, try_alternatives=False)

@@ -29,6 +29,7 @@ from amends.integrations.agents import (
     ToolCall,
     Verdict,
 )
+from amends.integrations.agents.adapter import format_output
 from amends.integrations.agents.approvals.interrupts import build_hint, build_payload
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
@@ -280,7 +281,8 @@ class _Adapter(Adapter):
         return _judge_error(error)
 
     def final_text(self, result: Any) -> str:
-        return super().final_text(getattr(result, "response", result))
+        structured = format_output(getattr(result, "structured_response", None))
+        return structured or super().final_text(getattr(result, "response", result))
 
     def output(self, result: _Result) -> Any:
         output = result.output
@@ -448,6 +450,8 @@ class _Invocation:
             run.check()
             # `wait_for_event` would return the response to the call's last pause.
             raise WaitingForEvent(AddWaiter(waiter_id=waiter, event_type=HumanResponseEvent)) from None
+        except TimeoutError as error:  # It is a sandbox's fault. LlamaIndex would show it to the model if it saw it.
+            return ToolOutput(content=str(error), tool_name=name, raw_input=given, is_error=True, exception=error)
         if not isinstance(reply, Answer):
             return reply.output
         return ToolOutput(

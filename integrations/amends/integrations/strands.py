@@ -28,6 +28,7 @@ from amends.integrations.agents import (
     ToolCall,
     Verdict,
 )
+from amends.integrations.agents.adapter import format_output
 from amends.integrations.agents.approvals.interrupts import build_hint, build_payload
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
@@ -248,7 +249,7 @@ class _Adapter(Adapter):
         return Verdict.CONTROL if isinstance(error, InterruptException) else Verdict.ERROR
 
     def final_text(self, result: Any) -> str:
-        return super().final_text(result.message)
+        return format_output(result.structured_output) or super().final_text(result.message)
 
     def output(self, result: Any) -> Any:
         if not isinstance(result, ToolResultEvent):

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
+from pydantic_core import to_json
+
 
 class Verdict(Enum):
     """What a framework's result or exception means. Only `ERROR` is a failure."""
@@ -60,6 +62,16 @@ class Adapter:
         if isinstance(text, str):
             return str(text)
         return Adapter.final_text(self, content) if isinstance(content, str | list | tuple) else ""
+
+
+def format_output(output: Any) -> str:
+    """Return a run's final output as `Ending.text` has it: text as it is, and a structured output as JSON."""
+    if output is None or isinstance(output, str):
+        return output or ""
+    try:
+        return to_json(output, fallback=str).decode()
+    except ValueError:  # a circular reference, or bytes that are not text
+        return str(output)
 
 
 @dataclass(slots=True)

@@ -339,9 +339,13 @@ class Calls:
             return
         if passing.verdict is not Verdict.OK or (passing.refusal is not None and isinstance(error, AmendsError)):
             return
-        if not isinstance(error, AmendsError):
+        if isinstance(error, AmendsError):
+            self.stop(error)
+        elif isinstance(error, TimeoutError):  # a sandbox's fault, which strikes around the framework and not in it
+            passing.result = NO_RESULT
+            passing.raised(error)
+        else:
             raise error
-        self.stop(error)
 
     def _end(self, tool: KnownTool, route: Route, passing: Invocation) -> Invocation:
         if isinstance(passing.error, OutsideWorkflow):

@@ -53,7 +53,7 @@ class Ending:
         unrecovered: The failures that the default rule objects to.
         gave_up: Why the framework ended the run unfinished, such as at a step limit, or "". The default rule objects.
         error: The exception that the run raised, or None. Only `keep_open` is asked about such a run.
-        text: The text of the model's final answer, or "" if there is none.
+        text: The text of the model's final answer, or "" if there is none. A structured output is given as JSON.
         missing: The tools in `requires` that have not succeeded.
     """
 

@@ -13,6 +13,7 @@ from langgraph import errors
 from langgraph.types import Command
 
 from amends.integrations.agents import Adapter, Verdict
+from amends.integrations.agents.adapter import format_output
 from amends.integrations.langchain.progress import find_messages
 from amends.schemas.contract import Contract
 from amends.tools.arguments.error_results import reported_error
@@ -53,7 +54,9 @@ class LangChainAdapter(Adapter):
 
     def final_text(self, result: Any) -> str:
         last = find_messages(result)[-1:]
-        return super().final_text(last) if last and isinstance(last[0], AIMessage) else ""
+        if last and isinstance(last[0], AIMessage):  # A provider's own structured output is this message's text.
+            return super().final_text(last)
+        return format_output(result.get("structured_response")) if isinstance(result, Mapping) else ""
 
     def output(self, result: ToolResult) -> Any:
         content = _content(result)

@@ -27,6 +27,7 @@ from amends.integrations.agents import (
     ToolCall,
     Verdict,
 )
+from amends.integrations.agents.adapter import format_output
 from amends.integrations.openai_agents._approvals import interrupt, take_answer
 
 _Invoke = Callable[[ToolContext[Any], str], Awaitable[Any]]
@@ -90,7 +91,7 @@ class OpenAIAgentsAdapter(Adapter):
         return Verdict.INVALID if invalid else Verdict.ERROR
 
     def final_text(self, result: Any) -> str:
-        return result.final_output if isinstance(result.final_output, str) else ""
+        return format_output(result.final_output)
 
     def output(self, result: Invocation) -> Any:
         value = result.value
