@@ -14,6 +14,7 @@ from typing import Annotated
 import typer
 
 from amends.compensators.declarative.connections import require_tokens
+from amends.compensators.service.upkeep import prepare_upkeep
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import KafkaSettings, load_settings
@@ -92,11 +93,12 @@ def up(
 
 
 def _require_tokens(modules: Sequence[str]) -> None:
-    """Raise SettingsWrong, before any server starts, if the compensator would lack the token of a ready-made set."""
+    """Raise SettingsWrong, before any server starts, if the compensator would lack a setting of a ready-made set."""
     sys.path.insert(0, "")
     if ready_made_among(modules):
         passed, _ = split_settings_variables(os.environ)
         require_tokens(modules, load_settings(CompensatorSettings, "compensator", passed).connections)
+        prepare_upkeep(modules)
 
 
 def find_tool_lanes(modules: Sequence[str]) -> list[str]:

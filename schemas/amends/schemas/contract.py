@@ -183,9 +183,11 @@ class Contract:
 
 
 def is_restorable(contract: Contract | None) -> bool:
-    """Whether the undo puts back what the call replaced, from a before-image in the ledger."""
-    if contract is None or contract.undo is None or not contract.captures or NO_BEFORE_IMAGE in contract.attributes:
+    """Whether the undo puts back what the call replaced, from a before-image in the ledger or at the service."""
+    if contract is None or contract.undo is None or NO_BEFORE_IMAGE in contract.attributes:
         return False
+    if not contract.captures:
+        return contract.restores == HANDLER
     if contract.restores in (COMPARE, HANDLER) or contract.effect is Effect.REVERSIBLE:
         return True
     return any("captured" in text for text in contract.undo.arguments.values())

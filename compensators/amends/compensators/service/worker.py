@@ -35,6 +35,7 @@ from amends.compensators.service.startup import (
     opened_registry,
     started_processes,
 )
+from amends.compensators.service.upkeep import prepare_upkeep, running_upkeep
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.access.acls import AclRole, required_acls
 from amends.kafka.admin.topics import require_topics
@@ -91,6 +92,7 @@ class Worker:
         keyring, tools = load_keyring(self._kafka), loaded_tools(self._settings)
         allowed = load_allowed_requests(self._settings)
         require_tokens(self._settings.modules, self._settings.connections)
+        upkeep = prepare_upkeep(self._settings.modules)
         self._lane_names = lanes_to_serve(self._kafka, self._settings, tools)
         tools.add(build_canary())  # only now, because it must not add a lane
         rights = required_acls(AclRole.COMPENSATOR, self._kafka, lanes=self._lane_names)
@@ -123,6 +125,7 @@ class Worker:
                 self._kafka, publisher, follower, registry, handlers, self.metrics, self._instance, keyring, spans
             )
             stack.enter_context(self._health_server())
+            stack.enter_context(running_upkeep(upkeep))
             await self._serve(parts, stop)
 
     # --- serving ----------------------------------------------------------------------------------------------------

@@ -48,6 +48,7 @@ def examine(bootstrap_servers: str | None, engine: str, *, canary_ms: int | None
         yield run_local("kafka", partial(error_finding, "kafka", error))
     yield run_local("schema_registry", local_checks.check_schema_registry)
     yield run_local("redis", local_checks.check_redis)
+    yield run_local("postgres", local_checks.check_postgres)
     yield run_local("console", local_checks.check_console)
     if kafka is None:
         yield from _skip(("topics", *_NEED_TOPICS), "needs Kafka")

@@ -1,4 +1,4 @@
-"""The checks that need no Kafka: settings, mode, the schema registry, Redis and the console."""
+"""The checks that need no Kafka: settings, mode, the schema registry, Redis, PostgreSQL and the console."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from amends.console.commands.config import sections
 from amends.console.settings import SECTION as CONSOLE
 from amends.console.settings import ConsoleSettings
 from amends.integrations.doctor.findings import Finding, Status
+from amends.integrations.postgres.settings import URL as POSTGRES_URL
+from amends.integrations.postgres.settings import PostgresSettings, load_urls
 from amends.kafka.client.http_requests import NoResponseError, send_request
 from amends.kafka.config.loader import load_settings
 from amends.kafka.errors import SettingsWrong
@@ -80,6 +82,24 @@ def check_redis() -> Finding:
     if "does not answer" in warnings:
         return Finding("redis", Status.FAILED, warnings, f"Start Redis, or correct {URL}.")
     return Finding("redis", Status.WARNING if warnings else Status.OK, warnings or "it answers and accepts claims")
+
+
+def check_postgres() -> Finding:
+    if load_settings(PostgresSettings, "postgres").url is None:
+        return Finding("postgres", Status.SKIPPED, f"{POSTGRES_URL} is not set")
+    from amends.integrations.postgres.checks import check_database
+    from amends.integrations.postgres.database import connect
+
+    reports = []
+    for url in load_urls():
+        with connect(url) as database:
+            reports.append(check_database(database))
+    problems = [f"{report.database}: {line}" for report in reports for line in report.problems]
+    warnings = [f"{report.database}: {line}" for report in reports for line in report.warnings]
+    status = Status.FAILED if problems else Status.WARNING if warnings else Status.OK
+    return Finding(
+        "postgres", status, "\n".join([*problems, *warnings]) or "all tables are covered, and can be restored"
+    )
 
 
 def check_console() -> Finding:

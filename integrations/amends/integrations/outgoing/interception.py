@@ -21,15 +21,21 @@ from amends.tools.errors import ContractError
 logger = logging.getLogger(__name__)
 
 _INSTALLERS = {  # by library: the module whose `install` patches it, and its arguments
-    "httpx": ("clients.httpx_client", "httpx"),
-    "httpx2": ("clients.httpx_client", "httpx2"),
-    "requests": ("clients.requests_client",),
-    "urllib": ("clients.urllib_client",),
-    "urllib3": ("clients.urllib3_client",),
-    "aiohttp": ("clients.aiohttp_client",),
-    "botocore": ("boto",),
-    "aiobotocore": ("boto.async_clients",),
-    "http": ("clients.unsupported",),
+    "httpx": (".clients.httpx_client", "httpx"),
+    "httpx2": (".clients.httpx_client", "httpx2"),
+    "requests": (".clients.requests_client",),
+    "urllib": (".clients.urllib_client",),
+    "urllib3": (".clients.urllib3_client",),
+    "aiohttp": (".clients.aiohttp_client",),
+    "botocore": (".boto",),
+    "aiobotocore": (".boto.async_clients",),
+    "http": (".clients.unsupported",),
+}
+_POSTGRES = "postgres.transaction"
+_DRIVERS = {  # patched only for that contract
+    "psycopg": ("..postgres.drivers.psycopg3",),
+    "psycopg2": ("..postgres.drivers.psycopg_2",),
+    "asyncpg": ("..postgres.drivers.async_pg",),
 }
 _OFTEN_UNUSED = ("urllib3", "aiohttp", "aiobotocore")
 """Other packages bring these along, so a release that cannot be patched must not stop the program."""
@@ -82,6 +88,7 @@ def intercept(
     """Record the writes that this process sends with HTTP clients and AWS SDKs as steps of their workflows.
 
     The clients are httpx, requests, urllib, urllib3, aiohttp, boto3 and aiobotocore. amends warns of some others.
+    With the contracts "postgres", it also records the transactions of psycopg, psycopg2 and asyncpg.
 
     It applies to all threads, and to clients that already exist. A second call with equal arguments returns the same
     interception. If several are on, the newest that has a contract for a request records it.
@@ -104,17 +111,21 @@ def intercept(
     catalog = Catalog(contracts)
     services = [propagate_to] if isinstance(propagate_to, str) else list(propagate_to)
     router = Router(catalog.routes, hosts or {})
-    if not catalog.routes and not services and not any(name.startswith("aws.") for name in catalog.locations):
+    has_postgres = _POSTGRES in catalog.locations
+    has_aws = any(name.startswith("aws.") for name in catalog.locations)
+    if not (catalog.routes or services or has_aws or has_postgres):
         raise ContractError(
             "intercept() has nothing to intercept: no contract has a `request` option or describes an AWS operation, "
             'and `propagate_to` is empty. Name a ready-made set, as in contracts=["stripe"], or add `request`.'
         )
+    if has_postgres and not any(map(importlib.util.find_spec, _DRIVERS)):
+        raise ContractError(f'intercept(contracts=["postgres"]) needs one of these drivers: {", ".join(_DRIVERS)}.')
     rules = Rules(catalog, router, policy, _build_propagator(services, secrets))
     arguments = catalog.sources, dict(hosts or {}), unclassified, services, secrets
     with _lock:
         found = next((each for each in _interceptions if each._arguments == arguments), None)
         if found is None:
-            _install()
+            _install(_INSTALLERS | _DRIVERS if has_postgres else _INSTALLERS)
             found = Interception(rules, arguments)
             _interceptions.append(found)
             _apply()
@@ -131,11 +142,11 @@ def _build_propagator(services: list[str], secrets: Sequence[str] | None) -> Pro
     return sending.Propagator(services, secrets)
 
 
-def _install() -> None:
-    for library, (module, *arguments) in _INSTALLERS.items():
+def _install(installers: Mapping[str, tuple[str, ...]]) -> None:
+    for library, (module, *arguments) in installers.items():
         if library not in _uninstallers and importlib.util.find_spec(library) is not None:
             try:
-                _uninstallers[library] = importlib.import_module(f"{__package__}.{module}").install(*arguments)
+                _uninstallers[library] = importlib.import_module(module, __package__).install(*arguments)
             except Exception as error:
                 if library not in _OFTEN_UNUSED:
                     raise

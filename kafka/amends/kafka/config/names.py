@@ -18,6 +18,7 @@ SECTIONS = frozenset(
         "console",
         "kafka",
         "notifier",
+        "postgres",
         "processor",
         "producer",
         "schema_registry",
@@ -40,7 +41,7 @@ IN_SEVERAL_SECTIONS = {
     "request_ms": {"notifier", "schema_registry"},
     "session_timeout_ms": {"compensator", "processor"},
     "stall_ms": {"compensator", "notifier", "processor"},
-    "url": {"console", "schema_registry"},
+    "url": {"console", "postgres", "schema_registry"},
     "write_within_ms": {"callbacks", "producer"},
 }
 """The sections of each name that more than one has. A component does not import the other components' models."""

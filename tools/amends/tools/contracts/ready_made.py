@@ -23,7 +23,13 @@ from amends.tools.definition.tool import Tool
 PACKAGE = "amends.integrations.catalog"
 """The package that holds the sets. Like a user's module of contracts, a set is imported only when it is named."""
 
-SDKS = {"aws": (), "github": ("PyGithub",), "slack": ("slack_sdk", "slackclient"), "stripe": ("stripe",)}
+SDKS = {
+    "aws": (),
+    "github": ("PyGithub",),
+    "postgres": ("postgres",),
+    "slack": ("slack_sdk", "slackclient"),
+    "stripe": ("stripe",),
+}
 """The name of each set, with the distributions that install a module of the same name."""
 
 MOCK = "mock"
@@ -43,11 +49,14 @@ class ContractSet(Record):
         tools: Entries as in a contract file. Each also has `docs`, the address of the vendor's page, and
             `tested_against`, which is the name of another project's emulator, or `MOCK`.
         url: The default URL of the set's connection, which needs a token. None if its handlers use no connection.
+        upkeep: Names a function as "module:name", if the set has one. A compensator calls it at startup, when it may
+            raise `SettingsWrong`, and then calls its result every hour.
     """
 
     name: str
     tools: Mapping[str, Mapping[str, Any]]
     url: str | None = None
+    upkeep: str | None = None
 
     @property
     def source(self) -> str:

@@ -1,0 +1,125 @@
+"""Finds what would keep a write from being undone: missing triggers, privileges and declarations."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from amends.integrations.postgres.database import Database, fetch_one, is_installed
+
+_GUARDED = """
+select r.oid, rolname, rolsuper, setconfig from pg_db_role_setting join pg_roles r on r.oid = setrole
+join pg_database d on d.oid = setdatabase where datname = current_database() and 'amends.tag=required' = any(setconfig)
+"""
+_HAS_EVENT_TRIGGERS = """(
+    select count(*) from pg_event_trigger
+    where evtname in ('amends_guard', 'amends_ddl', 'amends_drop') and evtenabled <> 'D'
+) = 3"""
+
+# Each query returns one sentence for each finding.
+_PROBLEMS = f"""
+select format('%s is not covered: %s', relation, case when is_foreign then 'it is a foreign table, so exclude it'
+    else 'run `amends postgres install` as its owner, or exclude it' end)
+from amends.tables where not is_covered and not is_excluded
+union all
+select format('%s lacks a privilege: GRANT %s ON %s TO %I', current_user, string_agg(privilege, ', '), relation,
+    current_user)
+from (
+    select coalesce(pg_partition_root(relation), relation) from amends.tables where is_covered
+    union select 'amends.closed'::regclass
+) t (relation), unnest(array['SELECT', 'INSERT', 'UPDATE', 'DELETE']) privilege
+where not has_table_privilege(relation, privilege) group by relation
+union all
+select format('%s lacks a privilege: GRANT SELECT ON %s TO %I', current_user, relation, current_user)
+from (
+    select unnest(array['amends.changes'::regclass]) union select conrelid from pg_constraint
+    where confrelid in (select relation from amends.tables where is_covered)
+) t (relation)
+where not has_table_privilege(relation, 'SELECT')
+    and relation not in (select coalesce(pg_partition_root(relation), relation) from amends.tables where is_covered)
+union all
+select format('%s lacks a privilege: GRANT USAGE ON SCHEMA %I TO %I', current_user, schema_name, current_user)
+from amends.tables where is_covered and not has_schema_privilege(schema_name, 'USAGE') group by schema_name
+union all
+select format('%s lacks a privilege: GRANT SELECT, UPDATE ON SEQUENCE %s TO %I', current_user, seqrelid::regclass,
+    current_user)
+from pg_sequence join pg_depend on objid = seqrelid and classid = 'pg_class'::regclass and deptype in ('a', 'i')
+where refobjid in (select relation from amends.tables where is_covered)
+    and not (has_sequence_privilege(seqrelid, 'SELECT') and has_sequence_privilege(seqrelid, 'UPDATE'))
+union all
+select format('%s lacks a privilege: GRANT SET ON PARAMETER session_replication_role TO %I', current_user, current_user)
+where not has_parameter_privilege('session_replication_role', 'SET')
+union all
+select format('%s lacks a privilege: GRANT TEMPORARY ON DATABASE %I TO %I', current_user, current_database(),
+    current_user)
+where not has_database_privilege(current_database(), 'TEMPORARY')
+union all
+select format('%s has row-level security, so %I needs the attribute BYPASSRLS', relation, current_user)
+from amends.tables where is_covered and row_security_active(relation)
+union all
+select format('%s is guarded, so it cannot run undos: give the compensator another role', current_user)
+where current_setting('amends.rows_max', true) <> ''
+union all
+select format('the guard of %I cannot refuse DDL: run `amends postgres install` as a superuser', rolname)
+from ({_GUARDED}) guarded where not {_HAS_EVENT_TRIGGERS}
+order by 1
+"""
+
+_WARNINGS = f"""
+select 'new tables are not covered automatically: run `amends postgres install` after each migration, or once as a '
+    'superuser' where not {_HAS_EVENT_TRIGGERS}
+union all
+select format('the declaration %s %s matches no %s', kind,
+    concat_ws('.', nullif(d.schema_name, '*'), nullif(d.table_name, '*'), nullif(column_name, '*')),
+    case kind when 'exclude' then 'table' when 'counter' then 'numeric column' else 'column' end)
+from amends.declarations d where not exists (
+    select from amends.tables t join pg_attribute on attrelid = relation join pg_type y on y.oid = atttypid
+    where d.schema_name in ('*', t.schema_name) and d.table_name in ('*', t.table_name)
+        and column_name in ('*', attname) and (kind <> 'counter' or typcategory = 'N'))
+union all
+select format('the guarded role %I is a superuser or owns the database, and no guard can refuse DROP DATABASE', rolname)
+from ({_GUARDED}) guarded where rolsuper or oid = (select datdba from pg_database where datname = current_database())
+union all
+select format('any role could plant a function that the triggers run: REVOKE CREATE ON SCHEMA %s FROM PUBLIC',
+    extnamespace::regnamespace)
+from pg_extension where extname = 'hstore' and has_schema_privilege('public', extnamespace, 'CREATE')
+order by 1
+"""
+
+_NOTES = f"""
+select format('%s tables are covered, and the log is kept for %s',
+    (select count(distinct (schema_name, table_name)) from amends.tables where is_covered), justify_hours(keep))
+from amends.installation
+union all
+select 'excluded, so never undone: ' || string_agg(distinct format('%I.%I', schema_name, table_name), ', ')
+from amends.tables where is_excluded having count(*) > 0
+union all
+select format('%s: %s', case kind when 'counter' then 'counters' else 'ignored columns' end, string_agg(
+    concat_ws('.', nullif(schema_name, '*'), nullif(table_name, '*'), column_name), ', '))
+from amends.declarations where kind <> 'exclude' group by kind
+union all
+select format('%I is guarded, with at most %s rows in a transaction', rolname, split_part(setting, '=', 2))
+from ({_GUARDED}) guarded, unnest(setconfig) setting where setting like 'amends.rows_max=%'
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The state of one database. With a problem, some write could not be undone by the connected role."""
+
+    database: str
+    problems: list[str]
+    warnings: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+
+def check_database(database: Database) -> Report:
+    """Check a database for the role that is connected, which should be the compensator's."""
+    name, version = fetch_one(database, "select current_database(), current_setting('server_version_num')::int")
+    if version < 150_000:
+        return Report(name, ["amends needs PostgreSQL 15 or later"])
+    if not is_installed(database):
+        return Report(name, ["amends is not installed: run `amends postgres install`"])
+    with database.transaction():
+        database.execute("set local search_path = pg_catalog")  # so that all names have their schema
+        found = [[text for (text,) in database.execute(query)] for query in (_PROBLEMS, _WARNINGS, _NOTES)]
+    return Report(name, *found)

@@ -1,0 +1,82 @@
+"""amends' own connections to a database. No error from here quotes a URL or a row."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from amends.integrations._extras import needs_extra
+from amends.tools.calling.exemption import exempt
+
+with needs_extra("postgres"):
+    import psycopg
+    from psycopg import sql
+
+Database = psycopg.Connection[tuple[Any, ...]]
+
+_CAUSES = (
+    "Connection refused",
+    "password authentication failed",
+    "no password supplied",
+    "no pg_hba.conf entry",
+    "does not exist",
+    "not permitted to log in",
+    "too many",
+    "timeout expired",
+    "resolve host",
+    "translate host name",
+    "certificate",
+    "SSL",
+)
+
+
+class DatabaseError(Exception):
+    """A database cannot be reached, or has refused a statement."""
+
+
+@contextmanager
+def connect(url: str) -> Iterator[Database]:
+    """Connect in autocommit mode, outside any workflow. Raises DatabaseError, also for errors inside the block."""
+    with exempt():
+        try:
+            database = psycopg.connect(
+                url, autocommit=True, prepare_threshold=None, connect_timeout=10, client_encoding="utf8"
+            )
+        except psycopg.Error as error:  # a malformed URL makes its message quote a part of the password
+            other = "the URL is invalid" if isinstance(error, psycopg.ProgrammingError) else "the connection failed"
+            cause = next((f"the error has {each!r}" for each in _CAUSES if each in str(error)), other)
+            raise DatabaseError(f"cannot connect to PostgreSQL: {cause}") from None
+        try:
+            with database:
+                yield database
+        except psycopg.Error as error:
+            raise DatabaseError(describe(error)) from None
+
+
+def describe(error: psycopg.Error) -> str:
+    """Return the server's message, unless that can quote a value."""
+    if error.sqlstate is None:
+        return "the connection to PostgreSQL was lost"
+    is_safe = not isinstance(error, psycopg.DataError)
+    return f"{error.diag.message_primary if is_safe else type(error).__name__} (SQLSTATE {error.sqlstate})"
+
+
+def literal(value: object) -> str:
+    """Return a value as SQL. Statements are sent without parameters, because names may contain percent signs."""
+    return sql.Literal(value).as_string()
+
+
+def identifier(name: str) -> str:
+    return sql.Identifier(name).as_string()
+
+
+def fetch_one(database: Database, query: str) -> tuple[Any, ...]:
+    """Return the row of a query that always has one."""
+    row = database.execute(query).fetchone()
+    assert row is not None
+    return row
+
+
+def is_installed(database: Database) -> bool:
+    return bool(fetch_one(database, "select to_regprocedure('amends.prepare_commit(uuid)') is not null")[0])

@@ -1,0 +1,1 @@
+"""Connects `recording.py` to the client libraries. Each module's `install` returns the function that reverts it."""

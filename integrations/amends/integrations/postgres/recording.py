@@ -1,0 +1,216 @@
+"""The flows that tag a workflow's transactions and record each one that has written, just before it commits.
+
+    SET LOCAL amends.tag -> the caller's statements -> amends.prepare_commit -> STARTED -> COMMIT -> SUCCEEDED
+
+The tag is local to the transaction, so it cannot reach another user of a pooled connection. The server says what was
+written, so a read costs no ledger write and no SQL is parsed.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+from collections.abc import Generator
+from contextlib import suppress
+from typing import Any
+
+from amends.integrations._unclassified import Unclassified
+from amends.integrations.postgres.link import Action, Flow, Link, sqlstate_of
+from amends.integrations.postgres.statements import (
+    Control,
+    begins_transaction,
+    find_control,
+    is_maintenance,
+    may_roll_back,
+)
+from amends.integrations.postgres.steps import record_commit, record_unprotected
+from amends.integrations.postgres.transactions import (
+    Summary,
+    Transaction,
+    Writer,
+    choose_owner,
+    find_writer,
+    read_summary,
+)
+from amends.producers.extension import WorkflowHandle
+from amends.producers.extension.model import AwaitStatus, Effect
+from amends.tools.errors import Rejected
+
+logger = logging.getLogger(__name__)
+
+_IN_FAILED_TRANSACTION = "25P02"
+_NEEDS_OWN_TRANSACTION = ("25001", "2D000")  # such as VACUUM, or a procedure that commits
+_STALE_STATEMENT = "InvalidCachedStatementError"  # asyncpg prepares it again, but only outside a transaction
+_HAS_WRITTEN = "pg_catalog.txid_current_if_assigned() is not null"
+
+
+def statement(link: Link, text: str, send: Action, *, may_repeat: bool = True) -> Flow[Any]:
+    """Run the caller's statement, which `send` sends."""
+    control = find_control(text)
+    if control is Control.COMMIT:
+        return (yield from commit(link, send))
+    if control is not None:
+        return (yield from pass_control(link, send, ends=control is Control.ROLLBACK))
+    try:
+        yield from begin_statement(link)
+        result = yield send
+        if link.state.transaction is not None:
+            yield link.settle
+    except GeneratorExit:
+        raise
+    except BaseException as error:
+        wrapper = yield from fail_statement(link)
+        if wrapper is not None and may_repeat and type(error).__name__ == _STALE_STATEMENT:
+            return (yield from statement(link, text, send, may_repeat=False))
+        if wrapper is None or sqlstate_of(error) not in _NEEDS_OWN_TRANSACTION:
+            raise
+    else:
+        yield from end_statement(link, text)
+        return result
+    if is_maintenance(text):
+        return (yield send)
+    why = "a statement that cannot run inside a transaction"
+    return (yield from record_unprotected(link, wrapper.writers[0], why, send))
+
+
+def pass_control(link: Link, send: Action, *, ends: bool) -> Flow[Any]:
+    """Send something that may take back the tag. If it `ends` the transaction, it is a rollback."""
+    if ends or not link.in_transaction():
+        link.state.transaction = None
+    elif link.state.transaction is not None:
+        link.state.transaction.setting = None
+    return (yield send)
+
+
+def begin_statement(link: Link) -> Flow[None]:
+    """Make sure that the next statement runs under the tag of its workflow, or under none. Call `fail_statement` if
+    this raises.
+    """
+    state, writer = link.state, find_writer()
+    if writer is None and state.transaction is None:
+        return
+    yield link.settle
+    yield from fail_statement(link)  # a second cancellation can interrupt the rollback of a wrapper
+    is_open = link.in_transaction()
+    if state.transaction is None or not is_open:
+        state.transaction = None if writer is None else Transaction()
+    if (transaction := state.transaction) is None or (setting := transaction.enlist(writer)) == transaction.setting:
+        return
+    commands = [f"set local amends.tag = '{setting}'" if setting else "set local amends.tag to default"]
+    if writer is not None and not writer.handle.is_enforced:
+        commands.append("set local amends.observe = on")
+    elif writer is not None and writer.is_open:
+        run = writer.handle.run_async if link.is_async else writer.handle.run
+        yield functools.partial(run, _await_start(writer.handle))
+    transaction.is_wrapper = not is_open and link.is_autocommit()
+    yield functools.partial(link.execute, *(["begin"] if transaction.is_wrapper else []), *commands)
+    transaction.setting = setting
+
+
+def _await_start(handle: WorkflowHandle) -> Generator[Effect, Any, None]:
+    """Wait for the processor and the gate now, so that no row is locked meanwhile."""
+    yield AwaitStatus()
+    if (gate := handle.gate_flow()) is not None:
+        yield from gate
+
+
+def fail_statement(link: Link) -> Flow[Transaction | None]:
+    """Roll back the transaction if amends began it, and return it in that case."""
+    transaction = link.state.transaction
+    if transaction is None or not transaction.is_wrapper:
+        return None
+    yield from _roll_back(link)
+    link.state.transaction = None
+    return transaction
+
+
+def end_statement(link: Link, text: str) -> Flow[None]:
+    """Commit the transaction of a successful statement if amends began it."""
+    transaction = link.state.transaction
+    if transaction is None:
+        return
+    if not link.in_transaction():  # the database would have refused a COMMIT after a logged write, but not before one
+        link.state.transaction = None
+        if transaction.setting and (writer := find_writer()) is not None:
+            yield from record_unprotected(link, writer, "any statements after a COMMIT or ROLLBACK in the same text")
+        return
+    if may_roll_back(text):
+        transaction.setting = None
+    if begins_transaction(text):
+        transaction.is_wrapper = False
+    if transaction.is_wrapper:
+        yield from commit(link, functools.partial(link.execute, "commit"))
+
+
+def commit(link: Link, send: Action) -> Flow[Any]:
+    """Record the transaction if it has written, and commit it with `send`. If that fails, roll it back."""
+    if (transaction := link.state.transaction) is None:
+        return (yield send)
+    try:
+        yield link.settle
+        summary = (yield from _summarize(link, transaction)) if link.in_transaction() else None
+        owner = None if summary is None else _find_owner(transaction, summary)
+        result = (
+            (yield send)
+            if summary is None or owner is None
+            else (yield from record_commit(link, owner, transaction.tag, summary, send))
+        )
+    except GeneratorExit:
+        raise
+    except BaseException:
+        transaction.is_wrapper = True  # so that the next statement completes an interrupted rollback
+        yield from fail_statement(link)
+        raise
+    link.state.transaction = None
+    return result
+
+
+def _summarize(link: Link, transaction: Transaction) -> Flow[Summary | None]:
+    """Ask the server what the transaction has written. Return None if there is nothing to record."""
+    state = link.state
+    try:
+        if not state.is_installed:
+            exists = "pg_catalog.to_regprocedure('amends.prepare_commit(uuid)') is not null"
+            found = yield functools.partial(link.fetch, f"select ({exists})::text where {_HAS_WRITTEN}")
+            if found is None:
+                return None
+            if found == "false":
+                why = "a write to a database without `amends postgres install`"
+                return Summary(transaction.writers, {}, [why])
+        state.is_installed = False  # until it has answered
+        query = f"select amends.prepare_commit('{transaction.tag}') where {_HAS_WRITTEN}"
+        text = yield functools.partial(link.fetch, query)
+        state.is_installed = True
+    except Exception as error:
+        if sqlstate_of(error) == _IN_FAILED_TRANSACTION:  # its COMMIT rolls it back
+            return None
+        raise
+    return None if text is None else read_summary(text, transaction)
+
+
+def _find_owner(transaction: Transaction, summary: Summary) -> Writer | None:
+    if not summary.tables and (not summary.unprotected or summary.writers[0].rules.unclassified is Unclassified.ALLOW):
+        return None
+    try:
+        owner = choose_owner(summary.writers, [*filter(None, [find_writer()]), *transaction.writers])
+    except Rejected:
+        if summary.writers[0].handle.is_enforced:
+            raise
+        return None
+    if owner is None:
+        _warn_of_late_commit()
+    return owner
+
+
+@functools.cache
+def _warn_of_late_commit() -> None:
+    logger.warning(
+        "a PostgreSQL transaction was committed after its workflow had succeeded, so it is not a step, and a later "
+        "rollback by an operator would not undo it. Commit inside the workflow."
+    )
+
+
+def _roll_back(link: Link) -> Flow[None]:
+    with suppress(Exception):  # the server rolls back for a connection that is lost
+        if link.in_transaction():
+            yield link.roll_back

@@ -1,0 +1,200 @@
+"""Makes a COMMIT, or a statement that cannot be undone, as a step of its workflow."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import dataclasses
+import functools
+import logging
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import Any
+
+from amends.integrations._unclassified import Unclassified
+from amends.integrations.outgoing.steps import (
+    Outcome,
+    OutgoingCall,
+    Verdict,
+    make_call,
+    make_call_async,
+    unclassified_tool,
+)
+from amends.integrations.postgres.link import Action, Flow, Link, sqlstate_of
+from amends.integrations.postgres.transactions import TRANSACTION, Summary, Writer, new_tag
+from amends.tools.calling.blocks import Binding, find_owner
+from amends.tools.contracts.catalog import Catalog
+from amends.tools.definition.tool import Tool
+from amends.tools.errors import LedgerUnavailable, Rejected
+
+logger = logging.getLogger(__name__)
+
+UNPROTECTED = "postgres.unprotected"
+"""The name of the unclassified step for a transaction that has no logged rows."""
+
+LEDGER_WITHIN_S = 2
+"""How long a transaction keeps its row locks while the ledger has not acknowledged its step."""
+
+_ROWS_PER_LEASE = 50_000
+_MAY_HAVE_COMMITTED = ("08", "40003", "57", "58", "XX")  # the beginnings of SQLSTATEs
+
+
+def record_commit(link: Link, owner: Writer, tag: str, summary: Summary, send: Action) -> Flow[Any]:
+    """Record a transaction and commit it with `send`. Raises an `AmendsError` if that was not called."""
+    policy = owner.rules.unclassified
+    unprotected = [] if policy is Unclassified.ALLOW else summary.unprotected
+    if unprotected:
+        _admit(owner, "; ".join(unprotected))
+    arguments: dict[str, Any] = {"tag": tag, **({"unprotected": unprotected} if unprotected else {})}
+    if summary.tables:
+        leases = 1 << (summary.rows // _ROWS_PER_LEASE).bit_length()  # few distinct contracts, as each is stored
+        tool = _fit_tool(owner.rules.catalog, leases, summary.keep_ms)
+        arguments = {"tables": summary.tables, "database": summary.database, **arguments}
+    else:
+        tool = _unprotected_tool()
+    judge = functools.partial(_judge_commit, {"rows": summary.rows})
+    if not owner.handle.is_enforced:
+        return (yield _build_action(link, owner, tool, arguments, lambda _: send(), judge))
+    deadline = _AsyncDeadline(link) if link.is_async else _Deadline(link)
+    try:
+        return (yield _build_action(link, owner, tool, arguments, lambda _: deadline.send_in_time(send), judge))
+    finally:
+        deadline.cancel()
+
+
+def record_unprotected(link: Link, writer: Writer, why: str, send: Action | None = None) -> Flow[Any]:
+    """Send a statement as an unclassified step. Without `send`, record one that has already run."""
+    if writer.rules.unclassified is Unclassified.ALLOW:
+        return None if send is None else (yield send)
+    _admit(writer, why, has_run=send is None)
+    action = send or (functools.partial(asyncio.sleep, 0) if link.is_async else lambda: None)
+    arguments = {"tag": new_tag(), "unprotected": [why]}
+    return (yield _build_action(link, writer, _unprotected_tool(), arguments, lambda _: action(), _judge_statement))
+
+
+def _admit(writer: Writer, why: str, *, has_run: bool = False) -> None:
+    if writer.rules.unclassified is Unclassified.BLOCK and writer.handle.is_enforced and not has_run:
+        error = Rejected(f"The PostgreSQL transaction could not be undone, because it has {why}.", which="unclassified")
+        error.what_to_do = "Nothing was committed. `amends postgres check` names the tables that are not covered."
+        raise error
+    logger.warning("amends cannot undo %s, so a rollback of workflow %r would need an operator", why, writer.id)
+
+
+def _unprotected_tool() -> Tool:
+    tool = unclassified_tool(UNPROTECTED, Unclassified.RECORD)
+    assert tool is not None
+    return tool
+
+
+@functools.lru_cache(maxsize=256)
+def _fit_tool(catalog: Catalog, leases: int, keep_ms: int) -> Tool:
+    """Return the tool with enough time for its undo, and with an undo window that ends before the log is pruned."""
+    tool = catalog.resolve(TRANSACTION).tool
+    if (undo := tool.contract.undo) is None:
+        return tool
+    undo = dataclasses.replace(undo, lease_ms=undo.lease_ms * leases, window_ms=min(undo.window_ms or keep_ms, keep_ms))
+    return tool._with_contract(dataclasses.replace(tool.contract, undo=undo))
+
+
+def _build_action(
+    link: Link,
+    writer: Writer,
+    tool: Tool,
+    arguments: dict[str, Any],
+    send: Callable[[str], Any],
+    judge: Callable[[Any, Exception | None], Outcome],
+) -> Action:
+    call = OutgoingCall(tool, arguments, send, judge, _refuse_replay)
+
+    def inside() -> AbstractContextManager[None]:
+        return nullcontext() if find_owner() is writer.runner else Binding(writer.runner)
+
+    def make() -> Any:
+        with inside():
+            return make_call(call)
+
+    async def make_async() -> Any:
+        with inside():
+            return await make_call_async(call)
+
+    return make_async if link.is_async else make
+
+
+def _refuse_replay(_: object) -> None:
+    raise AssertionError("each transaction has a tag of its own, so no step is answered from the record")
+
+
+def _judge_commit(output: dict[str, int], _: object, error: Exception | None) -> Outcome:
+    """Classify a COMMIT. Only an error's SQLSTATE is recorded, because its message can quote rows."""
+    if error is None:
+        return Outcome(Verdict.SUCCEEDED, output)
+    if isinstance(error, LedgerUnavailable):
+        return Outcome(Verdict.REFUSED, reason="it was rolled back, because the ledger answered too late")
+    if (state := sqlstate_of(error)) and not state.startswith(_MAY_HAVE_COMMITTED):
+        return Outcome(Verdict.REFUSED, reason=f"PostgreSQL refused the COMMIT with SQLSTATE {state}")
+    return Outcome(Verdict.UNKNOWN, reason=f"the COMMIT ended with {type(error).__name__}")
+
+
+def _judge_statement(_: object, error: Exception | None) -> Outcome:
+    if error is None:
+        return Outcome(Verdict.SUCCEEDED)
+    return Outcome(Verdict.UNKNOWN, reason=f"it ended with {type(error).__name__}, and may have committed a part")
+
+
+def _too_late() -> LedgerUnavailable:
+    return LedgerUnavailable(
+        f"The PostgreSQL transaction was rolled back to release its locks, because the ledger did not acknowledge its "
+        f"step within {LEDGER_WITHIN_S} s."
+    )
+
+
+class _Deadline:
+    """Rolls a transaction back from another thread, while its own thread is still waiting for the ledger."""
+
+    def __init__(self, link: Link) -> None:
+        self._link, self._has_passed = link, False
+        self._timer = threading.Timer(LEDGER_WITHIN_S, contextvars.copy_context().run, [self._expire])
+        self._timer.daemon = True
+        self._timer.start()
+
+    def _expire(self) -> None:
+        self._has_passed = True
+        with suppress(Exception):
+            self._link.roll_back()
+
+    def cancel(self) -> None:
+        self._timer.cancel()
+        self._timer.join()
+
+    def send_in_time(self, send: Action) -> Any:
+        self.cancel()
+        if self._has_passed:
+            raise _too_late()
+        return send()
+
+
+class _AsyncDeadline:
+    """Async version of `_Deadline`."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._rollback: asyncio.Task[None] | None = None
+        self._timer = asyncio.get_running_loop().call_later(LEDGER_WITHIN_S, self._expire)
+
+    def _expire(self) -> None:
+        self._rollback = asyncio.create_task(self._roll_back())
+
+    async def _roll_back(self) -> None:
+        with suppress(Exception):
+            await self._link.roll_back()
+
+    def cancel(self) -> None:
+        self._timer.cancel()
+
+    async def send_in_time(self, send: Callable[[], Awaitable[Any]]) -> Any:
+        self.cancel()
+        if self._rollback is not None:
+            await self._rollback
+            raise _too_late()
+        return await send()

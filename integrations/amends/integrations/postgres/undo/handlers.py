@@ -1,0 +1,145 @@
+"""The handlers of `postgres.transaction`. They import psycopg only when they run."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from amends.integrations.postgres.settings import URL, load_urls
+from amends.tools import Step, current_step
+from amends.tools.answers import (
+    Absent,
+    AlreadyUndone,
+    InUse,
+    NothingToUndo,
+    NotUndone,
+    Present,
+    ProbeAnswer,
+    StillThere,
+    Undone,
+    Unknown,
+)
+
+if TYPE_CHECKING:
+    from amends.integrations.postgres.database import Database
+
+# The images' text must be read and compared under the settings of `amends.capture`.
+_BEGIN = """
+set transaction isolation level read committed, read write;
+select set_config('search_path', 'pg_catalog, ' || extnamespace::regnamespace || ', pg_temp', true)
+from pg_catalog.pg_extension where extname = 'hstore';
+set local datestyle = 'ISO'; set local intervalstyle = 'postgres'; set local extra_float_digits = 3;
+set local timezone = 'UTC'; set local bytea_output = 'hex'; set local lc_monetary = 'C'; set local xmloption = content;
+set local array_nulls = on; set local row_security = off; set local jit = off; set local amends.tag = '';
+set local statement_timeout = 0; set local lock_timeout = '20s'; set local idle_in_transaction_session_timeout = '30s'
+"""
+_PRUNED = "the database no longer has the log of this transaction"
+_CHOICES = 'To restore only the rows without a conflict, use edit-args with {"skip_conflicts": true}'
+
+
+def probe(step: Step) -> ProbeAnswer:
+    """Wait until the step's transaction has ended, and return whether it has committed."""
+    from amends.integrations.postgres.database import DatabaseError
+
+    try:
+        with _closed(step) as (_, rows, _, is_pruned):
+            answer = Present({"rows": rows}) if rows else Absent("the database has logged nothing under its tag")
+            return Unknown(_PRUNED) if is_pruned and not rows else answer
+    except DatabaseError as error:
+        return Unknown(str(error))
+
+
+def undo(
+    step: Step, skip_conflicts: bool = False
+) -> Undone | AlreadyUndone | NothingToUndo | InUse | NotUndone | Unknown:
+    """Restore the rows that the step's transaction changed: all of them, or none."""
+    from amends.integrations.postgres.database import DatabaseError
+    from amends.integrations.postgres.undo.restore import restore
+    from amends.integrations.postgres.undo.tables import ConflictError
+
+    is_forced, is_committing = current_step().forced, False
+    try:
+        with _closed(step) as (database, rows, is_undone, is_pruned):
+            if is_undone:
+                return AlreadyUndone()
+            if not rows and _is_lost(step, is_pruned):
+                return NotUndone(f"{_PRUNED}, or has lost it in a failover", retryable=False)
+            if not rows:
+                return NothingToUndo("the database has logged nothing under its tag")
+            if (unprotected := step.input.get("unprotected")) and not (is_forced or skip_conflicts):
+                return InUse(
+                    f"Nothing was restored, because the transaction also has {'; '.join(unprotected)}. Revert that "
+                    "yourself, and use undo-anyway for the rest"
+                )
+            restored = restore(database, _tag_of(step), is_forced=is_forced, skips_conflicts=skip_conflicts is True)
+            database.execute(f"update amends.closed set is_undone = true where tag = '{_tag_of(step)}'")
+            is_committing = True
+    except ConflictError as conflict:
+        return InUse(f"Nothing was restored, because {conflict}" + ("" if skip_conflicts else f". {_CHOICES}"))
+    except DatabaseError as error:
+        return Unknown(str(error)) if is_committing else NotUndone(str(error))
+    left = f"; {restored.skipped} were left as they are, because of conflicts" if restored.skipped else ""
+    return Undone(f"{restored.rows} rows were restored{left}")
+
+
+def verify(step: Step) -> Undone | StillThere | Unknown:
+    """Wait for an undo that is still running, and return whether one has committed."""
+    from amends.integrations.postgres.database import DatabaseError
+
+    try:
+        with _closed(step) as (_, rows, is_undone, is_pruned):
+            return Undone() if is_undone or not (rows or _is_lost(step, is_pruned)) else StillThere()
+    except DatabaseError as error:
+        return Unknown(str(error))
+
+
+def _is_lost(step: Step, is_pruned: bool) -> bool:
+    """Return whether a step without logged rows may have had some."""
+    return is_pruned or (step.output_known and bool(step.input.get("tables")))
+
+
+def _tag_of(step: Step) -> str:
+    return str(uuid.UUID(step.input["tag"]))
+
+
+@contextmanager
+def _closed(step: Step) -> Iterator[tuple[Database, int, bool, bool]]:
+    """Begin a transaction in which nothing more can be written under the step's tag.
+
+    Yields the connection, the number of logged rows, whether they are undone, and whether they may have been pruned.
+    """
+    from amends.integrations.postgres.database import fetch_one
+
+    tag = _tag_of(step)
+    with _connect_to(step.input["database"]) as database, database.transaction():
+        database.execute(_BEGIN)
+        database.execute(f"select pg_advisory_xact_lock(hashtextextended('{tag}', 0))")
+        database.execute(f"insert into amends.closed values ('{tag}') on conflict do nothing")
+        rows, is_undone, is_pruned = fetch_one(
+            database,
+            f"select (select count(*) from amends.changes where tag = '{tag}'), is_undone, tag < amends.oldest_tag() "
+            f"from amends.closed where tag = '{tag}'",
+        )
+        yield database, rows, is_undone, is_pruned
+
+
+@contextmanager
+def _connect_to(name: str) -> Iterator[Database]:
+    """Connect to the configured database that has this name. A step never chooses an address."""
+    from amends.integrations.postgres.database import DatabaseError, connect, fetch_one, is_installed
+
+    why, is_found = f"{URL} does not name the database {name}", False
+    for url in load_urls():
+        try:
+            with connect(url) as database:
+                if is_installed(database) and fetch_one(database, "select amends.database()")[0] == name:
+                    is_found = True
+                    yield database
+                    return
+        except DatabaseError as error:
+            if is_found:
+                raise
+            why = str(error)
+    raise DatabaseError(why)

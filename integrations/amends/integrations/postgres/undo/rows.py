@@ -1,0 +1,228 @@
+"""Restores the net effect of a transaction on one table: first deletes, then updates, then inserts, each as a set.
+
+A statement changes only the rows that are still as the transaction left them, and gives the others a `problem`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import psycopg
+
+from amends.integrations.postgres.database import Database, fetch_one, literal
+from amends.integrations.postgres.undo.tables import (
+    DELETED,
+    INSERTED,
+    NET,
+    UPDATED,
+    Column,
+    ConflictError,
+    Table,
+    names_of,
+)
+
+CHANGED = "changed"
+"""The `problem` of a row that another writer has changed, deleted or inserted again."""
+
+Statement = Callable[[str], str]
+"""Builds the queries of a WITH clause for the rows of `NET` that meet a condition. `done` returns each restored id."""
+
+_KEY_CHARACTERS_MAX = 80
+_REFUSALS = (psycopg.IntegrityError, psycopg.DataError, psycopg.errors.GeneratedAlways)
+
+
+class Rows:
+    """The rows of one table in `NET`.
+
+    Args:
+        stops: Stop at the first problem, since nothing will be restored.
+
+    Raises:
+        ConflictError: A logged column is gone.
+    """
+
+    def __init__(self, database: Database, table: Table, *, stops: bool) -> None:
+        self._database, self.table, self._stops = database, table, stops
+        shapes = f"select distinct akeys(coalesce(before, after)) from {NET} n where n.relation = {table.oid}"
+        logged = {name for (names,) in database.execute(shapes) for name in names}
+        if gone := sorted(logged - {each.name for each in table.columns}):
+            raise ConflictError(f"the column {', '.join(gone)} of {table.name} has been renamed or dropped")
+        self._logged = [each for each in table.columns if each.name in logged]  # a newer column keeps its default
+        self._loose = [each for each in self._logged if each.is_generated or each.declared == "ignore"]
+        self._counters = [each for each in self._logged if each.declared == "counter" and not each.is_generated]
+
+    def restore(self) -> None:
+        query = f"select bool_or({INSERTED}), bool_or({UPDATED}), bool_or({DELETED}) from {NET} n"
+        has_inserted, has_updated, has_deleted = fetch_one(self._database, f"{query} where {self.table.rows}")
+        if has_inserted:
+            self._apply(self._delete if self.table.keys else self._delete_copies, INSERTED)
+        if has_updated:
+            self._restore_updated()
+        if has_deleted:
+            self._apply(self._insert, DELETED)
+
+    def overrule(self) -> None:
+        """Take other writers' values for the transaction's own, so that they are overwritten. Deletions stand."""
+        table = self.table
+        if not table.keys:
+            return
+        matches = table.matches("coalesce(n.after, n.before)")
+        self._database.execute(
+            f"delete from {NET} n where {table.rows} and n.after is not null "
+            f"and not exists (select from {table.sql} t where {matches})"
+        )
+        changed = f"akeys(n.after - n.before - {names_of([*self._loose, *self._counters])})"
+        self._database.execute(
+            f"update {NET} n set after = case when {UPDATED} then n.after || slice(hstore(t.*), {changed}) "
+            f"else slice(hstore(t.*), {names_of(self._logged)}) end from {table.sql} t where {table.rows} and {matches}"
+        )
+
+    def describe_problem(self) -> str | None:
+        """Return what is wrong with the first row that has a problem, and how many have one."""
+        table = self.table
+        image = "coalesce(n.after, n.before)"
+        key = " || ', ' || ".join(f"{literal(each.name + ' = ')} || {each.text_in(image)}" for each in table.keys)
+        written = f"n.after - coalesce(n.before, '') - {names_of(self._loose)}"
+        counted = f"case when {UPDATED} then {names_of(self._counters)} else '{{}}' end"
+        current = f"select akeys({written} - {counted} - hstore(t.*)) from {table.sql} t where {table.matches(image)}"
+        found = self._database.execute(
+            f"select problem, total, {DELETED}, {key or 'null'}, ({current + ' limit 1' if key else 'null'}) "
+            f"from (select *, count(*) over () as total from {NET} n "
+            f"where n.relation = {table.oid} and problem is not null order by id limit 1) n"
+        ).fetchone()
+        if found is None:
+            return None
+        problem, total, was_deleted, key, columns = found
+        if problem == CHANGED and not table.keys:
+            problem = "has been changed or deleted since"
+        elif problem == CHANGED and was_deleted:
+            problem = "has been inserted again"
+        elif problem == CHANGED:
+            where = f"another value in {', '.join(columns or ['a counter'])} now"
+            problem = "has been deleted since" if columns is None else f"has {where}"
+        row = f"the row ({key[:_KEY_CHARACTERS_MAX]})" if key else "a row"
+        return f"{row} of {table.name} {problem}" + (f" ({total} of its rows have a conflict)" if total > 1 else "")
+
+    # --- statements -------------------------------------------------------------------------------------------------
+
+    def _delete(self, rows: str) -> str:
+        table = self.table
+        return (
+            f"done as (delete from {table.sql} t using {NET} n where {rows} and {table.matches('n.after')} "
+            f"and hstore(t.*) @> (n.after - {names_of(self._loose)}) returning n.id)"
+        )
+
+    def _delete_copies(self, rows: str) -> str:
+        """Without a primary key, match whole rows and count their copies."""
+        return f"""found as materialized (
+                select n.id, n.copies, t.tableoid as relation, t.ctid as place,
+                    row_number() over (partition by n.id) as number, count(*) over (partition by n.id) as total
+                from {self.table.sql} t join {NET} n on slice(hstore(t.*), {names_of(self._logged)}) = n.after
+                where {rows}),
+            done as (delete from {self.table.sql} t using found f where t.tableoid = f.relation and t.ctid = f.place
+                and f.number <= f.copies and f.total >= f.copies returning f.id)"""
+
+    def _insert(self, rows: str) -> str:
+        table, stored = self.table, [each for each in self._logged if not each.is_generated]
+        is_free = f"not exists (select from {table.sql} t where {table.matches('n.before')})" if table.keys else "true"
+        return f"""done as materialized (
+                select n.id, n.before from {NET} n, generate_series(1, n.copies) where {rows} and {is_free}),
+            put as (insert into {table.name} ({", ".join(each.sql for each in stored)}) overriding system value
+                select {", ".join(each.value_in("before") for each in stored)} from done)"""
+
+    def _restore_updated(self) -> None:
+        table = self.table
+        query = f"select distinct skeys(before - after) from {NET} n where {table.rows} and {UPDATED}"
+        names = {name for (name,) in self._database.execute(query)}
+        if not (changed := [each for each in self._logged if each.name in names and not each.is_generated]):
+            return
+        counters = [each for each in self._counters if each in changed]
+        is_unchanged = " and ".join(
+            [
+                table.matches("n.after"),
+                f"hstore(t.*) @> (n.after - n.before - {names_of([*self._loose, *counters])})",
+                *(f"(not ({each.is_changed}) or {_can_count(each)} or {each.is_as_written})" for each in counters),
+            ]
+        )
+
+        def update(rows: str) -> str:
+            values = ", ".join(f"{each.sql} = {_restored(each)}" for each in changed)
+            return (
+                f"done as (update {table.sql} t set {values} from {NET} n where {rows} and {is_unchanged} "
+                "returning n.id)"
+            )
+
+        def replace(rows: str) -> str:
+            stored = [each for each in table.columns if not each.is_generated]
+            values = [_restored(each) if each in changed else f"t.{each.sql}" for each in stored]
+            aliases = ", ".join(f"c{number}" for number in range(len(stored)))
+            return f"""done (id, {aliases}) as (
+                    delete from {table.sql} t using {NET} n where {rows} and {is_unchanged}
+                    returning n.id, {", ".join(values)}),
+                put as (insert into {table.name} ({", ".join(each.sql for each in stored)}) overriding system value
+                    select {aliases} from done order by id)"""  # sorting makes all deletions come first
+
+        rows = f"{table.rows} and {UPDATED}"
+        error = self._try(update, rows)
+        # Rows that have swapped unique values cannot be updated one by one. The table is locked, because an UPDATE
+        # that waits for a row would skip it once it has been deleted.
+        is_swap = isinstance(error, psycopg.errors.UniqueViolation | psycopg.errors.ExclusionViolation)
+        if is_swap or isinstance(error, psycopg.errors.GeneratedAlways):
+            error = self._try(replace, rows, first=f"lock table {table.sql} in exclusive mode")
+        if error is not None:
+            self._apply(update, UPDATED)
+
+    # --- running them -----------------------------------------------------------------------------------------------
+
+    def _apply(self, statement: Statement, kind: str) -> None:
+        """Run a statement. If a constraint refuses it, halve its rows until those at fault are found."""
+        rows = f"{self.table.rows} and {kind}"
+        ranges = [fetch_one(self._database, f"select min(id), max(id) from {NET} n where {rows}")]
+        while ranges:
+            low, high = ranges.pop()
+            if (error := self._try(statement, f"{rows} and n.id between {low} and {high}")) is None:
+                continue
+            if low < high:
+                middle = (low + high) // 2
+                ranges += [(middle + 1, high), (low, middle)]
+                continue
+            self._database.execute(f"update {NET} set problem = {literal(_describe_refusal(error))} where id = {low}")
+            if self._stops:
+                return
+
+    def _try(self, statement: Statement, rows: str, first: str = "") -> psycopg.Error | None:
+        missed = f"select id, copies from {NET} n where {rows} except select id, count(*) from done group by id"
+        try:
+            with self._database.transaction():
+                if first:
+                    self._database.execute(first)
+                self._database.execute(
+                    f"with {statement(rows)} update {NET} set problem = '{CHANGED}' "
+                    f"where id in (select id from ({missed}) missed)"
+                )
+        except _REFUSALS as error:
+            return error
+        return None
+
+
+def _can_count(column: Column) -> str:
+    return f"num_nulls(t.{column.sql}, {column.text_in('n.before')}, {column.text_in('n.after')}) = 0"
+
+
+def _restored(column: Column) -> str:
+    """Return the value that a column of an updated row gets."""
+    current, before = f"t.{column.sql}", column.value_in("n.before")
+    cases = f"when not ({column.is_changed}) then {current}"
+    if column.declared == "counter":
+        cases += f" when {_can_count(column)} then {current} - {column.value_in('n.after')} + {before}"
+    elif column.declared == "ignore":
+        cases += f" when not ({column.is_as_written}) then {current}"
+    return f"case {cases} else {before} end"
+
+
+def _describe_refusal(error: psycopg.Error) -> str:
+    if error.diag.constraint_name:
+        return f"would violate the constraint {error.diag.constraint_name}"
+    if error.diag.column_name:
+        return f"would have no value for {error.diag.column_name}"
+    return f"no longer fits the table's definition ({type(error).__name__})"

@@ -1,0 +1,100 @@
+"""Describes a table for the statements that restore its rows. In these, `t` is the table and `n` is `NET`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
+
+NET = "pg_temp.amends_net"
+"""The net effect of one transaction, with a `problem` for each row that is not restored."""
+
+INSERTED, DELETED = "n.before is null", "n.after is null"
+UPDATED = "n.before is not null and n.after is not null"
+
+_COLUMNS = """
+select attname::text, format_type(atttypid, -1), attgenerated <> '',
+    attnum = any(select unnest(conkey) from pg_constraint where conrelid = attrelid and contype = 'p'),
+    coalesce((
+        select kind from amends.declarations
+        where kind <> 'exclude' and column_name = attname and table_name in ('*', relname)
+            and schema_name in ('*', nspname) and (kind = 'ignore' or typcategory = 'N')
+        order by table_name = '*', schema_name = '*' limit 1), '')
+from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace s on s.oid = relnamespace
+join pg_type y on y.oid = atttypid
+where attrelid = {oid} and attnum > 0 and not attisdropped order by attnum
+"""
+
+
+class ConflictError(Exception):
+    """Something stands in the way of an undo. The message names tables, keys and columns, and no other values."""
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    name: str
+    type: str
+    is_generated: bool
+    is_key: bool
+    declared: str  # "counter", "ignore" or ""
+
+    @property
+    def sql(self) -> str:
+        return identifier(self.name)
+
+    def text_in(self, image: str) -> str:
+        return f"({image} -> {literal(self.name)})"
+
+    def value_in(self, image: str) -> str:
+        return f"{self.text_in(image)}::{self.type}"
+
+    @property
+    def is_changed(self) -> str:
+        return f"{self.text_in('n.before')} is distinct from {self.text_in('n.after')}"
+
+    @property
+    def is_as_written(self) -> str:
+        return f"{self.text_in('hstore(t.*)')} is not distinct from {self.text_in('n.after')}"
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """A table, or a partitioned table with all its partitions."""
+
+    oid: int
+    name: str
+    is_partitioned: bool
+    columns: tuple[Column, ...]
+
+    @property
+    def sql(self) -> str:
+        """The name without the tables that inherit from this one, which have their own log."""
+        return self.name if self.is_partitioned else f"only {self.name}"
+
+    @property
+    def keys(self) -> list[Column]:
+        return [each for each in self.columns if each.is_key]
+
+    @property
+    def rows(self) -> str:
+        """The condition for this table's rows in `NET` that are still to be restored."""
+        return f"n.relation = {self.oid} and n.problem is null"
+
+    def matches(self, image: str) -> str:
+        """Return the condition that `t` has the primary key of an image."""
+        return " and ".join(f"t.{each.sql} = {each.value_in(image)}" for each in self.keys)
+
+
+def read_table(database: Database, oid: int) -> Table:
+    """Raises ConflictError if the table has been dropped."""
+    name, kind = fetch_one(database, f"select {oid}::regclass::text, (select relkind from pg_class where oid = {oid})")
+    if kind is None:
+        raise ConflictError("a table that the transaction wrote to has been dropped")
+    columns = database.execute(_COLUMNS.format(oid=oid)).fetchall()
+    return Table(oid, name, kind == "p", tuple(Column(*row) for row in columns))
+
+
+def names_of(columns: Iterable[Column]) -> str:
+    """Return the names of some columns as an SQL array."""
+    return f"array[{', '.join(literal(each.name) for each in columns)}]::text[]"
