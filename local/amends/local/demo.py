@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import signal
 from collections import Counter
 from typing import Annotated
@@ -22,7 +23,9 @@ from amends.local.supervision.console import console_port
 app = typer.Typer(add_completion=False)
 
 LISTED_MAX = 12
-NAMES = ", ".join([*DEMO_SCENARIOS, trip.NAME])
+SQL = "sql"
+SCENES = (*DEMO_SCENARIOS, trip.NAME, SQL)
+NAMES = ", ".join(SCENES)
 DEFAULT = "killed"
 
 
@@ -57,13 +60,14 @@ def demo(
 ) -> None:
     """Watch amends undo the work of an agent killed mid-call.
 
-    Run a scenario of the order-fulfilment example or, with `--scene trip`, a protected LangGraph agent.
+    Run a scenario of the order-fulfilment example. `--scene trip` runs a protected LangGraph agent, and `--scene sql`
+    an agent that damages a PostgreSQL database.
 
     Exits with code 1 if an effect is left behind or duplicated, and 2 if the scenario cannot be run.
     """
     if scene is not None and seed is not None:
         raise typer.BadParameter("--seed generates its own scenario: give only one of --scene and --seed")
-    if scene is not None and scene not in (*DEMO_SCENARIOS, trip.NAME):
+    if scene is not None and scene not in SCENES:
         raise typer.BadParameter(f"unknown scenario {scene!r}: the scenarios are {NAMES}", param_hint="--scene")
     if console and (scene is not None or seed is not None or attach):
         raise typer.BadParameter("--console runs its own scenario: leave out --scene, --seed and --attach")
@@ -71,8 +75,8 @@ def demo(
         raise typer.BadParameter("--console-port needs --console")
     if attach and (redis is not None or embedded):
         raise typer.BadParameter("--attach starts no server and needs no Redis: leave out --redis and --embedded")
-    if attach and scene == trip.NAME:
-        raise typer.BadParameter(f"the scenario {trip.NAME} starts its own compensator and service: leave out --attach")
+    if attach and scene in (trip.NAME, SQL):
+        raise typer.BadParameter(f"the scenario {scene} starts its own compensator and service: leave out --attach")
     # A shell starts background jobs with SIGINT ignored, which would leave the demo and its children running.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
@@ -80,6 +84,8 @@ def demo(
             problems = run_console(console_port(port), kafka=kafka, redis=redis, embedded=embedded)
         elif scene == trip.NAME:
             problems = run_trip(kafka=kafka, redis=redis, embedded=embedded)
+        elif scene == SQL:
+            problems = run_sql(kafka=kafka, redis=redis, embedded=embedded)
         else:
             chosen = DEMO_SCENARIOS[scene or DEFAULT] if seed is None else random_kill_scenario(seed)
             problems = (
@@ -119,6 +125,22 @@ def run_trip(*, kafka: str | None, redis: str | None, embedded: bool) -> list[st
         ending = trip.run_trip(both, timeline)
     _print_outcome(ending, timeline)
     return ending.problems
+
+
+def run_sql(*, kafka: str | None, redis: str | None, embedded: bool) -> list[str]:
+    """Start the servers, run the `sql` scenario, print the report and return the problems found."""
+    if importlib.util.find_spec("psycopg") is None:
+        raise ServerUnavailable(
+            f"the scenario {SQL} needs the `postgres` extra: run pip install '.[postgres]' in your clone of amends"
+        )
+    from amends.local.scenarios import sql
+
+    timeline = Timeline()
+    timeline.line(f"Scenario {SQL}. {sql.TITLE}\n")
+    with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
+        timeline.say("demo", str(both))
+        _warn(both, timeline)
+        return sql.run_sql(both, timeline)
 
 
 def run_console(port: int, *, kafka: str | None, redis: str | None, embedded: bool) -> list[str]:

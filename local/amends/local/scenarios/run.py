@@ -14,8 +14,10 @@ from amends.kafka.settings import KafkaSettings
 from amends.local.errors import ServerUnavailable
 from amends.local.scenarios.definitions import DemoScenario
 from amends.local.scenarios.orchestrator import ScenarioResult, ScenarioRun
+from amends.local.scenarios.processes import ScenarioProcesses
 from amends.local.scenarios.services import PAYMENTS, SHIPPING, WAREHOUSE, DemoServices, demo_services
 from amends.local.scenarios.timeline import Timeline
+from amends.local.scenarios.topic_listener import TopicListener
 from amends.local.servers.provision import Servers
 from amends.local.story.audit import Addresses
 from amends.local.story.tools import LANES
@@ -69,6 +71,32 @@ def own_topics(
         remove_folder(folder)
         if servers.kafka.kind == "given":
             _clear_up(settings, timeline)
+
+
+@contextlib.contextmanager
+def running_components(
+    settings: KafkaSettings, parts: ManagedProcesses, timeline: Timeline, contracts: str
+) -> Iterator[tuple[ScenarioProcesses, TopicListener]]:
+    """Run a processor and a compensator for `contracts`, and print their events. Stops all of `parts` afterwards."""
+    processes = ScenarioProcesses(parts)
+    listener = TopicListener(settings, lambda line: timeline.say(line.who, line.what))
+    try:
+        listener.start()
+        started = processes.start_processor(), processes.start_compensator(contracts, settings.lanes)
+        timeline.say("demo", "started " + ", ".join(f"{part.name} (pid {part.pid})" for part in started))
+        processes.wait_until_ready()
+        yield processes, listener
+    finally:
+        processes.stop()
+        listener.stop()
+
+
+def require_running(processes: ScenarioProcesses, listener: TopicListener) -> None:
+    """Raise ServerUnavailable if a component has exited, or the listener's error if it has failed."""
+    for part in processes.dead():
+        raise ServerUnavailable(f"{part.name} exited with code {part.child.exit_code}:\n{part.log_tail()}")
+    if listener.failure is not None:
+        raise listener.failure
 
 
 def _unique_names(settings: KafkaSettings) -> dict[str, str]:

@@ -13,6 +13,7 @@ COLOURS = {
     "processor": "34",
     "demo": "33",
     "service": "35",
+    "checkout": "35",
 }
 
 

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import importlib.util
-from collections.abc import Iterator
 
-from amends.kafka.settings import KafkaSettings
 from amends.local.errors import ServerUnavailable
 from amends.local.scenarios.orchestrator import ScenarioResult
-from amends.local.scenarios.processes import ScenarioProcesses
-from amends.local.scenarios.run import LONGER_TIMEOUTS, own_topics
+from amends.local.scenarios.run import LONGER_TIMEOUTS, own_topics, require_running, running_components
 from amends.local.scenarios.services import booking_service
 from amends.local.scenarios.timeline import Timeline
-from amends.local.scenarios.topic_listener import TopicListener
 from amends.local.servers.provision import Servers
 from amends.local.servers.readiness import wait_for
 from amends.local.story.audit import ServiceEffect, audit_effects, read_history_effects
@@ -26,6 +21,7 @@ TITLE = (
     "A LangGraph agent with plain tools books a flight and a hotel, but no car is left. The model only\n"
     "apologises. Because the agent is wrapped in `protect`, the flight and the hotel are cancelled."
 )
+CONTRACTS = "amends.local.story.trip_contracts"
 DEADLINE_MS = 120_000
 NO_TELEMETRY = dict.fromkeys(
     ("LANGSMITH_TRACING", "LANGSMITH_TRACING_V2", "LANGCHAIN_TRACING", "LANGCHAIN_TRACING_V2"), "false"
@@ -45,17 +41,14 @@ def run_trip(servers: Servers, timeline: Timeline) -> ScenarioResult:
     with own_topics(servers, timeline, (LANE,)) as run, booking_service(run.folder) as url:
         trip = f"trip-{run.id}"
         parts = ManagedProcesses({**run.environment, **LONGER_TIMEOUTS, **NO_TELEMETRY, URL_VARIABLE: url}, run.folder)
-        with _components(run.settings, parts, timeline) as (processes, listener):
+        with running_components(run.settings, parts, timeline, CONTRACTS) as (processes, listener):
             agent = parts.python(
                 "agent", "amends.local.story.trip_agent", trip, on_line=lambda line: timeline.say("agent", line)
             )
             timeline.say("demo", f"started the agent (pid {agent.pid})")
 
             def is_over() -> bool:
-                for part in processes.dead():
-                    raise ServerUnavailable(f"{part.name} exited with code {part.child.exit_code}:\n{part.log_tail()}")
-                if listener.failure is not None:
-                    raise listener.failure
+                require_running(processes, listener)
                 code = agent.child.exit_code
                 return code is not None and (code != 0 or listener.ask(lambda narrator: narrator.settled(trip)))
 
@@ -73,20 +66,3 @@ def run_trip(servers: Servers, timeline: Timeline) -> ScenarioResult:
 def audit_trip(trip: str, effects: list[ServiceEffect]) -> list[str]:
     """Return what is wrong, unless exactly one flight and one hotel were booked and each was cancelled once."""
     return audit_effects(effects, {trip: {"flight": "undone", "hotel": "undone"}})
-
-
-@contextlib.contextmanager
-def _components(
-    settings: KafkaSettings, parts: ManagedProcesses, timeline: Timeline
-) -> Iterator[tuple[ScenarioProcesses, TopicListener]]:
-    processes = ScenarioProcesses(parts)
-    listener = TopicListener(settings, lambda line: timeline.say(line.who, line.what))
-    try:
-        listener.start()
-        started = processes.start_processor(), processes.start_compensator("amends.local.story.trip_contracts", (LANE,))
-        timeline.say("demo", "started " + ", ".join(f"{part.name} (pid {part.pid})" for part in started))
-        processes.wait_until_ready()
-        yield processes, listener
-    finally:
-        processes.stop()
-        listener.stop()
