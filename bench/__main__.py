@@ -9,6 +9,7 @@ python -m bench [--seconds 6] [--loads 1,32,256,200/s,400/s] [--only kafka|embed
 python -m bench console [--workflows 1000000]: the console's pages, memory and ingest (`bench/console.py`)
 python -m bench drain [--workflows 10000]: a mass rollback while new work continues (`bench/drain.py`)
 python -m bench peers [--peers restate,dbos] [--jobs S,H] [--rounds 3]: ratios to other engines (`bench/peers/`)
+python -m bench postgres [--undo-rows 10000,100000]: the cost of logging and undoing SQL writes (`bench/postgres.py`)
 python -m bench protect [--only overhead|tasks]: what `protect` costs and prevents (`bench/protect/`)
 python -m bench read-back [--lanes 10]: the ownership check, by tailing or by seeking (`bench/read_back.py`)
 python -m bench restore [--steps 1000000]: restoring a large state from the changelog (`bench/restore.py`)
@@ -34,7 +35,7 @@ from amends.local.servers.provision import Servers, servers
 from amends.local.supervision.child_process import make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcesses, environment
 from amends.schemas.topics import FAUST, TRANSACTIONS
-from bench import alone, console, drain, floors, read_back, recovery, restore, takeover
+from bench import alone, console, drain, floors, postgres, read_back, recovery, restore, takeover
 from bench.loads import Agent
 from bench.peers import command as peers
 from bench.place import ENGINE
@@ -49,6 +50,7 @@ COMMANDS = {
     "console": console.main,
     "drain": drain.main,
     "peers": peers.main,
+    "postgres": postgres.main,
     "protect": protect.main,
     "read-back": read_back.main,
     "restore": restore.main,
@@ -195,6 +197,7 @@ def main() -> int:
     options.json.write_text(json.dumps(figures, indent=1), encoding="utf-8")
     print(table(figures))
     print(f"\nwritten to {options.json}\n", flush=True)
+    postgres.main(["--json", str(options.json.with_stem(f"{options.json.stem}-postgres"))])
     beside = options.json.with_stem(f"{options.json.stem}-protect")
     return protect.main(["--json", str(beside), *(["--embedded"] if options.only == "embedded" else [])])
 
