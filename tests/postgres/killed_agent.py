@@ -1,0 +1,43 @@
+"""An agent that is killed at its second COMMIT, or fails: `python -m tests.postgres.killed_agent SCENE URL`.
+
+Each scene is also the workflow's id and the account that it writes to.
+"""
+
+import os
+import signal
+import sys
+
+import psycopg
+
+from amends.integrations import intercept
+from amends.producers import workflow
+
+scene, url = sys.argv[1:]
+real_commit, commits = psycopg.Connection.commit, []
+
+
+def commit(connection):
+    """amends calls this as the driver's own COMMIT, once the ledger has acknowledged the step."""
+    commits.append(connection)
+    is_fatal = len(commits) == 2
+    if not (is_fatal and scene == "before"):
+        real_commit(connection)
+    if is_fatal and scene in ("before", "after"):
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+psycopg.Connection.commit = commit
+intercept(contracts=["postgres", "stripe"], hosts={"api.stripe.com": os.environ["STRIPE_URL"]})
+
+with workflow(scene, lease="10s"), psycopg.connect(url) as database:
+    database.execute("update accounts set balance = balance - 30 where name = %s", [scene])
+    database.commit()
+    if scene == "stripe":
+        import stripe
+
+        stripe.api_key, stripe.api_base = os.environ["STRIPE_KEY"], os.environ["STRIPE_URL"]
+        stripe.enable_telemetry = False
+        stripe.Charge.create(customer=os.environ["STRIPE_CUSTOMER"], amount=3000, currency="eur")
+    database.execute("delete from accounts where name = %s", [scene])
+    database.commit()
+    raise RuntimeError("the agent fails")
