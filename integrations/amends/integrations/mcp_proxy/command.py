@@ -42,7 +42,7 @@ def mcp_proxy(
     ] = None,
     contracts: Annotated[
         list[str] | None,
-        typer.Option("--contracts", help="A contract file, or `filesystem` or `memory` for the official servers."),
+        typer.Option("--contracts", help="A contract file, or a shipped one: `filesystem`, `memory` or `postgres`."),
     ] = None,
     on_disconnect: Annotated[
         OnDisconnect,

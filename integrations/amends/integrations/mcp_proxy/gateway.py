@@ -14,10 +14,12 @@ from typing import Any, Literal, Protocol
 from amends.compensators.declarative.responses import Exchange, NotSent, Reply, image_of, interpret_exchange
 from amends.compensators.declarative.templating import Unfit, evaluate_or_none, fill_template, resolve_placeholders
 from amends.integrations._unclassified import Unclassified
+from amends.integrations.agents.errors import NotRun
 from amends.integrations.agents.mcp_calls import handshake
 from amends.integrations.agents.mcp_calls.handshake import Plan, Report, Status
 from amends.integrations.mcp_proxy import messages
 from amends.integrations.mcp_proxy.messages import Message, as_object, meta_of, params_of
+from amends.integrations.mcp_proxy.sql_tool import SqlCall
 from amends.integrations.mcp_proxy.tool_contracts import Listing, ToolContracts
 from amends.integrations.mcp_proxy.workflows import Client, Workflows
 from amends.integrations.propagation.settings import ServiceSettings
@@ -44,6 +46,10 @@ class Upstream(Protocol):
     @property
     def answer(self) -> Message | None:
         """The server's response to the call, once `forward` has received it."""
+        ...
+
+    def rewrite(self, body: bytes) -> None:
+        """Replace the call that `forward` will send."""
         ...
 
     async def forward(self) -> Exchange:
@@ -79,6 +85,7 @@ class Gateway:
         self._listing: Listing = {}
         self._is_stale = True
         # Between a capture and its call, no other call may write. Tools do not say which resources they share.
+        # SQL calls also take turns, so that they commit in the order of their steps.
         self._capturing = asyncio.Lock()
 
     def notice(self, message: Message) -> None:
@@ -121,20 +128,26 @@ class Gateway:
             return
         async with (
             self.workflows.calling(client, meta.get(messages.WORKFLOW, ""), meta.get(messages.PARENT, "")) as scope,
-            self._capturing if contract.captures else contextlib.nullcontext(),
+            self._take_turn(contract, call),
         ):
-            with contextlib.suppress(_NoResultError):
+            with contextlib.suppress(_NoResultError, NotRun):
                 await scope.bind(self._step)(contract, call, upstream)
 
     async def _step(self, contract: Contract, call: Message, upstream: Upstream) -> None:
-        contract, before = await self._capture(contract, call, upstream)
+        if (sql := self._find_sql(call, upstream)) is not None:
+            plan = await sql.plan(contract)
+        else:
+            plan = Plan(*await self._capture(contract, call, upstream))
+        contract, before, recorded = plan.contract or contract, plan.captured, plan.step_input or _arguments_of(call)
         # MCP has no id that tells a retry from a new call, so every call reaches the server.
         async with recorder.step(
-            contract.tool_name, _arguments_of(call), contract=contract, repeatable=True, captured=before
+            contract.tool_name, recorded, contract=contract, repeatable=True, captured=before
         ) as step:
-            report = await self._forward(contract, call, before, upstream)
+            report = await (sql.run(recorded["tag"]) if sql else self._forward(contract, call, before, upstream))
             if report.status is Status.UNKNOWN:
                 raise _NoResultError(report.why)
+            if report.status is Status.INVALID and sql:
+                raise NotRun(report.why)
             if report.status is Status.SUCCEEDED:
                 step.succeed(report.output, written=report.written)
             else:
@@ -144,18 +157,21 @@ class Gateway:
 
     async def _plan(self, call: Message, upstream: Upstream) -> Message:
         contract, undoes = None, self.workflows.undo_on_disconnect
+        sql = self._find_sql(call, upstream)
         try:
             contract = await self._resolve(call, upstream)
             if self._admit(contract, call):
-                async with self._capturing if contract.captures else contextlib.nullcontext():
-                    plan = Plan(*await self._capture(contract, call, upstream))
+                async with self._take_turn(contract, call):
+                    plan = await sql.plan(contract) if sql else Plan(*await self._capture(contract, call, upstream))
             else:
                 plan = Plan(None)
         except Exception as error:
             if contract is None:  # its entry is wrong, and its rejection must fail the agent's run
                 name = self._contracts.name_of(params_of(call)["name"])
                 contract = Contract(name, Effect.UNCLASSIFIED, attributes={DECLARED: Effect.COMPENSABLE.value})
-            plan = Plan(replace(contract, captures=False), rejection=_explain(call, error))
+            plan = Plan(
+                replace(contract, captures=False), rejection=_explain(call, error), step_input={} if sql else None
+            )
         plan = replace(plan, undoes_on_disconnect=undoes and getattr(contract, "effect", None) is not Effect.NONE)
         data = handshake.write_plan(plan, meta_of(call)[handshake.ASK], self._services, clock.wall_ms())
         return messages.error_response(call["id"], handshake.PLANNED, "amends has not made this call yet.", data)
@@ -166,12 +182,14 @@ class Gateway:
             expected = handshake.read_call_ticket(ticket, tool, self._services.secrets, clock.wall_ms())
             contract = await self._resolve(call, upstream)
             self._admit(contract, call)
-            async with self._capturing if contract.captures else contextlib.nullcontext():
+            async with self._take_turn(contract, call):
                 if expected == handshake.UNRECORDED:
                     await upstream.forward()
                     return None
                 contract, before = await self._capture(contract, call, upstream)
-                if handshake.image_digest(before) == expected:
+                if (sql := self._find_sql(call, upstream)) is not None:
+                    report = await sql.run(expected)
+                elif handshake.image_digest(before) == expected:
                     report = await self._forward(contract, call, before, upstream)
                 else:
                     report = Report(Status.STALE, "its target changed before the call was sent")
@@ -198,6 +216,24 @@ class Gateway:
         is_enforced = self._runtime.settings.mode == "enforce"
         is_declared = contract.effect is not Effect.UNCLASSIFIED
         return is_declared or self._unclassified.admit(params_of(call)["name"], is_enforced=is_enforced)
+
+    def _take_turn(self, contract: Contract, call: Message) -> contextlib.AbstractAsyncContextManager[None]:
+        is_sql = params_of(call)["name"] in self._contracts.sql_arguments
+        return self._capturing if contract.captures or is_sql else contextlib.nullcontext()
+
+    def _find_sql(self, call: Message, upstream: Upstream) -> SqlCall | None:
+        if (tool := params_of(call)["name"]) not in self._contracts.sql_arguments:
+            return None
+
+        async def ask(arguments: Mapping[str, Any]) -> Message:
+            return await self._ask(messages.CALL, {"name": tool, "arguments": arguments}, call, upstream)
+
+        async def forward(arguments: Mapping[str, Any]) -> Exchange:
+            changed = {**call, "params": {**params_of(call), "arguments": arguments}}
+            upstream.rewrite(messages.for_server(changed, messages.encode_message(changed) + b"\n"))
+            return await upstream.forward()
+
+        return SqlCall(_arguments_of(call), self._contracts.sql_arguments[tool], ask, forward)
 
     async def _capture(self, contract: Contract, call: Message, upstream: Upstream) -> tuple[Contract, Any]:
         """Return the contract for the target as it is now, and the before-image. Raises Rejected."""
@@ -290,6 +326,9 @@ class _Once:
     @property
     def answer(self) -> Message | None:
         return self._upstream.answer
+
+    def rewrite(self, body: bytes) -> None:
+        self._upstream.rewrite(body)
 
     async def forward(self) -> Exchange:
         self.is_used = True

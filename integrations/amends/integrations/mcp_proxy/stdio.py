@@ -136,6 +136,9 @@ class _Call:
         self.response: bytes | None = None
         self.answer: Message | None = None
 
+    def rewrite(self, body: bytes) -> None:
+        self._line = body
+
     async def forward(self) -> Exchange:
         if not self._is_possible():
             return NotSent(_SERVER_GONE)

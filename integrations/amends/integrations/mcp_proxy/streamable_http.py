@@ -184,6 +184,11 @@ class _Exchange:
         if 300 <= self.status < 400 and "location" in response.headers:  # the client would follow it, past the proxy
             self._failure = NoReply(f"the server redirects ({self.status}); start the proxy with its final URL")
 
+    def rewrite(self, body: bytes) -> None:
+        old = self.request
+        headers = [(name, value) for name, value in old.headers.raw if name.lower() != b"content-length"]
+        self.request = httpx.Request(old.method, old.url, headers=headers, content=body, extensions=old.extensions)
+
     async def forward(self) -> Exchange:
         await self.begin()
         if self._failure is not None:

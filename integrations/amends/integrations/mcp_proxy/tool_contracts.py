@@ -10,6 +10,7 @@ from typing import Any
 
 from amends.integrations.mcp_proxy.compensation_pair import paired_contract
 from amends.integrations.mcp_proxy.messages import as_object
+from amends.integrations.mcp_proxy.sql_tool import load_contract
 from amends.schemas.contract import LANE, MCP, Contract, Effect
 from amends.tools.arguments.expressions import paths_read
 from amends.tools.contracts.declaration import ARGUMENT_OPTIONS
@@ -27,6 +28,8 @@ log = logging.getLogger(__name__)
 
 SHIPPED = {path.stem: path for path in sorted(Path(__file__).with_name("contracts").glob("*.yaml"))}
 
+_SQL = "postgres_sql"
+
 Listing = Mapping[str, Mapping[str, Any]]
 """A server's tools by name, as in `tools/list`."""
 
@@ -39,6 +42,9 @@ class ToolContracts:
         sources: Paths of contract files, or names of shipped ones. Later ones override earlier ones.
         lane: The lane of an undo that names none.
 
+    Attributes:
+        sql_arguments: For each tool that runs SQL on PostgreSQL, the argument that holds it.
+
     Raises:
         ContractError: The name or a file is invalid.
     """
@@ -49,6 +55,7 @@ class ToolContracts:
         self.connection, self._lane = connection, lane
         self._entries: dict[str, list[Entry]] = {}
         self._warned: set[str] = set()
+        self.sql_arguments: dict[str, str] = {}
         for source in sources:
             self._read(source)
         self._locations = {name: entries[0].location() for name, entries in self._entries.items()}
@@ -63,6 +70,8 @@ class ToolContracts:
         Raises:
             ContractError: A file's entry names a tool or an argument that the server does not have.
         """
+        if tool in self.sql_arguments:
+            return load_contract()
         name = self.name_of(tool)
         entries = self._entries.get(tool, [])
         if not _has_effect(entries) and (pattern := best_pattern(tool, self._locations)) is not None:
@@ -89,7 +98,9 @@ class ToolContracts:
                 self._warn(f"calls of {tool!r} will be rejected: {error.message}")
         if unclassified:
             self._warn(f"these tools have no contract, so amends cannot undo them: {unclassified}")
-        if unused := [name for name in self._entries if name not in listing and not is_pattern(name)]:
+        if unused := [
+            name for name in (*self._entries, *self.sql_arguments) if name not in listing and not is_pattern(name)
+        ]:
             self._warn(f"the server does not list these tools, which have a contract: {unused}")
 
     def _warn(self, text: str) -> None:
@@ -118,7 +129,8 @@ class ToolContracts:
         file = read_contract_file(path)
         value = file.value
         if tools := as_object(as_object(value).get("tools")):
-            value = {**as_object(value), "tools": {name: self._completed(spec) for name, spec in tools.items()}}
+            rest = {name: self._completed(spec) for name, spec in tools.items() if not self._read_sql(path, name, spec)}
+            value = {**as_object(value), "tools": rest}
         for entry in entries_of(ContractFile(value, file.lines), str(path)):
             for key in (*entry.python_handlers, *(key for key in ARGUMENT_OPTIONS if key in entry.spec)):
                 raise ContractError(
@@ -126,6 +138,21 @@ class ToolContracts:
                     f"{' and '.join(ARGUMENT_OPTIONS)}. Use an `mcp` or `http` request, or protect the agent instead."
                 )
             self._entries.setdefault(entry.name.removeprefix(f"{self.connection}."), []).append(entry)
+
+    def _read_sql(self, path: Path, name: object, spec: object) -> bool:
+        """Return whether an entry declares an SQL tool. A later entry with an `effect` replaces that declaration."""
+        tool, given = str(name).removeprefix(f"{self.connection}."), as_object(spec)
+        if _SQL not in given and (tool not in self.sql_arguments or "effect" in given):
+            self.sql_arguments.pop(tool, None)
+            return False
+        if len(given) != 1 or not isinstance(given.get(_SQL), str) or is_pattern(tool):
+            raise ContractError(
+                f"{path}: tools.{name}: an SQL tool needs its exact name and only `{_SQL}: ARGUMENT`. Put other "
+                "options under postgres.transaction in the override file."
+            )
+        self.sql_arguments[tool] = given[_SQL]
+        self._entries.pop(tool, None)
+        return True
 
     def _completed(self, spec: object) -> object:
         """Return an entry in which MCP requests go to this server by default."""

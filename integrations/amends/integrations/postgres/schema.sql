@@ -259,6 +259,36 @@ begin
     return amends.summarize(tag)::text;
 end $$;
 
+-- The MCP proxy -------------------------------------------------------------------------------------------------------
+
+-- The proxy calls these functions through a server's SQL tool, and finds this token in a result of any format.
+create or replace function amends.to_token(value json) returns text language sql stable
+set search_path = pg_catalog, pg_temp
+as $$ select 'amends_' || encode(convert_to(value::text, 'UTF8'), 'hex') || '_end' $$;
+
+-- Any uncovered table counts, because cascades, views and triggers reach those that the role may not write to itself.
+create or replace function amends.describe_session() returns text language sql stable
+set search_path = pg_catalog, pg_temp as $$
+    select amends.to_token(json_build_object(
+        'database', amends.database(), 'keep_ms', (extract(epoch from keep) * 1000)::bigint,
+        'role', quote_ident(session_user), 'rows_max', rows_max,
+        'is_guarded', current_setting('amends.tag', true) = 'required' and rows_max is not null
+            and exists (select from pg_event_trigger where evtname = 'amends_guard' and evtenabled in ('A', 'O')),
+        'uncovered', array(select relation::text from amends.tables where not is_covered and not is_excluded limit 5)))
+    from amends.installation, cast(nullif(current_setting('amends.rows_max', true), '') as bigint) as rows_max
+$$;
+
+-- Refuses further writes under a tag, so that its counts are final. Returns null while a writer is still running.
+create or replace function amends.close_tag(wanted uuid) returns text language plpgsql security definer
+set search_path = pg_catalog, pg_temp as $$
+begin
+    if not pg_try_advisory_xact_lock(hashtextextended(wanted::text, 0)) then
+        return null;
+    end if;
+    insert into amends.closed values (wanted) on conflict do nothing;
+    return amends.to_token(json_build_object('tables', amends.count_rows(wanted)));
+end $$;
+
 -- Pruning -------------------------------------------------------------------------------------------------------------
 
 -- Tags begin with their time. The extra day allows for long transactions and for the clients' clocks.

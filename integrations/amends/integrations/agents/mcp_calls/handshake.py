@@ -47,12 +47,19 @@ class Plan:
         captured: The before-image.
         rejection: Why the proxy will not forward the call, or "".
         undoes_on_disconnect: Whether the proxy undoes the calls that it records itself when their session ends.
+        step_input: For an SQL tool, what to record in place of the arguments. The ticket then names its `tag`.
     """
 
     contract: Contract | None
     captured: Any = MISSING
     rejection: str = ""
     undoes_on_disconnect: bool = False
+    step_input: Mapping[str, str] | None = None
+
+    @property
+    def expected(self) -> str:
+        """What the call's ticket says has been recorded."""
+        return self.step_input["tag"] if self.step_input else image_digest(self.captured)
 
 
 class Status(StrEnum):
@@ -60,7 +67,7 @@ class Status(StrEnum):
 
     SUCCEEDED = "succeeded"
     REFUSED = "refused"  # It failed without an effect.
-    INVALID = "invalid"  # The server rejected its name or arguments, or asked for more input.
+    INVALID = "invalid"  # The server rejected its name or arguments, or asked for more input; or SQL changed no rows.
     STALE = "stale"  # It was not forwarded, because its target no longer holds the before-image.
     UNKNOWN = "unknown"
 
@@ -93,7 +100,7 @@ def write_plan(plan: Plan, ask: str, settings: ServiceSettings, now_ms: int) -> 
         return unsigned
     contract = None if plan.contract is None else base64.b64encode(encode(plan.contract)).decode()
     captured = {} if plan.captured is MISSING else {"captured": plan.captured}
-    text = json.dumps({"contract": contract, "rejection": plan.rejection, **captured})
+    text = json.dumps({"contract": contract, "rejection": plan.rejection, "input": plan.step_input, **captured})
     return {**unsigned, "plan": text, "signature": _sign(digest_parts(text), f"mcp plan {ask}", settings, now_ms)}
 
 
@@ -106,7 +113,7 @@ def read_plan(data: Mapping[str, Any], ask: str, secrets: Sequence[SecretStr], n
         raise InvalidTicketError("it was changed on its way")
     given = json.loads(text)
     contract = given["contract"] and decode_as(Contract, base64.b64decode(given["contract"]))
-    return Plan(contract, given.get("captured", MISSING), given["rejection"])
+    return Plan(contract, given.get("captured", MISSING), given["rejection"], step_input=given.get("input"))
 
 
 def image_digest(image: object) -> str:
@@ -120,7 +127,7 @@ def write_call_ticket(tool: str, expected: str, settings: ServiceSettings, now_m
 
 
 def read_call_ticket(value: object, tool: str, secrets: Sequence[SecretStr], now_ms: int) -> str:
-    """Return the `image_digest` that the caller has recorded, or UNRECORDED. Raises InvalidTicketError."""
+    """Return the `Plan.expected` that the caller has recorded, or UNRECORDED. Raises InvalidTicketError."""
     return read_ticket(value, secrets, f"mcp call {tool}", now_ms).request_id
 
 

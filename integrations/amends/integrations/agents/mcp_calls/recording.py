@@ -108,7 +108,10 @@ class ProxiedCall:
             earlier = await asyncio.to_thread(self._read_earlier_steps, connection) if self._handle.is_resumed else []
             server.latest = {*earlier, *(server.latest or ())}
         # A client that starts a proxy for each call has no other lock between a capture and its call.
-        async with _take_turn(server) if contract.captures else contextlib.nullcontext(False) as has_waited:
+        # SQL calls take turns too, so that they commit in the order of their steps.
+        async with (
+            _take_turn(server) if contract.captures or plan.step_input else contextlib.nullcontext(False) as has_waited
+        ):
             plan = await self._plan_again() if has_waited else plan
             for _ in range(_TRIES_MAX):
                 if await self._record(plan, server) is not Status.STALE:
@@ -185,12 +188,13 @@ class ProxiedCall:
         assert server.latest is not None
         if invocation is not None and self._is_models_tool:
             contract = replace(contract, attributes={**contract.attributes, CALLED_AS: invocation.call.name})
-        self._contract, call = contract, Call(contract, b"", request.arguments)
+        arguments = request.arguments if plan.step_input is None else plan.step_input
+        self._contract, call = contract, Call(contract, b"", arguments)
         # Only the model's id marks a repeat. An equal call with another id reaches the server, as it does in the proxy.
         call_id = None if invocation is None else invocation.name_inner_call(self._handle.digest(call))
         step = recorder.step(
             contract.tool_name,
-            request.arguments,
+            arguments,
             contract=contract,
             call_id=call_id,
             repeatable=call_id is None,
@@ -238,7 +242,7 @@ class ProxiedCall:
             self._result = self._request.build_result(plan.rejection, is_error=True)
             return Report(Status.REFUSED, plan.rejection)
         try:
-            self._result = result = await self._request.send(self._ticket(handshake.image_digest(plan.captured)))
+            self._result = result = await self._request.send(self._ticket(plan.expected))
         except Exception as error:
             code, data = _read_error(error)
             report = Report.from_json(data.get(handshake.REPORT)) if isinstance(data, Mapping) else None
