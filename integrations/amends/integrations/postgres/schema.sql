@@ -216,6 +216,10 @@ begin
         select relation, mode from pg_lock_status()
         where pid = pg_backend_pid() and locktype = 'relation' and mode in ('RowExclusiveLock', 'AccessExclusiveLock')
             and relation not in ('amends.changes'::regclass, 'amends.changes_tag'::regclass)
+            -- The loop is costly, so skip indexes and covered tables. OFFSET prevents a scan of all triggers.
+            and (mode = 'AccessExclusiveLock' or pg_index_has_property(relation, 'clusterable') is null
+                and not exists (select from pg_trigger
+                    where tgrelid = relation and tgname = 'amends_rows' and tgenabled in ('A', 'O') offset 0))
     loop
         if held.mode = 'AccessExclusiveLock' and not exists (select from pg_event_trigger where evtname = 'amends_ddl')
             and not exists (select from pg_class where oid = held.relation and (relkind not in ('r', 'p')
