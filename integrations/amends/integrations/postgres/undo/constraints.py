@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from amends.integrations.postgres.database import Database, fetch_one, identifier
-from amends.integrations.postgres.undo.tables import INSERTED, NET, Column, ConflictError, Table, names_of
+from amends.integrations.postgres.undo.tables import INSERTED, NET, Column, Table, names_of
 
 _NAMES = """array(
     select attname::text from unnest({0}) with ordinality k (number, place)
@@ -16,8 +16,12 @@ _CONSTRAINTS = f"""
 with tree (oid) as (select {{oid}}::oid union select relid from pg_partition_tree({{oid}}))
 select conname::text, contype, {_TABLE.format("conrelid")}, {_TABLE.format("confrelid")},
     {_NAMES.format("conkey", "conrelid")}, {_NAMES.format("confkey", "confrelid")},
-    conrelid in (table tree), confrelid in (table tree)
-from pg_constraint
+    conrelid in (table tree), confrelid in (table tree), confmatchtype = 'f',
+    array(select pg_get_indexdef(conindid, place, false) from generate_series(1, indnkeyatts) place),
+    array(select format('operator(%s.%s)', oprnamespace::regnamespace, oprname)
+        from unnest(conexclop) with ordinality k (number, place) join pg_operator o on o.oid = number order by place),
+    coalesce(pg_get_expr(indpred, indrelid), 'true'), indnullsnotdistinct
+from pg_constraint join pg_index on indexrelid = conindid
 where conparentid = 0 and (conrelid in (table tree) or confrelid in (table tree))
     and (contype = 'f' or condeferrable and contype in ('p', 'u', 'x'))
 order by 1
@@ -32,52 +36,70 @@ class Violation:
     problem: str
 
 
-def find_violations(database: Database, table: Table, *, is_forced: bool) -> Iterator[Violation]:
-    """Yield the broken foreign keys from and to a table, and its broken deferrable unique constraints.
+@dataclass(frozen=True, slots=True)
+class _Constraint:
+    """A row of `_CONSTRAINTS`. The fields from `expressions` on describe the constraint's index."""
 
-    Raises:
-        ConflictError: The table has a deferrable exclusion constraint, which cannot be checked.
-    """
+    name: str
+    kind: str
+    child: str
+    parent: str
+    own: list[str]
+    referenced: list[str]
+    is_child: bool
+    is_parent: bool
+    is_match_full: bool
+    expressions: list[str]
+    operators: list[str]
+    predicate: str
+    are_nulls_equal: bool
+
+
+def find_violations(database: Database, table: Table) -> Iterator[Violation]:
+    """Yield the broken foreign keys from and to a table, and its broken deferrable constraints."""
     for row in database.execute(_CONSTRAINTS.format(oid=table.oid)).fetchall():
-        for rows, problem in _build_checks(database, table, *row, is_forced=is_forced):
+        each = _Constraint(*row)
+        for rows, problem in _check_reference(table, each) if each.kind == "f" else _check_index(database, table, each):
             if (ids := fetch_one(database, f"select array_agg(distinct n.id)::text from {rows}")[0]) is not None:
                 yield Violation(ids, problem)
 
 
-def _build_checks(
-    database: Database,
-    table: Table,
-    name: str,
-    kind: str,
-    child: str,
-    parent: str,
-    own: list[str],
-    referenced: list[str],
-    is_child: bool,
-    is_parent: bool,
-    *,
-    is_forced: bool,
-) -> Iterator[tuple[str, str]]:
-    if kind == "x":
-        if not is_forced:
-            raise ConflictError(
-                f"{table.name} has the deferrable exclusion constraint {name}, which amends cannot check"
-            )
+def _check_index(database: Database, table: Table, constraint: _Constraint) -> Iterator[tuple[str, str]]:
+    """Yield the restored rows that collide with another row under a deferrable unique or exclusion constraint."""
+    restored = f"{table.rows} and n.before is not null"
+    if constraint.kind != "x":
+        restored += f" and {_differs([each for each in table.columns if each.name in constraint.own])}"
+    if not fetch_one(database, f"select exists (select from {NET} n where {restored})")[0]:
         return
-    if kind != "f":
-        database.execute(f"lock table {child} in share row exclusive mode")  # waits for rows that are not committed
-        rows, key = _touched(table, own, "n.before")
-        copies = f"select count(*) from {child} c where {_row('c', own)} = {key}"
-        yield f"{rows} and ({copies}) > 1", f"would violate the constraint {name}"
-        return
+    database.execute(f"lock table {constraint.child} in share row exclusive mode")  # waits for uncommitted rows
+    shape = f"(select akeys(before) from {NET} n where {restored} limit 1)"
+    same = table.matches("n.before") or f"slice(hstore(t.*), {shape}) = n.before"
+    values = ", ".join(f"{each} as v{at}" for at, each in enumerate(constraint.expressions))
+    entries = f"(select tableoid, ctid, {values} from {constraint.child} where {constraint.predicate})"
+    collides = " and ".join(
+        f"(a.v{at} {operator} b.v{at}"
+        + (f" or num_nulls(a.v{at}, b.v{at}) = 2)" if constraint.are_nulls_equal else ")")
+        for at, operator in enumerate(constraint.operators or ["="] * len(constraint.expressions))
+    )
+    own = f"lateral (select * from {entries} e where e.ctid = t.ctid and e.tableoid = t.tableoid offset 0) a"
+    other = f"select from {entries} b where {collides} and (a.tableoid, a.ctid) <> (b.tableoid, b.ctid)"
+    yield (
+        f"{NET} n join {table.sql} t on {same}, {own} where {restored} and exists ({other})",
+        f"would violate the constraint {constraint.name} on {', '.join(constraint.expressions)}",
+    )
+
+
+def _check_reference(table: Table, constraint: _Constraint) -> Iterator[tuple[str, str]]:
+    """Yield the restored rows that lack their parent, and the removed keys that still have children."""
+    child, parent, own, referenced = constraint.child, constraint.parent, constraint.own, constraint.referenced
     parent_name, child_name = parent.removeprefix("only "), child.removeprefix("only ")
-    if is_child:
-        rows, key = _touched(table, own, "n.before")
+    if constraint.is_child:
+        rows, key = _touched(table, own, "n.before", nulls_max=len(own) - 1 if constraint.is_match_full else 0)
         applies = "true" if child == table.sql else f"exists (select from {child} c where {_row('c', own)} = {key})"
         parents = f"select from {parent} p where {_row('p', referenced)} = {key} for key share"
         problem = f"refers with {', '.join(own)} to a row of {parent_name} that is gone"
         yield f"{rows} and {applies} and not exists ({parents})", problem
-    if is_parent:
+    if constraint.is_parent:
         rows, key = _touched(table, referenced, "n.after")
         children = f"select from {child} c where {_row('c', own)} = {key}"
         parents = f"select from {parent} p where {_row('p', referenced)} = {key}"
@@ -85,7 +107,7 @@ def _build_checks(
         yield f"{rows} and exists ({children}) and not exists ({parents})", problem
 
 
-def _touched(table: Table, names: list[str], image: str) -> tuple[str, str]:
+def _touched(table: Table, names: list[str], image: str, nulls_max: int = 0) -> tuple[str, str]:
     """Return the rows whose undo has added (`n.before`) or removed (`n.after`) a key, and that key."""
     columns = [column for name in names for column in table.columns if column.name == name]
     join = f" left join {table.sql} t on {table.matches(image)}" if table.keys else ""
@@ -99,9 +121,12 @@ def _touched(table: Table, names: list[str], image: str) -> tuple[str, str]:
         return f"case when {INSERTED} or {column.is_changed} then {column.value_in(image)} else t.{column.sql} end"
 
     key = f"({', '.join(map(value, columns))})"
-    differs = f"slice(n.before, {names_of(columns)}) is distinct from slice(n.after, {names_of(columns)})"
-    is_whole = f"num_nulls{key} = 0"
-    return f"{NET} n{join} where {table.rows} and {image} is not null and {differs} and {is_whole}", key
+    counts = f"{image} is not null and {_differs(columns)} and num_nulls{key} <= {nulls_max}"
+    return f"{NET} n{join} where {table.rows} and {counts}", key
+
+
+def _differs(columns: list[Column]) -> str:
+    return f"slice(n.before, {names_of(columns)}) is distinct from slice(n.after, {names_of(columns)})"
 
 
 def _row(alias: str, names: list[str]) -> str:

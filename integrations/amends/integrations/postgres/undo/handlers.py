@@ -64,7 +64,7 @@ def undo(
         with _closed(step) as (database, rows, is_undone, is_pruned):
             if is_undone:
                 return AlreadyUndone()
-            if not rows and _is_lost(step, is_pruned):
+            if _is_lost(step, rows, is_pruned):
                 return NotUndone(f"{_PRUNED}, or has lost it in a failover", retryable=False)
             if not rows:
                 return NothingToUndo("the database has logged nothing under its tag")
@@ -90,14 +90,15 @@ def verify(step: Step) -> Undone | StillThere | Unknown:
 
     try:
         with _closed(step) as (_, rows, is_undone, is_pruned):
-            return Undone() if is_undone or not (rows or _is_lost(step, is_pruned)) else StillThere()
+            return Undone() if is_undone or not (rows or _is_lost(step, rows, is_pruned)) else StillThere()
     except DatabaseError as error:
         return Unknown(str(error))
 
 
-def _is_lost(step: Step, is_pruned: bool) -> bool:
-    """Return whether a step without logged rows may have had some."""
-    return is_pruned or (step.output_known and bool(step.input.get("tables")))
+def _is_lost(step: Step, rows: int, is_pruned: bool) -> bool:
+    """Return whether the step may have logged more rows than the database has."""
+    recorded = sum(sum(counts.values()) for counts in (step.input.get("tables") or {}).values())
+    return rows < recorded if rows else is_pruned or (step.output_known and recorded > 0)
 
 
 def _tag_of(step: Step) -> str:
@@ -141,5 +142,5 @@ def _connect_to(name: str) -> Iterator[Database]:
         except DatabaseError as error:
             if is_found:
                 raise
-            why = str(error)
+            why = f"the database {name} was not found through {URL}: {error}"
     raise DatabaseError(why)

@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.constraints import find_violations
 from amends.integrations.postgres.undo.rows import Rows
-from amends.integrations.postgres.undo.tables import INSERTED, NET, UPDATED, ConflictError, Table, names_of, read_table
+from amends.integrations.postgres.undo.tables import NET, ConflictError, Table, names_of, read_table
 
 _ROUNDS_MAX = 50
 
 _CREATE_NET = f"""
 create table {NET} (
     id bigint generated always as identity primary key, relation oid, before hstore, after hstore, copies bigint,
-    problem text
+    is_moved boolean default false, problem text
 ) on commit drop
 """
 
@@ -29,6 +29,14 @@ select {{oid}}, b.image, a.image, abs(coalesce(a.copies, b.copies))
 from (select * from sums where copies < 0) b full join (select * from sums where copies > 0) a on {{same}}
 """
 
+_REPLICA_HOOKS = """
+with tree (oid) as (select {oid}::oid union select relid from pg_partition_tree({oid}))
+select 'trigger ' || tgname from pg_trigger
+where tgrelid in (table tree) and tgenabled in ('A', 'R') and not tgisinternal
+    and tgname not in ('amends_rows', 'amends_truncate')
+union all select 'rule ' || rulename from pg_rewrite where ev_class = {oid} and ev_enabled in ('A', 'R')
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Restored:
@@ -40,10 +48,9 @@ class Restored:
 
 @dataclass(frozen=True, slots=True)
 class _Part:
-    """One table's part of a transaction. If a row `may_move`, its change of key is a deletion and an insertion."""
+    """One table's part of a transaction."""
 
     rows: Rows
-    may_move: bool
     was_truncated: bool
 
 
@@ -65,11 +72,11 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
     for (transaction,) in database.execute(query).fetchall():
         database.execute(f"truncate {NET}")
         logged = f"{of_tag} and transaction = '{transaction}'"
-        parts = list(_load_parts(database, logged, stops=not skips_conflicts))
+        parts = list(_load_parts(database, logged, is_forced=is_forced, skips_conflicts=skips_conflicts))
         database.execute(f"analyze {NET}")
         for part in parts if is_forced else ():
             part.rows.overrule()
-        _restore_parts(database, parts, is_forced=is_forced, skips_conflicts=skips_conflicts)
+        _restore_parts(database, parts, skips_conflicts=skips_conflicts)
         for part in parts:
             if part.was_truncated:
                 _advance_sequences(database, part.rows.table)
@@ -79,7 +86,7 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
     return total
 
 
-def _load_parts(database: Database, logged: str, *, stops: bool) -> Iterator[_Part]:
+def _load_parts(database: Database, logged: str, *, is_forced: bool, skips_conflicts: bool) -> Iterator[_Part]:
     """Write the net effect of one transaction to `NET`."""
     query = f"""
         select coalesce(pg_partition_root(relation), relation)::oid, array_agg(relation::oid)::text, bool_or(truncated)
@@ -89,18 +96,36 @@ def _load_parts(database: Database, logged: str, *, stops: bool) -> Iterator[_Pa
         # The table's definition must not change between here and the commit.
         database.execute(f"lock table {read_table(database, oid).sql} in row exclusive mode")
         table = read_table(database, oid)
+        if not is_forced and (hook := database.execute(_REPLICA_HOOKS.format(oid=oid)).fetchone()):
+            raise ConflictError(
+                f"the {hook[0]} of {table.name} is enabled for replicas, so it would run during the undo and could "
+                "repeat its effect. If that is harmless, use undo-anyway"
+            )
         own, keys = f"{logged} and relation::oid = any('{relations}'::oid[])", names_of(table.keys)
         # An image may lack a key column that was added later. Such a row matches nothing, and so has a conflict.
         same = f"slice(b.image, {keys}) = slice(a.image, {keys}) and b.image ?& {keys}" if table.keys else "false"
         database.execute(_FILL_NET.format(logged=own, oid=oid, same=same))
-        moved = (
-            f"select exists (select from amends.changes where {own} and slice(before, {keys}) <> slice(after, {keys}))"
-        )
-        may_move = not stops and (table.is_partitioned or not table.keys or fetch_one(database, moved)[0])
-        yield _Part(Rows(database, table, stops=stops), may_move, was_truncated)
+        if is_forced or skips_conflicts:
+            _mark_moved(database, table, own)
+        yield _Part(Rows(database, table, stops=not skips_conflicts), was_truncated)
 
 
-def _restore_parts(database: Database, parts: list[_Part], *, is_forced: bool, skips_conflicts: bool) -> None:
+def _mark_moved(database: Database, table: Table, logged: str) -> None:
+    """Mark the rows whose key may have changed. Restoring only some of them could duplicate or lose a row.
+
+    Without a primary key, the whole row is the key. A move between partitions is logged as a deletion and an insertion.
+    """
+    log, keys = f"amends.changes where {logged}", names_of(table.keys or table.columns)
+    is_move = f"slice(before, {keys}) <> slice(after, {keys})"
+    query = f"select bool_or(operation = 'I') and bool_or(operation = 'D') from {log}"
+    if table.is_partitioned and fetch_one(database, query)[0]:
+        is_move += " or operation in ('I', 'D')"
+    moved = f"select unnest(array[slice(before, {keys}), slice(after, {keys})]) from {log} and ({is_move})"
+    own = f"slice(coalesce(n.after, n.before), {keys})"
+    database.execute(f"update {NET} n set is_moved = true where {table.rows} and {own} in ({moved})")
+
+
+def _restore_parts(database: Database, parts: list[_Part], *, skips_conflicts: bool) -> None:
     """Restore the rows. When skipping, start again without those that turn out to break a constraint."""
     for _ in range(_ROUNDS_MAX):
         database.execute("savepoint amends_round")
@@ -111,14 +136,16 @@ def _restore_parts(database: Database, parts: list[_Part], *, is_forced: bool, s
         marks = []
         for part in parts:
             table = part.rows.table
-            for violation in find_violations(database, table, is_forced=is_forced):
+            for violation in find_violations(database, table):
                 problem = literal(violation.problem)
                 marks.append(f"update {NET} set problem = {problem} where id = any('{violation.ids}'::bigint[])")
                 if not skips_conflicts:
                     database.execute(marks[-1])
                     _require_no_problem(part)
-            if part.may_move and _is_half_moved(database, table):
-                marks.append(f"update {NET} n set problem = 'moved' where {table.rows} and not ({UPDATED})")
+            moved = f"n.relation = {table.oid} and is_moved"
+            outcomes = f"select count(distinct problem is null) from {NET} n where {moved}"
+            if skips_conflicts and fetch_one(database, outcomes)[0] > 1:
+                marks.append(f"update {NET} n set problem = 'moved' where {moved}")
         if not marks:
             return
         database.execute("rollback to savepoint amends_round")
@@ -132,24 +159,16 @@ def _require_no_problem(part: _Part) -> None:
         raise ConflictError(problem)
 
 
-def _is_half_moved(database: Database, table: Table) -> bool:
-    """Return whether a row that has changed its key may now exist under both keys, or under neither."""
-    query = f"""
-        select bool_or({INSERTED} and problem is not null) and bool_or(n.after is null and problem is null)
-            or bool_or({INSERTED} and problem is null) and bool_or(n.after is null and problem is not null)
-        from {NET} n where n.relation = {table.oid}"""
-    return bool(fetch_one(database, query)[0])
-
-
 def _advance_sequences(database: Database, table: Table) -> None:
     """Move a table's sequences past its restored rows, since TRUNCATE may have restarted them."""
     query = f"""
-        select attname::text, seqrelid::regclass::text from pg_attribute
+        select attname::text, seqrelid::regclass::text, seqincrement > 0 from pg_attribute
         join pg_sequence on seqrelid = pg_get_serial_sequence({literal(table.name)}, attname)::regclass
-        where attrelid = {table.oid} and attnum > 0 and not attisdropped and seqincrement > 0"""
-    for name, sequence in database.execute(query).fetchall():
-        highest = f"max({identifier(name)})::bigint"
+        join pg_type y on y.oid = atttypid
+        where attrelid = {table.oid} and attnum > 0 and not attisdropped and typcategory = 'N'"""
+    for name, sequence, is_rising in database.execute(query).fetchall():
+        last = f"{'max' if is_rising else 'min'}({identifier(name)})::bigint"
         database.execute(
-            f"select setval({literal(sequence)}, {highest}) from {table.sql} "
-            f"having {highest} >= (select last_value from {sequence})"
+            f"select setval({literal(sequence)}, {last}) from {table.sql} "
+            f"having {last} {'>=' if is_rising else '<='} (select last_value from {sequence})"
         )

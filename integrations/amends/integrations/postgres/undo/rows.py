@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import psycopg
 
-from amends.integrations.postgres.database import Database, fetch_one, literal
+from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.tables import (
     DELETED,
     INSERTED,
@@ -28,6 +28,13 @@ Statement = Callable[[str], str]
 """Builds the queries of a WITH clause for the rows of `NET` that meet a condition. `done` returns each restored id."""
 
 _KEY_CHARACTERS_MAX = 80
+_CONSTRAINED = """
+select string_agg(distinct attname, ', ') from pg_depend
+join pg_attribute on attrelid = refobjid and attnum = refobjsubid and refclassid = 'pg_class'::regclass
+where attrelid = to_regclass({table}) and (classid, objid) in (
+    select tableoid, oid from pg_constraint where conname = {name}
+    union select tableoid, oid from pg_class where relname = {name})
+"""
 _REFUSALS = (psycopg.IntegrityError, psycopg.DataError, psycopg.errors.GeneratedAlways)
 
 
@@ -45,11 +52,20 @@ class Rows:
         self._database, self.table, self._stops = database, table, stops
         shapes = f"select distinct akeys(coalesce(before, after)) from {NET} n where n.relation = {table.oid}"
         logged = {name for (names,) in database.execute(shapes) for name in names}
+        self._logged = [each for each in table.columns if each.name in logged]  # a newer column keeps its default
         if gone := sorted(logged - {each.name for each in table.columns}):
             raise ConflictError(f"the column {', '.join(gone)} of {table.name} has been renamed or dropped")
-        self._logged = [each for each in table.columns if each.name in logged]  # a newer column keeps its default
+        # New columns come last, so one among the logged ones has given its name to another.
+        if renamed := [each.name for each in table.columns[: len(logged)] if each.name not in logged]:
+            raise ConflictError(f"a column of {table.name} has been renamed to {renamed[0]}")
         self._loose = [each for each in self._logged if each.is_generated or each.declared == "ignore"]
         self._counters = [each for each in self._logged if each.declared == "counter" and not each.is_generated]
+        # A value that has been written to a newer column would be lost with its row, so it is a conflict.
+        added = [each for each in table.columns[len(logged) :] if not each.is_generated and each.declared != "ignore"]
+        self._compared = [*self._logged, *added]
+        if logged and added:
+            initial = f"hstore({names_of(added)}, array[{', '.join(literal(each.initial) for each in added)}]::text[])"
+            database.execute(f"update {NET} n set after = n.after || {initial} where {table.rows} and {INSERTED}")
 
     def restore(self) -> None:
         query = f"select bool_or({INSERTED}), bool_or({UPDATED}), bool_or({DELETED}) from {NET} n"
@@ -68,13 +84,14 @@ class Rows:
             return
         matches = table.matches("coalesce(n.after, n.before)")
         self._database.execute(
-            f"delete from {NET} n where {table.rows} and n.after is not null "
+            f"delete from {NET} n where {table.rows} and n.after is not null and not n.is_moved "
             f"and not exists (select from {table.sql} t where {matches})"
         )
-        changed = f"akeys(n.after - n.before - {names_of([*self._loose, *self._counters])})"
+        counted = ", ".join(f"case when {_can_count(each)} then {literal(each.name)} end" for each in self._counters)
+        changed = f"akeys(n.after - n.before - {names_of(self._loose)} - array[{counted}]::text[])"
         self._database.execute(
             f"update {NET} n set after = case when {UPDATED} then n.after || slice(hstore(t.*), {changed}) "
-            f"else slice(hstore(t.*), {names_of(self._logged)}) end from {table.sql} t where {table.rows} and {matches}"
+            f"else hstore(t.*) end from {table.sql} t where {table.rows} and {matches}"
         )
 
     def describe_problem(self) -> str | None:
@@ -117,7 +134,7 @@ class Rows:
         return f"""found as materialized (
                 select n.id, n.copies, t.tableoid as relation, t.ctid as place,
                     row_number() over (partition by n.id) as number, count(*) over (partition by n.id) as total
-                from {self.table.sql} t join {NET} n on slice(hstore(t.*), {names_of(self._logged)}) = n.after
+                from {self.table.sql} t join {NET} n on slice(hstore(t.*), {names_of(self._compared)}) = n.after
                 where {rows}),
             done as (delete from {self.table.sql} t using found f where t.tableoid = f.relation and t.ctid = f.place
                 and f.number <= f.copies and f.total >= f.copies returning f.id)"""
@@ -186,7 +203,8 @@ class Rows:
                 middle = (low + high) // 2
                 ranges += [(middle + 1, high), (low, middle)]
                 continue
-            self._database.execute(f"update {NET} set problem = {literal(_describe_refusal(error))} where id = {low}")
+            problem = _describe_refusal(self._database, error)
+            self._database.execute(f"update {NET} set problem = {literal(problem)} where id = {low}")
             if self._stops:
                 return
 
@@ -214,15 +232,18 @@ def _restored(column: Column) -> str:
     current, before = f"t.{column.sql}", column.value_in("n.before")
     cases = f"when not ({column.is_changed}) then {current}"
     if column.declared == "counter":
-        cases += f" when {_can_count(column)} then {current} - {column.value_in('n.after')} + {before}"
+        counted = f"{current} - {column.value_in('n.after')} + {before}"
+        cases += f" when {_can_count(column)} and not ({column.is_as_written}) then {counted}"
     elif column.declared == "ignore":
         cases += f" when not ({column.is_as_written}) then {current}"
     return f"case {cases} else {before} end"
 
 
-def _describe_refusal(error: psycopg.Error) -> str:
-    if error.diag.constraint_name:
-        return f"would violate the constraint {error.diag.constraint_name}"
+def _describe_refusal(database: Database, error: psycopg.Error) -> str:
+    if name := error.diag.constraint_name:
+        table = f"{identifier(error.diag.schema_name or '-')}.{identifier(error.diag.table_name or '-')}"
+        [columns] = fetch_one(database, _CONSTRAINED.format(table=literal(table), name=literal(name)))
+        return f"would violate the constraint {name}" + (f" on {columns}" if columns else "")
     if error.diag.column_name:
         return f"would have no value for {error.diag.column_name}"
     return f"no longer fits the table's definition ({type(error).__name__})"

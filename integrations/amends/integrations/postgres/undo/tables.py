@@ -20,7 +20,8 @@ select attname::text, format_type(atttypid, -1), attgenerated <> '',
         select kind from amends.declarations
         where kind <> 'exclude' and column_name = attname and table_name in ('*', relname)
             and schema_name in ('*', nspname) and (kind = 'ignore' or typcategory = 'N')
-        order by table_name = '*', schema_name = '*' limit 1), '')
+        order by table_name = '*', schema_name = '*' limit 1), ''),
+    (attmissingval::text::text[])[1]
 from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace s on s.oid = relnamespace
 join pg_type y on y.oid = atttypid
 where attrelid = {oid} and attnum > 0 and not attisdropped order by attnum
@@ -38,6 +39,7 @@ class Column:
     is_generated: bool
     is_key: bool
     declared: str  # "counter", "ignore" or ""
+    initial: str | None  # what existing rows got when the column was added
 
     @property
     def sql(self) -> str:
