@@ -149,7 +149,8 @@ CASES = {
             copies int, relation int unique deferrable);
         create table found (n int references done, c int, p int, place int, v0 int unique deferrable);
         insert into done (id, t, relation) values (1, 1, 1), (2, 2, 2); insert into found values (1, 1, 1, 1, 1)""",
-        "update done set t = null; update done set t = 3 - id, before = 'x', relation = 3 - id; update found set v0 = 2",
+        "update done set t = null; update done set t = 3 - id, before = 'x', relation = 3 - id",
+        "update found set v0 = 2",
         "delete from found; delete from done; insert into done values (5)",
     ),
 }

@@ -98,6 +98,8 @@ def verify(step: Step) -> Undone | StillThere | Unknown:
 def _is_lost(step: Step, rows: int, is_pruned: bool) -> bool:
     """Return whether the step may have logged more rows than the database has."""
     recorded = sum(sum(counts.values()) for counts in (step.input.get("tables") or {}).values())
+    if isinstance(step.output, dict):  # a proxy's step, or a probed one, has the count in its output
+        recorded = max(recorded, step.output.get("rows") or 0)
     return rows < recorded if rows else is_pruned or (step.output_known and recorded > 0)
 
 

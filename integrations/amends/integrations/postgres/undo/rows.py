@@ -105,7 +105,8 @@ class Rows:
         found = self._database.execute(
             f"select problem, total, {DELETED}, {key or 'null'}, ({current + ' limit 1' if key else 'null'}) "
             f"from (select *, count(*) over () as total from {NET} n "
-            f"where n.relation = {table.oid} and problem is not null order by id limit 1) n"
+            f"where n.relation = {table.oid} and problem is not null "
+            f"order by problem <> '{CHANGED}', id limit 1) n"  # a changed row can cause the other problems
         ).fetchone()
         if found is None:
             return None
@@ -186,7 +187,12 @@ class Rows:
         is_swap = isinstance(error, psycopg.errors.UniqueViolation | psycopg.errors.ExclusionViolation)
         if is_swap or isinstance(error, psycopg.errors.GeneratedAlways):
             error = self._try(replace, rows, first=f"lock table {table.sql} in exclusive mode")
-        if error is not None:
+        if error is None:
+            return
+        # A row that another writer has changed keeps its unique values, and so may be the cause of the error.
+        is_found = f"exists (select from {table.sql} t where {is_unchanged})"
+        marked = self._database.execute(f"update {NET} n set problem = '{CHANGED}' where {rows} and not {is_found}")
+        if not (marked.rowcount and self._stops):
             self._apply(update, UPDATED)
 
     # --- running them -----------------------------------------------------------------------------------------------
@@ -194,7 +200,8 @@ class Rows:
     def _apply(self, statement: Statement, kind: str) -> None:
         """Run a statement. If a constraint refuses it, halve its rows until those at fault are found."""
         rows = f"{self.table.rows} and {kind}"
-        ranges = [fetch_one(self._database, f"select min(id), max(id) from {NET} n where {rows}")]
+        bounds = f"select min(id), max(id) from {NET} n where {rows} having count(*) > 0"
+        ranges = self._database.execute(bounds).fetchall()
         while ranges:
             low, high = ranges.pop()
             if (error := self._try(statement, f"{rows} and n.id between {low} and {high}")) is None:
