@@ -48,7 +48,7 @@ class Link(ABC):
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         self.state = _states.get(connection) or _states.setdefault(
-            connection, State(asyncio.Lock() if self.is_async else threading.RLock())
+            connection, State(asyncio.Lock() if self.is_async else threading.Lock())
         )
 
     @property

@@ -16,13 +16,7 @@ from typing import Any
 
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.postgres.link import Action, Flow, Link, sqlstate_of
-from amends.integrations.postgres.statements import (
-    Control,
-    begins_transaction,
-    find_control,
-    is_maintenance,
-    may_roll_back,
-)
+from amends.integrations.postgres.statements import Control, find_control, find_controls, is_maintenance
 from amends.integrations.postgres.steps import record_commit, record_unprotected
 from amends.integrations.postgres.transactions import (
     Summary,
@@ -40,8 +34,10 @@ logger = logging.getLogger(__name__)
 
 _IN_FAILED_TRANSACTION = "25P02"
 _NEEDS_OWN_TRANSACTION = ("25001", "2D000")  # such as VACUUM, or a procedure that commits
+_COMMITTED_NOTHING = ("AM", "0A000", "08", "57P", "25P03")  # the COMMIT was refused, or the connection is lost
 _STALE_STATEMENT = "InvalidCachedStatementError"  # asyncpg prepares it again, but only outside a transaction
 _HAS_WRITTEN = "pg_catalog.txid_current_if_assigned() is not null"
+_ONLY_READ = f"select 'yes' where not {_HAS_WRITTEN}"
 
 
 def statement(link: Link, text: str, send: Action, *, may_repeat: bool = True) -> Flow[Any]:
@@ -49,6 +45,8 @@ def statement(link: Link, text: str, send: Action, *, may_repeat: bool = True) -
     control = find_control(text)
     if control is Control.COMMIT:
         return (yield from commit(link, send))
+    if control is Control.SAVEPOINT and (link.in_transaction() or not link.is_autocommit()):
+        control = None  # tag the transaction first, so that a return to the savepoint keeps the tag
     if control is not None:
         return (yield from pass_control(link, send, ends=control is Control.ROLLBACK))
     try:
@@ -59,10 +57,13 @@ def statement(link: Link, text: str, send: Action, *, may_repeat: bool = True) -
     except GeneratorExit:
         raise
     except BaseException as error:
+        code = sqlstate_of(error)
+        if code and not code.startswith(_COMMITTED_NOTHING) and not link.in_transaction() and find_controls(text):
+            yield from end_statement(link, text)  # it failed after its own COMMIT
         wrapper = yield from fail_statement(link)
         if wrapper is not None and may_repeat and type(error).__name__ == _STALE_STATEMENT:
             return (yield from statement(link, text, send, may_repeat=False))
-        if wrapper is None or sqlstate_of(error) not in _NEEDS_OWN_TRANSACTION:
+        if wrapper is None or code not in _NEEDS_OWN_TRANSACTION:
             raise
     else:
         yield from end_statement(link, text)
@@ -75,6 +76,7 @@ def statement(link: Link, text: str, send: Action, *, may_repeat: bool = True) -
 
 def pass_control(link: Link, send: Action, *, ends: bool) -> Flow[Any]:
     """Send something that may take back the tag. If it `ends` the transaction, it is a rollback."""
+    yield from fail_statement(link)  # a second cancellation can interrupt the rollback of a wrapper
     if ends or not link.in_transaction():
         link.state.transaction = None
     elif link.state.transaction is not None:
@@ -94,8 +96,13 @@ def begin_statement(link: Link) -> Flow[None]:
     is_open = link.in_transaction()
     if state.transaction is None or not is_open:
         state.transaction = None if writer is None else Transaction()
-    if (transaction := state.transaction) is None or (setting := transaction.enlist(writer)) == transaction.setting:
+    if (transaction := state.transaction) is None:
         return
+    if transaction.changes_hands(writer) and (yield functools.partial(link.fetch, _ONLY_READ)):
+        transaction = state.transaction = Transaction()  # a reader's outcome must not decide about later writes
+    if (setting := transaction.enlist(writer)) == transaction.setting:
+        return
+    transaction.setting = None
     commands = [f"set local amends.tag = '{setting}'" if setting else "set local amends.tag to default"]
     if writer is not None and not writer.handle.is_enforced:
         commands.append("set local amends.observe = on")
@@ -129,15 +136,17 @@ def end_statement(link: Link, text: str) -> Flow[None]:
     transaction = link.state.transaction
     if transaction is None:
         return
-    if not link.in_transaction():  # the database would have refused a COMMIT after a logged write, but not before one
-        link.state.transaction = None
-        if transaction.setting and (writer := find_writer()) is not None:
-            yield from record_unprotected(link, writer, "any statements after a COMMIT or ROLLBACK in the same text")
-        return
-    if may_roll_back(text):
+    controls, was_tagged = find_controls(text), bool(transaction.setting)
+    has_ended = Control.COMMIT in controls or Control.ROLLBACK in controls
+    if not link.in_transaction():
+        link.state.transaction, has_ended = None, True
+    if has_ended or Control.ROLLBACK_TO in controls:
         transaction.setting = None
-    if begins_transaction(text):
+    if link.state.transaction is None or Control.BEGIN in controls:
         transaction.is_wrapper = False
+    # The database would have refused a COMMIT after a logged write, but not before one.
+    if has_ended and was_tagged and (writer := find_writer()) is not None:
+        yield from record_unprotected(link, writer, "any statements after a COMMIT or ROLLBACK in the same text")
     if transaction.is_wrapper:
         yield from commit(link, functools.partial(link.execute, "commit"))
 
@@ -148,7 +157,8 @@ def commit(link: Link, send: Action) -> Flow[Any]:
         return (yield send)
     try:
         yield link.settle
-        summary = (yield from _summarize(link, transaction)) if link.in_transaction() else None
+        is_used = transaction.writers and link.in_transaction()
+        summary = (yield from _summarize(link, transaction)) if is_used else None
         owner = None if summary is None else _find_owner(transaction, summary)
         result = (
             (yield send)
@@ -211,6 +221,8 @@ def _warn_of_late_commit() -> None:
 
 
 def _roll_back(link: Link) -> Flow[None]:
+    with suppress(Exception):
+        yield link.settle  # a cancelled BEGIN may not have been answered yet
     with suppress(Exception):  # the server rolls back for a connection that is lost
         if link.in_transaction():
             yield link.roll_back

@@ -5,25 +5,28 @@ from __future__ import annotations
 import re
 from enum import Enum, auto
 
-_GAP = r"(?:\s|/\*.*?\*/|--[^\n]*)*+"
+_COMMENT = r"/\*.*?\*/|--[^\n]*"
+_GAP = rf"(?:\s|{_COMMENT})*+"
 _ENDING = r"(?:\s+(?:work|transaction))?(?:\s+and\s+(?:no\s+)?chain)?"
 _FLAGS = re.IGNORECASE | re.DOTALL
 _CONTROL = re.compile(
     rf"{_GAP}(?:(?P<COMMIT>(?:commit|end){_ENDING})|(?P<ROLLBACK>(?:rollback|abort){_ENDING})"
-    rf"|(?P<OTHER>(?:begin|start|savepoint|release|rollback)\b[^;]*+))(?:{_GAP};)*{_GAP}",
+    r"|(?P<BEGIN>(?:begin|start)\b[^;]*+)|(?P<SAVEPOINT>(?:savepoint|release)\b[^;]*+)"
+    rf"|(?P<ROLLBACK_TO>rollback\b[^;]*+))(?:{_GAP};)*{_GAP}",
     _FLAGS,
 )
-_BEGIN = re.compile(rf"{_GAP}(?:begin|start)\b", _FLAGS)
+_QUOTED = re.compile(rf"""\be'(?:\\.|''|[^'\\])*+'|'[^']*+'|"[^"]*+"|(?<!\w)(\$\w*\$).*?\1|{_COMMENT}""", _FLAGS)
 _MAINTENANCE = re.compile(rf"{_GAP}(?:vacuum|discard|reindex|cluster)\b", _FLAGS)
-_ROLLBACK = re.compile("rollback", _FLAGS)
 
 
 class Control(Enum):
     """A statement that only begins or ends a transaction or a savepoint."""
 
+    BEGIN = auto()
     COMMIT = auto()
     ROLLBACK = auto()
-    OTHER = auto()
+    SAVEPOINT = auto()  # makes or releases one
+    ROLLBACK_TO = auto()  # also takes back a later SET LOCAL
 
 
 def find_control(text: str) -> Control | None:
@@ -32,16 +35,11 @@ def find_control(text: str) -> Control | None:
     return None if match is None or match.lastgroup is None else Control[match.lastgroup]
 
 
-def begins_transaction(text: str) -> bool:
-    """Return whether `text` opens a transaction that its sender will end."""
-    return _BEGIN.match(text) is not None
+def find_controls(text: str) -> set[Control]:
+    """Return the kinds of such statements in a text that has several statements."""
+    return set(filter(None, map(find_control, _QUOTED.sub(" ", text).split(";")))) if ";" in text else set()
 
 
 def is_maintenance(text: str) -> bool:
     """Return whether a statement that cannot run in a transaction leaves all rows and definitions as they are."""
     return _MAINTENANCE.match(text) is not None
-
-
-def may_roll_back(text: str) -> bool:
-    """Return whether `text` may return to a savepoint, which also takes back a later SET LOCAL."""
-    return _ROLLBACK.search(text) is not None

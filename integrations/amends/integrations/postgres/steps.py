@@ -37,6 +37,7 @@ LEDGER_WITHIN_S = 2
 """How long a transaction keeps its row locks while the ledger has not acknowledged its step."""
 
 _ROWS_PER_LEASE = 50_000
+_OUTSIDE_WORKFLOW = "AM001"
 _MAY_HAVE_COMMITTED = ("08", "40003", "57", "58", "XX")  # the beginnings of SQLSTATEs
 
 
@@ -59,6 +60,9 @@ def record_commit(link: Link, owner: Writer, tag: str, summary: Summary, send: A
     deadline = _AsyncDeadline(link) if link.is_async else _Deadline(link)
     try:
         return (yield _build_action(link, owner, tool, arguments, lambda _: deadline.send_in_time(send), judge))
+    except Exception:
+        yield deadline.finish  # its rollback must not overlap the caller's next statement
+        raise
     finally:
         deadline.cancel()
 
@@ -139,6 +143,8 @@ def _judge_commit(output: dict[str, int], _: object, error: Exception | None) ->
 def _judge_statement(_: object, error: Exception | None) -> Outcome:
     if error is None:
         return Outcome(Verdict.SUCCEEDED)
+    if sqlstate_of(error) == _OUTSIDE_WORKFLOW:
+        return Outcome(Verdict.REFUSED, reason="the guard refused its first write")
     return Outcome(Verdict.UNKNOWN, reason=f"it ended with {type(error).__name__}, and may have committed a part")
 
 
@@ -167,6 +173,8 @@ class _Deadline:
         self._timer.cancel()
         self._timer.join()
 
+    finish = cancel
+
     def send_in_time(self, send: Action) -> Any:
         self.cancel()
         if self._has_passed:
@@ -192,9 +200,13 @@ class _AsyncDeadline:
     def cancel(self) -> None:
         self._timer.cancel()
 
-    async def send_in_time(self, send: Callable[[], Awaitable[Any]]) -> Any:
+    async def finish(self) -> None:
         self.cancel()
         if self._rollback is not None:
             await self._rollback
+
+    async def send_in_time(self, send: Callable[[], Awaitable[Any]]) -> Any:
+        await self.finish()
+        if self._rollback is not None:
             raise _too_late()
         return await send()

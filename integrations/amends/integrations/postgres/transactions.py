@@ -78,6 +78,12 @@ class Transaction:
     setting: str | None = None
     is_wrapper: bool = False
 
+    def changes_hands(self, writer: Writer | None) -> bool:
+        """Return whether the next statement is the first one after those of another workflow."""
+        if not self.writers or (writer is None and self.setting == ""):
+            return False
+        return writer is None or all(each.handle.identity is not writer.handle.identity for each in self.writers)
+
     def enlist(self, writer: Writer | None) -> str:
         """Return the setting under which the writer's statements must run."""
         if writer is None:

@@ -34,6 +34,10 @@ class _Link(Link):
         statement = await self.connection.prepare(query, name="")  # PgBouncer may not support a named one
         return await statement.fetchval()
 
+    def settle(self) -> Any:
+        protocol = self.connection._protocol  # asyncpg's pool waits in the same way
+        return protocol._wait_for_cancellation() if protocol and protocol._is_cancelling() else None
+
 
 async def _run(connection: Any, text: str, send: Action) -> Any:
     link = _Link(connection)
@@ -53,6 +57,8 @@ def _copy(original: Any, connection: Any, *arguments: Any, **keywords: Any) -> A
 def _prepared(original: Any, resource: Any, *arguments: Any, **keywords: Any) -> Any:
     send = functools.partial(original, resource, *arguments, **keywords)
     resource._check_conn_validity(original.__name__)  # a pool may have given its connection to another user
+    if not resource._state.name:  # the server forgets an unnamed statement when amends sends one of its own
+        resource._state.mark_unprepared()
     return _run(resource._connection, resource._query, send)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import aclosing, asynccontextmanager, closing, contextmanager
+from contextlib import aclosing, asynccontextmanager, closing, contextmanager, suppress
 from typing import Any
 
 import psycopg
@@ -175,15 +175,17 @@ async def _copy_async(original: Any, cursor: Any, *arguments: Any, **keywords: A
 
 
 def _stream(original: Any, cursor: Any, *arguments: Any, **keywords: Any) -> Iterator[Any]:
-    with _one_statement(_Link(cursor.connection)), closing(original(cursor, *arguments, **keywords)) as rows:
-        yield from rows
+    with _one_statement(_Link(cursor.connection)), closing(original(cursor, *arguments, **keywords)) as rows:  # noqa: SIM117
+        with suppress(GeneratorExit):  # a reader that stops early does not take back a write
+            yield from rows
 
 
 async def _stream_async(original: Any, cursor: Any, *arguments: Any, **keywords: Any) -> AsyncIterator[Any]:
     link = _AsyncLink(cursor.connection)
     async with _one_statement_async(link), aclosing(original(cursor, *arguments, **keywords)) as rows:
-        async for row in rows:
-            yield row
+        with suppress(GeneratorExit):
+            async for row in rows:
+                yield row
 
 
 def install() -> Callable[[], None]:
