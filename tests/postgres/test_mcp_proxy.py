@@ -15,6 +15,7 @@ from amends.integrations.mcp_proxy import streamable_http
 from amends.integrations.mcp_proxy.gateway import Gateway
 from amends.integrations.mcp_proxy.tool_contracts import ToolContracts
 from amends.integrations.mcp_proxy.workflows import Client as Connection
+from amends.integrations.postgres import fitting
 from amends.integrations.propagation.settings import load_service_settings
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract
@@ -191,10 +192,19 @@ async def test_a_call_that_the_server_answers_early_cannot_write_afterwards(clie
         late.execute(held[0]["params"]["arguments"]["sql"])
 
 
-async def test_the_undo_window_ends_before_the_log_is_pruned(client, sandbox, database):
+async def test_a_lost_log_is_an_incident(client, sandbox, database):
+    await client.call(sql="delete from orders")
+    database.run("delete from amends.changes")
+    _, [detail] = await end(client, sandbox, "failed")
+    assert "no longer has the log" in detail
+
+
+async def test_the_undo_fits_the_guards_row_limit_and_the_age_of_the_log(client, sandbox, monkeypatch):
+    monkeypatch.setattr(fitting, "_ROWS_PER_LEASE", 30)
     await client.call(sql="delete from orders")
     [started] = find_steps(sandbox, StepStatus.STARTED)
-    assert decode_as(Contract, started.contract).undo.window_ms == 3_600_000
+    undo = decode_as(Contract, started.contract).undo
+    assert (undo.lease_ms, undo.window_ms) == (4 * 30_000, 3_600_000)
 
 
 @pytest.mark.parametrize(
