@@ -19,7 +19,8 @@ from amends.local.scenarios.timeline import Timeline
 from amends.local.servers.postgres import start_postgres
 from amends.local.servers.provision import Servers
 from amends.local.servers.readiness import wait_for
-from amends.local.story import shop, shop_agent
+from amends.local.story.shop import agent as shop_agent
+from amends.local.story.shop import tables
 from amends.local.supervision.components import ManagedProcesses
 
 TITLE = (
@@ -45,9 +46,9 @@ class Checkout:
     next_sale_s: float = 0.0
 
     def sell(self) -> None:
-        product = shop.PRODUCTS[self.sales % len(shop.PRODUCTS)]
+        product = tables.PRODUCTS[self.sales % len(tables.PRODUCTS)]
         for each in (self.database, self.control):
-            shop.sell(each, product)
+            tables.sell(each, product)
         self.sales += 1
         self.next_sale_s = time.monotonic() + SALE_EVERY_S
         self.timeline.say("checkout", f"sells a {product} to Ada")
@@ -60,11 +61,11 @@ class Checkout:
 def run_sql(servers: Servers, timeline: Timeline) -> list[str]:
     """Run the scenario on a PostgreSQL of its own, print the report and return the problems found."""
     with _open_shop(timeline) as (url, checkout):
-        moments: Moments = {"at the start": shop.summarize(checkout.database)}
+        moments: Moments = {"at the start": tables.summarize(checkout.database)}
         problems = _run_agent(servers, timeline, url, checkout, moments)
-        moments["after the rollback"] = shop.summarize(checkout.database)
-        rows = shop.read_rows(checkout.database)
-        problems += audit_rows(rows, shop.read_rows(checkout.control))
+        moments["after the rollback"] = tables.summarize(checkout.database)
+        rows = tables.read_rows(checkout.database)
+        problems += audit_rows(rows, tables.read_rows(checkout.control))
     _print_moments(moments, timeline)
     timeline.line("")
     for problem in problems:
@@ -97,9 +98,9 @@ def _open_shop(timeline: Timeline) -> Iterator[tuple[str, Checkout]]:
             admin.execute("create database control")
         with connect(server.url("shop")) as database, connect(server.url("control")) as control:
             for each in (database, control):
-                each.execute(shop.SCHEMA)
+                each.execute(tables.SCHEMA)
             database.execute(build_install(Options()))
-            timeline.say("demo", f"created {', '.join(shop.TABLES)}, with the triggers of `amends postgres install`")
+            timeline.say("demo", f"created {', '.join(tables.TABLES)}, with the triggers of `amends postgres install`")
             yield server.url("shop"), Checkout(database, control, timeline)
     finally:
         server.stop()
@@ -126,8 +127,8 @@ def _run_agent(servers: Servers, timeline: Timeline, url: str, checkout: Checkou
             checkout.sell()
             agent.kill()
             timeline.say("demo", f"SIGKILL to the agent (pid {agent.pid}); both of its statements are committed")
-            moments["at the kill"] = shop.summarize(checkout.database)
-            is_damaged = shop.read_rows(checkout.database) != shop.read_rows(checkout.control)
+            moments["at the kill"] = tables.summarize(checkout.database)
+            is_damaged = tables.read_rows(checkout.database) != tables.read_rows(checkout.control)
             problems = [] if is_damaged else ["the tables did not show the agent's writes when it was killed"]
 
             def is_over() -> bool:

@@ -1,4 +1,4 @@
-"""The shop of the `sql` scenario: its tables, and a checkout that writes to them without amends."""
+"""The shop's tables, and the sale with which its checkout writes to them without amends."""
 
 from __future__ import annotations
 

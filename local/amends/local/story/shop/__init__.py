@@ -1,0 +1,1 @@
+"""The shop of the `sql` scenario: its tables and its agent."""
