@@ -2,9 +2,10 @@
 
 import asyncio
 import time
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 
 import psycopg
+import psycopg2
 import pytest
 from tests.postgres.clients import DRIVERS, ITEMS, arguments, connect, numbers, open_transactions, steps
 
@@ -57,14 +58,19 @@ async def test_a_commit_that_would_bypass_the_ledger_is_refused(database, sandbo
     assert (numbers(database), sandbox.incidents()) == ([0, 0, 0], [])
 
 
-def test_two_phase_commit_is_refused(database, sandbox, connection):
-    with workflow("test"):
-        connection.tpc_begin("first")
-        connection.execute(UPDATE)
-        with pytest.raises(psycopg.Error, match="Two-phase commit is not supported"):
-            connection.tpc_commit()
-    connection.close()
-    assert numbers(database) == [0, 0, 0]
+@pytest.mark.parametrize("driver", [psycopg, psycopg2])
+def test_two_phase_commit_is_refused(database, sandbox, driver):
+    database.run(f"{ITEMS}; {UNCOVERED}")
+    before = database.contents()
+    with closing(driver.connect(database.url)) as connection, workflow("test"):
+        for text, finish in ((UPDATE, connection.tpc_prepare), ("insert into loose values (1)", connection.tpc_commit)):
+            connection.tpc_begin("first")
+            connection.cursor().execute(text)
+            with pytest.raises(Rejected, match="two-phase commit"):
+                finish()
+            assert open_transactions(database) == 0
+            connection.tpc_rollback()
+    assert database.contents() == before
 
 
 @pytest.mark.parametrize("policy", ["record", "block", "allow"])

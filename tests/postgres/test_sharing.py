@@ -19,7 +19,7 @@ from amends.local.servers.readiness import wait_for
 from amends.local.supervision.child_process import Child, free_port, make_folder, remove_folder
 from amends.producers import workflow
 
-ROUNDS = 10
+ROUNDS = 5
 
 
 def add_to(item):

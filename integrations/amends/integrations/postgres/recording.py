@@ -35,6 +35,7 @@ logger = logging.getLogger(__name__)
 _IN_FAILED_TRANSACTION = "25P02"
 _NEEDS_OWN_TRANSACTION = ("25001", "2D000")  # such as VACUUM, or a procedure that commits
 _COMMITTED_NOTHING = ("AM", "0A000", "08", "57P", "25P03")  # the COMMIT was refused, or the connection is lost
+_TWO_PHASE = "The PostgreSQL transaction was rolled back, because amends cannot record a two-phase commit."
 _STALE_STATEMENT = "InvalidCachedStatementError"  # asyncpg prepares it again, but only outside a transaction
 _HAS_WRITTEN = "pg_catalog.txid_current_if_assigned() is not null"
 _ONLY_READ = f"select 'yes' where not {_HAS_WRITTEN}"
@@ -151,7 +152,7 @@ def end_statement(link: Link, text: str) -> Flow[None]:
         yield from commit(link, functools.partial(link.execute, "commit"))
 
 
-def commit(link: Link, send: Action) -> Flow[Any]:
+def commit(link: Link, send: Action, *, is_two_phase: bool = False) -> Flow[Any]:
     """Record the transaction if it has written, and commit it with `send`. If that fails, roll it back."""
     if (transaction := link.state.transaction) is None:
         return (yield send)
@@ -160,6 +161,8 @@ def commit(link: Link, send: Action) -> Flow[Any]:
         is_used = transaction.writers and link.in_transaction()
         summary = (yield from _summarize(link, transaction)) if is_used else None
         owner = None if summary is None else _find_owner(transaction, summary)
+        if is_two_phase and owner is not None and owner.handle.is_enforced:
+            raise Rejected(_TWO_PHASE, which="transaction")
         result = (
             (yield send)
             if summary is None or owner is None

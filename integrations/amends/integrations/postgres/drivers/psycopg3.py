@@ -97,6 +97,11 @@ def _commit(original: Any, connection: Any) -> Any:
     return _run(link, recording.commit(link, send), send)
 
 
+def _two_phase(original: Any, connection: Any, *arguments: Any, **keywords: Any) -> Any:
+    link, send = _link_to(connection), functools.partial(original, connection, *arguments, **keywords)
+    return _run(link, recording.commit(link, send, is_two_phase=True), send)
+
+
 def _rollback(original: Any, connection: Any) -> Any:
     link, send = _link_to(connection), functools.partial(original, connection)
     return _run(link, recording.pass_control(link, send, ends=not connection._num_transactions), send)
@@ -195,6 +200,7 @@ def install() -> Callable[[], None]:
         *((each, "execute", _execute) for each in (*cursors, *server_cursors)),
         *((each, "executemany", _execute) for each in cursors),
         *((each, "commit", _commit) for each in connections),
+        *((each, name, _two_phase) for each in connections for name in ("tpc_prepare", "tpc_commit")),
         *((each, "rollback", _rollback) for each in connections),
         (psycopg.Cursor, "copy", _copy),
         (psycopg.AsyncCursor, "copy", _copy_async),

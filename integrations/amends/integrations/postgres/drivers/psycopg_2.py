@@ -6,6 +6,7 @@ import functools
 import gc
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import psycopg2
@@ -44,8 +45,13 @@ class _Link(Link):
             return (cursor.fetchone() or [None])[0]
 
     def roll_back(self) -> Any:
-        is_drivers = self.connection.status == extensions.STATUS_BEGIN
-        return self.connection.rollback() if is_drivers else self.execute("rollback")
+        if self.connection.status == extensions.STATUS_BEGIN:
+            with suppress(psycopg2.ProgrammingError):  # it refuses this after `tpc_begin`
+                return self.connection.rollback()
+        return self.execute("rollback")
+
+    def commit_two_phase(self, send: Action) -> None:
+        self.run_unless_nested(recording.commit(self, send, is_two_phase=True), send)
 
     def run_unless_nested(self, flow: Flow[Any], send: Action) -> Any:
         return send() if self.is_nested else self.run(flow)
@@ -67,6 +73,12 @@ class _Connection(_Base):  # type: ignore[misc]  # it is mixed into the caller's
     def rollback(self) -> None:
         link, ends = _Link(self), self.status == extensions.STATUS_BEGIN
         link.run_unless_nested(recording.pass_control(link, super().rollback, ends=ends), super().rollback)
+
+    def tpc_prepare(self) -> None:
+        _Link(self).commit_two_phase(super().tpc_prepare)
+
+    def tpc_commit(self, *xid: Any) -> None:
+        _Link(self).commit_two_phase(functools.partial(super().tpc_commit, *xid))
 
     def __enter__(self) -> Any:
         entered = super().__enter__()
