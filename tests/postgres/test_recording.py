@@ -83,6 +83,18 @@ async def test_only_the_transactions_that_commit_a_write_are_steps(database, san
     assert "987654321" not in repr(sandbox.events())
 
 
+@pytest.mark.parametrize("name", ["psycopg", "asyncpg", "sqlalchemy+psycopg2"])
+async def test_the_row_that_an_uncaught_error_quotes_stays_out_of_the_ledger(database, sandbox, name):
+    database.run("update items set n = 987654321")
+    async with connect(name, database.url) as client:
+        with pytest.raises(Exception, match="987654321"):
+            async with workflow("parent"), workflow("child"):
+                await client.run("update items set id = null")
+    assert "violates not-null constraint" in repr(sandbox.events("child"))
+    assert "987654321" not in repr(sandbox.events("child"))
+    assert "987654321" not in repr(sandbox.events("parent"))
+
+
 async def fail_in_savepoint(client):
     async with client.savepoint():
         await client.run("delete from items")

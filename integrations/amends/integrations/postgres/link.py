@@ -80,6 +80,13 @@ class Link(ABC):
         """Wait for the results of all statements that have been sent, if the driver has not."""
         return None
 
+    def hide_rows(self, error: BaseException) -> None:
+        """Keep the row that a constraint violation quotes out of the ledger, in case the error fails a workflow."""
+        if self.state.transaction is not None and sqlstate_of(error).startswith("23"):
+            detail = getattr(error, "detail", None) or getattr(getattr(error, "diag", None), "message_detail", None)
+            for writer in self.state.transaction.writers if detail else ():
+                writer.handle.add_secrets([str(detail)])
+
     def run(self, flow: Flow[T]) -> T:
         """Perform the actions of a flow, and return its result."""
         with self.state.lock:
@@ -99,6 +106,7 @@ class Link(ABC):
                 try:
                     answer = action()
                 except BaseException as error:
+                    self.hide_rows(error)
                     action = flow.throw(error)
                 else:
                     action = flow.send(answer)
@@ -120,6 +128,7 @@ class Link(ABC):
                     if inspect.isawaitable(answer):
                         answer = await answer
                 except BaseException as error:
+                    self.hide_rows(error)
                     action = flow.throw(error)
                 else:
                     action = flow.send(answer)

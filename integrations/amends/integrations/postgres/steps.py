@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import dataclasses
 import functools
 import logging
 import threading
@@ -21,6 +20,7 @@ from amends.integrations.outgoing.steps import (
     make_call_async,
     unclassified_tool,
 )
+from amends.integrations.postgres.fitting import count_leases, fit_contract
 from amends.integrations.postgres.link import Action, Flow, Link, sqlstate_of
 from amends.integrations.postgres.transactions import TRANSACTION, Summary, Writer, new_tag
 from amends.tools.calling.blocks import Binding, find_owner
@@ -36,7 +36,6 @@ UNPROTECTED = "postgres.unprotected"
 LEDGER_WITHIN_S = 2
 """How long a transaction keeps its row locks while the ledger has not acknowledged its step."""
 
-_ROWS_PER_LEASE = 50_000
 _OUTSIDE_WORKFLOW = "AM001"
 _MAY_HAVE_COMMITTED = ("08", "40003", "57", "58", "XX")  # the beginnings of SQLSTATEs
 
@@ -49,8 +48,7 @@ def record_commit(link: Link, owner: Writer, tag: str, summary: Summary, send: A
         _admit(owner, "; ".join(unprotected))
     arguments: dict[str, Any] = {"tag": tag, **({"unprotected": unprotected} if unprotected else {})}
     if summary.tables:
-        leases = 1 << (summary.rows // _ROWS_PER_LEASE).bit_length()  # few distinct contracts, as each is stored
-        tool = _fit_tool(owner.rules.catalog, leases, summary.keep_ms)
+        tool = _fit_tool(owner.rules.catalog, count_leases(summary.rows), summary.keep_ms)
         arguments = {"tables": summary.tables, "database": summary.database, **arguments}
     else:
         tool = _unprotected_tool()
@@ -95,10 +93,7 @@ def _unprotected_tool() -> Tool:
 def _fit_tool(catalog: Catalog, leases: int, keep_ms: int) -> Tool:
     """Return the tool with enough time for its undo, and with an undo window that ends before the log is pruned."""
     tool = catalog.resolve(TRANSACTION).tool
-    if (undo := tool.contract.undo) is None:
-        return tool
-    undo = dataclasses.replace(undo, lease_ms=undo.lease_ms * leases, window_ms=min(undo.window_ms or keep_ms, keep_ms))
-    return tool._with_contract(dataclasses.replace(tool.contract, undo=undo))
+    return tool._with_contract(fit_contract(tool.contract, leases, keep_ms))
 
 
 def _build_action(

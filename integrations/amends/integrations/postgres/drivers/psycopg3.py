@@ -146,7 +146,8 @@ def _one_statement(link: _Link) -> Iterator[None]:
         try:
             link.run_locked(recording.begin_statement(link))
             yield
-        except BaseException:
+        except BaseException as error:
+            link.hide_rows(error)
             link.run_locked(recording.fail_statement(link))
             raise
         link.run_locked(recording.end_statement(link, ""))
@@ -161,7 +162,8 @@ async def _one_statement_async(link: _Link) -> AsyncIterator[None]:
         try:
             await link.run_locked_async(recording.begin_statement(link))
             yield
-        except BaseException:
+        except BaseException as error:
+            link.hide_rows(error)
             await link.run_locked_async(recording.fail_statement(link))
             raise
         await link.run_locked_async(recording.end_statement(link, ""))
