@@ -10,7 +10,7 @@
 ARG PYTHON=python:3.11.14-slim-bookworm
 
 FROM ${PYTHON} AS build
-ARG EXTRAS=processors,faust,compensators,mcp,console,web,otel,encryption,aws
+ARG EXTRAS=processors,faust,compensators,mcp,console,web,otel,encryption,aws,postgres
 WORKDIR /src
 # The constraints pin the build dependencies as well as the runtime dependencies.
 ENV PIP_CONSTRAINT=/src/constraints.txt PIP_DISABLE_PIP_VERSION_CHECK=1

@@ -15,7 +15,7 @@ demo: $(PRODUCT)
 # Servers named in the environment (see tests/README.md) are used by one process only.
 AT_ONCE ?= $(if $(AMENDS_TEST_KAFKA)$(AMENDS_TEST_REDIS)$(AMENDS_TEST_SERVERS),0,2)
 WITH_SERVERS := -q -n $(AT_ONCE) --dist loadfile
-SLOW_SUITES := $(addprefix tests/,console services contract security upgrades installs mcp_proxy chaos killing containers)
+SLOW_SUITES := $(addprefix tests/,console services postgres contract security upgrades installs mcp_proxy chaos killing containers)
 ifdef ARGS
 test: $(STAMP)
 	$(BIN)/python -m pytest $(ARGS)

@@ -40,6 +40,9 @@ NO_BEFORE_IMAGE = "no_before_image"
 REQUESTS = "requests"
 """Contract attribute: the contract has an HTTP or MCP handler, which release 0.1.0 cannot run."""
 
+POSTGRES_TRANSACTION = "postgres.transaction"
+"""The name of the ready-made contract for a PostgreSQL transaction, and of its steps."""
+
 ENDLESS_MS = 100 * 365 * 86_400_000
 """The cap on a recorded duration that is added to a time, so that the sum fits in an Avro long."""
 

@@ -274,6 +274,9 @@ def _show_story(report: WorkflowReport) -> None:
         ],
         none="no steps",
     )
+    if counts := [(s.step_id[:8], t.table, t.inserted, t.updated, t.deleted) for s in report.steps for t in s.tables]:
+        show_title("Database rows")
+        show_table(["step", "table", "inserted", "updated", "deleted"], counts, none="")
     if report.children:
         show_title("Children")
         show_table(

@@ -6,6 +6,7 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass, field, replace
 
 from amends.console.views.money import Money
+from amends.console.views.row_counts import RowCounts, read_row_counts
 from amends.console.views.times import format_timestamp
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
@@ -88,6 +89,7 @@ class StepDetail:
     child_workflow_id: str
     origin: str = Origin.OWN.value  # which call made the effect: own, existed or unclear
     waits_behind: str = ""  # the id of the later step whose incident its undo waits for
+    tables: tuple[RowCounts, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +107,7 @@ class StepValues:
     arguments: Value | None = None
     result: Value | None = None
     resources: dict[str, str] = field(default_factory=dict)
+    tables: tuple[RowCounts, ...] = ()
     errors: dict[str, str] = field(default_factory=dict)  # by call attempt
     undo_attempts: dict[tuple[int, int], AttemptDetail] = field(default_factory=dict)
 
@@ -116,6 +119,7 @@ class StepValues:
                     self.resources[truncate_text(name)] = truncate_text(resource)
         if isinstance(event, StepEvent):
             self.arguments = shorten_value(event.input_payload) or self.arguments
+            self.tables = read_row_counts(event)[:RESOURCES_MAX] or self.tables
             if event.error is not None:
                 self.errors[event.attempt] = _error_text(event.error)
         elif isinstance(event, UndoEvent):
@@ -198,6 +202,7 @@ def describe_step(
         waits_for=_describe_wait(workflow, step, lane, obstacles),
         child_workflow_id="" if step.child is None else step.child.workflow_id,
         origin=step.origin.value,
+        tables=values.tables,
         waits_behind="" if later is None else later.step_id,
     )
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
+from amends.console.views.row_counts import RowCounts, read_row_counts
 from amends.processors.model.state import BLANK_STEP, AttemptState, Step
 from amends.processors.steps import call_attempts
 from amends.schemas.contract import Contract, Effect
@@ -53,6 +54,7 @@ class StepRow:
     undo_closed: bool = False
     verified: bool = False
     waits_behind: str = ""  # the id of the later step whose incident its undo waits for
+    tables: tuple[RowCounts, ...] = ()
 
     @property
     def status(self) -> str:
@@ -143,6 +145,7 @@ def _with_step_event(row: StepRow, event: StepEvent) -> StepRow:
         attempts=tuple(ends.items()),
         effect=event.side_effect_classification if classified else row.effect,
         external_resource_ids=tuple({**dict(row.external_resource_ids), **event.external_resource_ids}.items()),
+        tables=read_row_counts(event) or row.tables,
     )
 
 

@@ -14,6 +14,7 @@ from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.clients.unsupported import warn_of_loaded_clients
 from amends.integrations.outgoing.registry import Propagator, Rules, set_active
 from amends.integrations.outgoing.routing import Router
+from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.contracts.sources import ContractSource
 from amends.tools.errors import ContractError
@@ -31,8 +32,7 @@ _INSTALLERS = {  # by library: the module whose `install` patches it, and its ar
     "aiobotocore": (".boto.async_clients",),
     "http": (".clients.unsupported",),
 }
-_POSTGRES = "postgres.transaction"
-_DRIVERS = {  # patched only for that contract
+_DRIVERS = {  # patched only for the contracts "postgres"
     "psycopg": ("..postgres.drivers.psycopg3",),
     "psycopg2": ("..postgres.drivers.psycopg_2",),
     "asyncpg": ("..postgres.drivers.async_pg",),
@@ -111,7 +111,7 @@ def intercept(
     catalog = Catalog(contracts)
     services = [propagate_to] if isinstance(propagate_to, str) else list(propagate_to)
     router = Router(catalog.routes, hosts or {})
-    has_postgres = _POSTGRES in catalog.locations
+    has_postgres = POSTGRES_TRANSACTION in catalog.locations
     has_aws = any(name.startswith("aws.") for name in catalog.locations)
     if not (catalog.routes or services or has_aws or has_postgres):
         raise ContractError(
