@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import re
+import uuid
 from types import SimpleNamespace
 
 import pytest
+from tests.console.deployment import DEADLINE_S
 from tests.support.kafka_helpers import eventually
 
 from amends.console.operations.read_topics import read_workflow_status
 from amends.kafka.produce.publisher import Publisher
+from amends.producers import recorder, workflow
 from amends.schemas.commands import Phase
 
 pytestmark = [pytest.mark.kafka, pytest.mark.redis]
@@ -152,3 +155,20 @@ def test_an_approval_through_the_api_lets_the_call_through(deployment):
     assert deployment.cli("approvals", "approve", request, "--reason", "ok", "--by", "bob", "--yes", api=True)[0] == 0
     wait_for_phase(deployment, wire, Phase.SUCCEEDED)
     assert deployment.shop.wires(wire) == 1
+
+
+def test_the_page_and_the_command_show_a_transactions_rows_by_table(deployment):
+    name, table = f"rows-{uuid.uuid4().hex[:8]}", 'public."<b>orders</b>"'
+    tables = {table: {"inserted": 1, "updated": 24_000, "deleted": 3}}
+    with workflow(name, runtime=deployment.runtime), recorder.step("postgres.transaction", {"tables": tables}) as step:
+        step.succeed()
+
+    def read_page():
+        return deployment.http.get("/workflows/show", params={"id": name}).text
+
+    eventually(lambda: "1 inserted, 24,000 updated, 3 deleted" in read_page(), DEADLINE_S)
+    assert "<b>orders" not in read_page()
+    for api in (False, True):
+        assert f"{table} 1 24000 3" in " ".join(deployment.cli("workflows", "show", name, api=api)[1].split())
+    [shown] = json.loads(deployment.cli("workflows", "show", name, "--json")[1])["steps"]
+    assert shown["tables"] == [{"table": table, **tables[table]}]
