@@ -125,6 +125,14 @@ CONFLICTS = {
         "(id = 4) of people is in use: a row of orders refers to it with person",
         ("select id from people union all select -id from orders", [-9, -2, -1, 1, 2, 3, 4]),
     ),
+    "dependent row whose key is equal under an extension's operator": (
+        """create schema more; create extension citext schema more; create table t (id more.citext primary key);
+        create table u (t more.citext references t)""",
+        "insert into t values ('a'), ('b')",
+        "insert into u values ('A')",
+        "(id = a) of t is in use",
+        ("select id::text from t", ["a"]),
+    ),
     "deleted parent": (
         "",
         "delete from orders",

@@ -25,11 +25,14 @@ from amends.tools.answers import (
 if TYPE_CHECKING:
     from amends.integrations.postgres.database import Database
 
-# The images' text must be read and compared under the settings of `amends.capture`.
+# The images' text must be read and compared under the settings of `amends.capture`. The path has the
+# extensions with operators: hstore, and those such as citext by which keys are compared.
 _BEGIN = """
 set transaction isolation level read committed, read write;
-select set_config('search_path', 'pg_catalog, ' || extnamespace::regnamespace || ', pg_temp', true)
-from pg_catalog.pg_extension where extname = 'hstore';
+select set_config('search_path', 'pg_catalog, ' || string_agg(extnamespace::regnamespace::text, ', ') || ', pg_temp',
+    true)
+from pg_catalog.pg_extension e where extnamespace <> 'pg_catalog'::regnamespace and exists (
+    select from pg_catalog.pg_depend where refobjid = e.oid and classid = 'pg_catalog.pg_operator'::regclass);
 set local datestyle = 'ISO'; set local intervalstyle = 'postgres'; set local extra_float_digits = 3;
 set local timezone = 'UTC'; set local bytea_output = 'hex'; set local lc_monetary = 'C'; set local xmloption = content;
 set local array_nulls = on; set local row_security = off; set local jit = off; set local amends.tag = '';
