@@ -2,6 +2,7 @@
 
 import psycopg
 import pytest
+from tests.postgres.databases import Database
 
 ITEMS = """create table items (id int primary key, name text unique, n int);
 insert into items select g, 'item' || g, g from generate_series(1, 5) g;"""
@@ -163,10 +164,21 @@ def commit(database, *transactions, options=""):
             connection.commit()
 
 
+@pytest.fixture(scope="module")
+def shared_database(postgres):
+    """One database for all cases, because creating one takes longer than a case."""
+    with Database(postgres, "postgres") as admin:
+        admin.run("create database undo_cases template installed")
+        admin.run("alter database undo_cases set search_path = work")
+    with Database(postgres, "undo_cases") as database:
+        yield database
+
+
 @pytest.mark.parametrize("case", CASES)
-def test_the_tables_are_restored(database, sandbox, case):
-    schema, *transactions = CASES[case]
-    database.run(schema)
+def test_the_tables_are_restored(shared_database, sandbox, monkeypatch, case):
+    database, (schema, *transactions) = shared_database, CASES[case]
+    monkeypatch.setenv("AMENDS_POSTGRES__URL", database.url)
+    database.run(f"drop schema if exists work cascade; create schema work; {schema}")
     before = database.contents()
     with sandbox.failing_workflow():
         commit(database, *transactions)
