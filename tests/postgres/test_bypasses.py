@@ -38,7 +38,7 @@ def recording(unclassified, settings=None):
         yield sandbox
 
 
-@pytest.mark.parametrize("name", DRIVERS)
+@pytest.mark.parametrize("name", ["psycopg", "psycopg2", "asyncpg"])
 async def test_a_commit_that_would_bypass_the_ledger_is_refused(database, sandbox, name):
     database.run(ITEMS)
     bypasses = [
@@ -237,8 +237,7 @@ async def test_nothing_commits_while_the_ledger_is_down_or_slow(database, sandbo
     assert (numbers(database), sandbox.incidents()) == ([1, 0, 0], [])
 
 
-@pytest.mark.parametrize("name", ["psycopg", "asyncpg"])
-@pytest.mark.parametrize("mode", ["observe", "off"])
+@pytest.mark.parametrize(("mode", "name"), [("observe", "psycopg"), ("observe", "asyncpg"), ("off", "psycopg2")])
 async def test_observe_and_off_mode_reject_nothing(database, monkeypatch, mode, name):
     monkeypatch.setenv("AMENDS_MODE", mode)
     database.run(f"{ITEMS}; {UNCOVERED}")

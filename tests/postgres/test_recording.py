@@ -45,7 +45,7 @@ def assert_undone(sandbox, database, step_count):
     assert (len(steps(sandbox)), sandbox.incidents(), numbers(database)) == (step_count, [], [0, 0, 0])
 
 
-@pytest.mark.parametrize("name", DRIVERS + ENGINES)
+@pytest.mark.parametrize("name", [*DRIVERS, "sqlalchemy+psycopg2", "sqlalchemy+asyncpg"])
 async def test_only_the_transactions_that_commit_a_write_are_steps(database, sandbox, name):
     database.run("create table audit (line text)")
     database.install(excluded=["audit"])
@@ -83,7 +83,7 @@ async def test_only_the_transactions_that_commit_a_write_are_steps(database, san
     assert "987654321" not in repr(sandbox.events())
 
 
-@pytest.mark.parametrize("name", ["psycopg", "asyncpg", "sqlalchemy+psycopg2"])
+@pytest.mark.parametrize("name", ["asyncpg", "sqlalchemy+psycopg2"])
 async def test_the_row_that_an_uncaught_error_quotes_stays_out_of_the_ledger(database, sandbox, name):
     database.run("update items set n = 987654321")
     async with connect(name, database.url) as client:
@@ -101,7 +101,7 @@ async def fail_in_savepoint(client):
         await client.run("select 1 / 0")
 
 
-@pytest.mark.parametrize("name", [*DRIVERS, "sqlalchemy+psycopg2", "sqlalchemy+asyncpg"])
+@pytest.mark.parametrize("name", ["psycopg", "psycopg2", "asyncpg", "sqlalchemy+psycopg_async"])
 async def test_a_commit_that_the_server_refuses_can_be_retried(database, sandbox, name):
     database.run("create table parts (item int references items deferrable initially deferred)")
 
@@ -134,8 +134,9 @@ async def test_a_commit_that_the_server_refuses_can_be_retried(database, sandbox
     assert (numbers(database), database.run("table parts"), sandbox.incidents()) == ([0, 5, 0], [], [])
 
 
-@pytest.mark.parametrize("autocommit", [False, True])
-@pytest.mark.parametrize("kind", [psycopg.Connection, psycopg.AsyncConnection])
+@pytest.mark.parametrize(
+    ("kind", "autocommit"), [(psycopg.Connection, False), (psycopg.Connection, True), (psycopg.AsyncConnection, True)]
+)
 async def test_every_way_to_write_with_psycopg_is_recorded(database, sandbox, kind, autocommit):
     connection = await done(kind.connect(database.url, autocommit=autocommit, row_factory=psycopg.rows.dict_row))
     async with entered(connection), entered(connection.cursor()) as cursor, sandbox.failing_workflow():

@@ -12,7 +12,7 @@ import psycopg
 import psycopg2
 import psycopg_pool
 import pytest
-from tests.postgres.clients import DRIVERS, ITEMS, connect, numbers, steps
+from tests.postgres.clients import ITEMS, connect, numbers, steps
 
 from amends.local.servers.postgres import without_root
 from amends.local.servers.readiness import wait_for
@@ -62,7 +62,7 @@ def pgbouncer(postgres):
         remove_folder(folder)
 
 
-@pytest.mark.parametrize("name", DRIVERS)
+@pytest.mark.parametrize("name", ["psycopg", "psycopg2", "asyncpg"])
 async def test_clients_of_pgbouncer_share_a_server_connection(database, sandbox, pgbouncer, name):
     url = f"postgresql://postgres@127.0.0.1:{pgbouncer}/{database.name}"
     async with connect(name, url) as client, connect(name, url) as other, sandbox.failing_workflow():
