@@ -70,8 +70,8 @@ def install(
         keep_ms = None if keep is None else round(parse_duration(keep))
         if keep_ms is not None and not _KEEP_MIN_MS <= keep_ms <= _KEEP_MAX_MS:
             raise ValueError(f"--keep takes a duration from 1h to 3650d, not {keep!r}")
-        names = [each or () for each in (counter, ignore, exclude, forget, guard, unguard)]
-        script = build_install(Options(*names, rows_max=max_rows, keep_ms=keep_ms))
+        declarations = counter or (), ignore or (), exclude or (), forget or ()
+        script = build_install(Options(*declarations, guard or (), unguard or (), max_rows, keep_ms))
         if prints:
             typer.echo(f"-- Run this in one transaction.\n{script}", nl=False)
             return

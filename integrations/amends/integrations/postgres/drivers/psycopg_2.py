@@ -92,7 +92,8 @@ class _Connection(_Base):  # type: ignore[misc]  # it is mixed into the caller's
 
 def _with_recording(plain: Any, make: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
     """Make a cursor again as a subclass of its own class, which any of several factories may have chosen."""
-    factory = _mix(_Cursor, type(plain))
+    base: type = type(plain)
+    factory = _mix(_Cursor, base)
     if len(arguments) > 1:
         return make(arguments[0], factory, *arguments[2:], **keywords)
     return make(*arguments, **{**keywords, "cursor_factory": factory})
@@ -102,7 +103,7 @@ def _record(name: str, query_name: str = "") -> Callable[..., Any]:
     def method(cursor: Any, *arguments: Any, **keywords: Any) -> Any:
         link = _Link(cursor.connection)
         send = functools.partial(getattr(super(_Cursor, cursor), name), *arguments, **keywords)
-        query = (arguments[0] if arguments else keywords.get(query_name)) if query_name else ""
+        query: Any = (arguments[0] if arguments else keywords.get(query_name)) if query_name else ""
         if hasattr(query, "as_string"):
             query = query.as_string(cursor)
         text = query.decode(errors="replace") if isinstance(query, bytes) else query if isinstance(query, str) else ""
