@@ -28,6 +28,7 @@ from amends.integrations.agents import (
     ToolCall,
     Verdict,
 )
+from amends.integrations.agents.adapter import format_output
 from amends.integrations.agents.approvals.interrupts import build_payload
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
@@ -182,8 +183,11 @@ class _PydanticAIAdapter(Adapter):
         return bool(frames) and frames[-1].f_globals.get("__name__", "").startswith("pydantic_ai.")
 
     def final_text(self, result: Any) -> str:
-        output = getattr(result, "output", None)  # A streamed result has none.
-        return output if isinstance(output, str) else super().final_text(result.response)
+        if (output := getattr(result, "output", None)) is not None:
+            return format_output(output)
+        # A streamed result has no output, and its last response calls a tool only to give a structured one.
+        calls = result.response.tool_calls
+        return str(calls[0].args_as_json_str()) if calls else super().final_text(result.response)
 
     def output(self, result: Any) -> Any:
         value = result.return_value if isinstance(result, ToolReturn) else result

@@ -176,9 +176,13 @@ def test_a_pause_for_consent_can_be_rolled_back_but_is_neither_accepted_nor_cont
 def test_a_task_that_has_succeeded_is_not_rolled_back_by_mistake(desk):
     tools = desk.protect()
     done = answer(tools, "Done.", "1A")
-    for id in (done.run.workflow_id, "unknown"):
+    for end in (tools.protection.roll_back, tools.protection.accept):
+        with pytest.raises(
+            Rejected, match=f"already succeeded.*amends workflows undo {done.run.workflow_id} --reason TEXT`.$"
+        ):
+            end(done.run.workflow_id)
         with pytest.raises(Rejected, match="cannot be resumed"):
-            tools.protection.roll_back(id)
+            end("unknown")
     assert desk.seats == ["1A"]
 
 

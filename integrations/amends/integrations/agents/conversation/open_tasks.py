@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from uuid import uuid4
 
@@ -66,22 +67,29 @@ class OpenTasks:
         return None
 
     def claim_to_end(self, id: str, *, must_be_kept: bool) -> None:
-        """Claim a paused task for the application. A task that is over is left for the resume to report.
+        """Claim a paused task for the application. One that has failed is left for the resume to report.
 
         Raises:
             EarlierTaskOpen: A run is continuing the task.
-            Rejected: The task waits at an interrupt, although it `must_be_kept`.
+            Rejected: The task has succeeded, or waits at an interrupt although it `must_be_kept`.
         """
         status = self._ledger.last_status(id)
+        if status is not None and status.phase in (Phase.FINISHING, Phase.SUCCEEDED):
+            what = "there is nothing to accept" if must_be_kept else "the application cannot roll it back"
+            how = "succeeded" if status.phase is Phase.SUCCEEDED else "reported its success"
+            raise _build_rejection(
+                f"workflow {id!r} has already {how}, so {what}. Nothing was changed.",
+                f"An operator can undo it with `amends workflows undo {shlex.quote(id)} --reason TEXT`.",
+            )
         if status is None or status.phase is not Phase.RUNNING:
             return
         turns, events = self._read(status)
         if not turns.is_paused:
             raise build_busy_error(id)
         if must_be_kept and not turns.is_kept:
-            raise Rejected(
-                f"workflow {id!r} was not accepted, because its run waits at an interrupt or for an approval. Resume "
-                "the run or roll the task back."
+            raise _build_rejection(
+                f"workflow {id!r} was not accepted, because its run waits at an interrupt or for an approval.",
+                "Resume the run or roll the task back.",
             )
         self._claim(status, turns, events.next_offset, must_be_kept=must_be_kept)
 
@@ -110,6 +118,12 @@ class OpenTasks:
         turns.add(event for _, event in since)
         if turns.claim != claim:
             raise build_busy_error(id)
+
+
+def _build_rejection(message: str, what_to_do: str) -> Rejected:
+    error = Rejected(message)
+    error.what_to_do = what_to_do  # the usual advice is about a tool call
+    return error
 
 
 def build_busy_error(id: str) -> EarlierTaskOpen:
