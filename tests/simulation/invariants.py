@@ -174,7 +174,8 @@ def _whenever_asked(header: Header, forgotten: Set[int]) -> Header:
     if header.family is None or forgotten.isdisjoint(header.family.announced):
         return header
     asks = (a._replace(offset=NOWHERE, as_of=NOWHERE) if a.announced in forgotten else a for a in header.family.asks)
-    return replace(header, family=header.family._replace(asks=tuple(asks)), folded_to=NOWHERE, destroyed_by="")
+    family = header.family._replace(asks=tuple(asks))
+    return replace(header, family=family, folded_to=NOWHERE, destroyed_by="", relative_calls=())
 
 
 def _difference(held: Header, expected: Header) -> str:

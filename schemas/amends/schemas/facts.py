@@ -213,6 +213,18 @@ class StepEvent(Record):
     image_digest: str | None = None  # STARTED of a call with a probe: the digest of its before-image, or "".
 
 
+class RelativeCall(Record):
+    """A call in a parent, child or sibling workflow, which may be the `agent_tool` of one of this workflow's undos."""
+
+    step_id: str
+    tool_name: str
+    at_ms: int = 0  # When it started.
+    uses: tuple[str, ...] = ()  # As in its STARTED.
+    is_certain: bool = False  # It took effect, and no undo will revert it.
+    is_gone: bool = False  # It had no effect, or has been undone.
+    spent_on: tuple[str, ...] = ()  # Digests of the undo targets for which it has already closed a step.
+
+
 class WorkflowEvent(Record):
     """An event about a workflow as a whole, such as its start, a heartbeat or a rollback request."""
 
@@ -244,6 +256,9 @@ class WorkflowEvent(Record):
     child. In CHILD_CLOSED, it is inside the child, which is still running."""
 
     handled: tuple[str, ...] = ()  # SUCCEEDED, HEARTBEAT: the steps of the requests whose errors the program handled.
+    relative_calls: tuple[RelativeCall, ...] = ()
+    """In a parent's request and a child's answer, the calls that the rollback leaves in effect. In a HEARTBEAT, a call
+    that an agent is about to make."""
 
 
 class UndoEvent(Record):

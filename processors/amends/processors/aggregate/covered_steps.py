@@ -20,6 +20,7 @@ they might otherwise be undone twice. Their undo windows keep running, and a war
 - Only some sends of the call, or of the agent's own undo (see `agent_undo`), name the target.
 - The agent's undo names only part of the target, and does not certainly refer to another step.
 - The step was removed by an agent's undo that is itself being undone.
+- A call in another workflow of the family may have undone the step (see `safeguards.relative_undos`).
 
 An idempotency key does not help, because the two undos have different keys. The undo runs if it is naturally
 idempotent, checks first if the service can be queried, and otherwise becomes an incident.
@@ -40,6 +41,7 @@ from amends.processors.aggregate.agent_undo import (
     is_being_reconciled,
     undone_span,
 )
+from amends.processors.aggregate.safeguards.relative_undos import find_doubts
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import NOWHERE, AttemptState, CallStatus, Step, Undo, UndoState, replace
 from amends.processors.model.step_queries import call_status, is_covered, settles_at_ms
@@ -252,11 +254,12 @@ def with_doubt(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> S
     if undo is None or undo.state is not UndoState.DUE:
         return step
     others = {other.number for other in _perhaps_undone_with(workflow, step, undo)}
-    if len(others) <= undo.doubted_for:
+    calls = [f"{workflow.steps[number].tool_name} (step {workflow.steps[number].step_id})" for number in sorted(others)]
+    calls += find_doubts(workflow, step)
+    if len(calls) <= undo.doubted_for:
         return step
-    other, step = workflow.steps[min(others)], replace(step, undo=replace(undo, doubted_for=len(others)))
-    why = f"it may have been undone with {other.tool_name} (step {other.step_id})"
-    return doubted(step, workflow.contract_of(step), why, offset, at_ms)
+    step = replace(step, undo=replace(undo, doubted_for=len(calls)))
+    return doubted(step, workflow.contract_of(step), f"it may have been undone with {calls[0]}", offset, at_ms)
 
 
 def raced_its_undo(step: Step) -> bool:

@@ -309,6 +309,19 @@ class ParentLink(NamedTuple):
     unborn: bool = False  # a placeholder: no STARTED was found, so the request's offset serves as its start
 
 
+class HeardCall(NamedTuple):
+    """A `RelativeCall` as a workflow stores it (see `safeguards.relative_undos`)."""
+
+    step_id: str
+    tool_name: str
+    at_ms: int = 0
+    uses: tuple[str, ...] = ()
+    is_certain: bool = False
+    is_gone: bool = False
+    spent_on: tuple[str, ...] = ()
+    offset: int = NOWHERE  # the first event that listed it; it cannot have undone a later step
+
+
 class Sharing(NamedTuple):
     """The state of a child that callers other than its parent can join (see `transitions.shared_children`)."""
 
@@ -380,6 +393,7 @@ class Header(Record, array_like=True, gc=False):
     sharing: Sharing | None = None
     shards: tuple[int, ...] = ()  # the status shards that get every status record, oldest first (`status_shards`)
     stop: AgentStop | None = None
+    relative_calls: tuple[HeardCall, ...] = ()  # calls in its family that may have undone steps
 
     @property
     def current_stop(self) -> AgentStop | None:

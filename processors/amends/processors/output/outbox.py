@@ -341,7 +341,7 @@ class Outbox:
         for ask in family.asks:
             if ask.answer and sent.asks.get(ask.announced) != ask:
                 sent.asks[ask.announced] = ask
-                answer = child_side.build_answer(workflow.header, family, ask, now_ms)
+                answer = child_side.build_answer(workflow, family, ask, now_ms)
                 self._send(self.config.topics.ledger, answer, family.parent_id, now_ms, None)
 
     def _lane_missing(self, workflow: Workflow, lane: str, state: IncidentState, now_ms: int) -> None:

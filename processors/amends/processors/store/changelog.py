@@ -28,6 +28,7 @@ from amends.processors.model.state import (
     Child,
     DataFlow,
     Header,
+    HeardCall,
     Notes,
     ParentLink,
     ParentRequest,
@@ -271,6 +272,7 @@ _read_header = _row_reader(
     resumptions=_pairs,
     shards=tuple,
     stop=lambda row: AgentStop(StopKind(row[0]), *row[1:]),
+    relative_calls=_rows(lambda *row: HeardCall._make(tuple(each) if type(each) is list else each for each in row)),
 )
 _read_step = _row_reader(
     Step,

@@ -101,6 +101,7 @@ def downgrade_header(header: Header) -> Header:
         rollback_reason=header.rollback_reason if stop is None else _STOP_PREFIXES[stop.kind] + stop.detail,
         shards=(),
         stop=None,
+        relative_calls=(),  # only a process without `RECORDS_OF` can have sent them
     )
 
 

@@ -16,6 +16,7 @@ effect.
 
 from __future__ import annotations
 
+from amends.processors.aggregate.safeguards.relative_undos import list_calls
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
     CLOSED_PHASES,
@@ -182,8 +183,9 @@ def answer(workflow: Workflow) -> None:
         workflow.put_header(replace(header, family=family._replace(asks=asks)))
 
 
-def build_answer(header: Header, family: ParentLink, ask: ParentRequest, now_ms: int) -> WorkflowEvent:
+def build_answer(workflow: Workflow, family: ParentLink, ask: ParentRequest, now_ms: int) -> WorkflowEvent:
     """Build the CHILD_CLOSED event that answers the parent."""
+    header = workflow.header
     attributes = {CHILD_STARTED_OFFSET: str(ask.announced), AS_OF: str(max(ask.as_of, ask.offset))}
     return WorkflowEvent(
         workflow_id=family.parent_id,
@@ -195,6 +197,7 @@ def build_answer(header: Header, family: ParentLink, ask: ParentRequest, now_ms:
         closed_as=ask.answer,
         timestamp_ms=now_ms,
         attributes={**attributes, UNBORN: "true"} if family.unborn and not is_gone(header) else attributes,
+        relative_calls=list_calls(workflow),
     )
 
 

@@ -8,6 +8,7 @@ an agent to resume it.
 from __future__ import annotations
 
 from amends.processors.aggregate import abandoned_steps, agent_undo, covered_order, covered_steps, repeated_calls
+from amends.processors.aggregate.safeguards import relative_undos
 from amends.processors.aggregate.safeguards.last_copies import find_outdated
 from amends.processors.aggregate.safeguards.manual_reverts import guard_reverted
 from amends.processors.aggregate.safeguards.overwrites import find_masking_write
@@ -72,6 +73,15 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
             put(workflow, workflow.steps[earlier], offset, at_ms)
     if workflow.safeguards.deleting:
         review_deleting_undos(workflow, offset, at_ms)
+    if step.child is not None:
+        review_relative_calls(workflow, offset, at_ms)
+
+
+def review_relative_calls(workflow: Workflow, offset: int, at_ms: int) -> None:
+    """Advance the steps that a call in another workflow of the family may have undone."""
+    if workflow.header.relative_calls and workflow.outstanding:
+        for number in relative_undos.find_concerned(workflow):
+            put(workflow, workflow.steps[number], offset, at_ms)
 
 
 def review_deleting_undos(workflow: Workflow, offset: int, at_ms: int) -> None:
@@ -178,6 +188,8 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
     if undo is not None and undo.state is UNDO_OPEN and not workflow.coverage.is_used:
         return  # only the end of its attempt can advance it
     if what is PRESENT and workflow.coverage.is_used and covered_steps.close_if_covered(workflow, step, at_ms):
+        return
+    if what is PRESENT and workflow.coverage.is_used and relative_undos.close_if_undone(workflow, step, at_ms):
         return
     if undo is not None and undo.state is UNDO_DEAD and _is_given_up_unseen(step):
         reason = f"{step.tool_name} proved to have taken effect after its undo was abandoned and it was reported absent"

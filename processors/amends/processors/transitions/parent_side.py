@@ -28,6 +28,7 @@ from __future__ import annotations
 import dataclasses
 
 from amends.processors.aggregate.safeguards.last_copies import find_destroyer
+from amends.processors.aggregate.safeguards.relative_undos import list_calls
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
     CLOSED_UNDO,
@@ -126,7 +127,7 @@ def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> Workf
     """Build the event that asks a child to roll back."""
     assert step.child is not None
     header, child_id = workflow.header, step.child.workflow_id
-    others = (s for s in workflow.steps if s.child is not None and s.child.workflow_id == child_id)
+    others = [s for s in workflow.steps if s.child is not None and s.child.workflow_id == child_id]
     since_ms = min((other.first_at_ms for other in others), default=step.first_at_ms)
     return WorkflowEvent(
         workflow_id=child_id,
@@ -142,6 +143,7 @@ def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> Workf
         traceparent=header.traceparent,
         attributes={CHILD_STARTED_OFFSET: str(_started_offset(step)), SINCE_MS: str(since_ms)},
         destroyed_by=find_destroyer(workflow, step),
+        relative_calls=list_calls(workflow, min(other.first_offset for other in (step, *others))),
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from amends.processors.aggregate import status_shards
+from amends.processors.aggregate.safeguards import relative_undos
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_error, policy_text_to_store
 from amends.processors.model.state import (
@@ -28,7 +29,7 @@ from amends.processors.transitions import (
     shared_children,
     unanswered_calls,
 )
-from amends.processors.transitions.compensation import put, renew_probes, review_deleting_undos
+from amends.processors.transitions.compensation import put, renew_probes, review_deleting_undos, review_relative_calls
 from amends.processors.transitions.failure_detection import Action, Signal
 from amends.schemas.commands import Phase
 from amends.schemas.facts import (
@@ -130,6 +131,9 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:
         unanswered_calls.want_outcomes(workflow, event, offset)
         status_shards.invite(workflow, event)
+    if event.status is WorkflowStatus.HEARTBEAT and event.relative_calls:
+        relative_undos.hear(workflow, event.relative_calls, offset)
+        review_relative_calls(workflow, offset, at_ms)
     if event.status is WorkflowStatus.SAVEPOINT:
         rollback.take_savepoint(workflow, event.savepoint or "", event.epoch, offset, int_attribute(event, BEHIND))
         return
@@ -137,6 +141,7 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         apply = parent_side.announced if event.status is WorkflowStatus.CHILD_STARTED else parent_side.answered
         child = apply(workflow, event, offset, at_ms)
         if child is not None:
+            relative_undos.hear(workflow, event.relative_calls, offset)
             put(workflow, child, offset, at_ms)
         return
     if child_side.is_request(event):
@@ -145,6 +150,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.with_incident("stray", f"{parent} requested its rollback, but is not its parent", offset, at_ms)
             return
         child_side.asked(workflow, event, offset)
+        relative_undos.hear(workflow, event.relative_calls, offset)
+        review_relative_calls(workflow, offset, at_ms)
         review_deleting_undos(workflow, offset, at_ms)
         if shared_children.holds_request(workflow, offset, at_ms):
             return
@@ -210,6 +217,7 @@ def roll_back_requested_child(workflow: Workflow, asked: Header, offset: int, at
     known = {ask.announced for ask in family.asks}  # a duplicate STARTED adds nothing
     asks = tuple(sorted((*family.asks, *(ask for ask in asked.family.asks if ask.announced not in known))))
     workflow.put_header(replace(workflow.header, family=family._replace(asks=asks)))
+    relative_undos.hear(workflow, map(relative_undos.as_record, asked.relative_calls), offset)
     rollback.start_rollback(workflow, asked.rollback_reason, offset, at_ms)
     completion.close(workflow, offset, at_ms)
 

@@ -89,10 +89,6 @@ class WorkflowHandle:
         """Like `queue`, for an event of a finished child workflow that must precede this workflow's later events."""
         self._scope.events.queue_untracked(event)
 
-    def hand_over_undos(self) -> None:
-        """Take over telling this finished child of the `agent_tool` calls that undo its steps."""
-        self._scope.events.hand_over_undos()
-
     def read_earlier_events(self) -> History:
         """Read the events that this run of a resumed workflow had before this block was entered. Blocks."""
         status, started_offset = self._scope.standing, self._scope.started_offset

@@ -4,6 +4,7 @@
         -> (AskPreflight)                                               see `preflight`
         -> (WriteEvent(REQUESTED) -> AwaitApproval)                     see `approval`
         -> (ReadImage) -> WriteEvent(STARTED)
+        -> (AwaitPendingWrites)                                         see `family_undos`
         -> (AwaitProcessed) -> (ReadOthers) -> ReadStatus -> ReadClock  see `fencing`
         -> Invoke(key)
         -> (ReadImage) -> WriteEvent(SUCCEEDED | FAILED | UNKNOWN)
@@ -245,6 +246,9 @@ def _write_intent(
                 "The tool was not called.",
                 if_uncertain="The tool was not called. A NOT_EXECUTED event will be written once Kafka is reachable.",
             )
+        if admission.may_undo and not (yield AwaitPendingWrites()):
+            yield QueueEvent(not_executed(started, "it could not be announced to related workflows", asked.wall_ms))
+            raise error_messages.writes_pending(config.workflow_id, config.owed_within_ms)
         why, taken = "", False
         if FENCE in started.attributes:
             why, taken = yield from _await_strict_fence(started, asked, lease_ms, write.offset, subject)

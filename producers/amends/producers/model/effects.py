@@ -107,6 +107,7 @@ class Admitted(Record):
     # arguments that may identify an earlier call that it undoes or is covered by
     deciding: frozenset[str] = frozenset()
     key: str = ""  # the caller's own idempotency key, if the step has one
+    may_undo: bool = False  # it is an undo's `agent_tool`, so its STARTED may queue events for other workflows
 
 
 class Recorded(Record):

@@ -52,7 +52,7 @@ ON_TOPICS: tuple[type[Record], ...] = tuple(record for record in RECORDS if reco
 
 FINGERPRINTS: Mapping[type[Record], str] = {
     StepEvent: "17acd897a5ae7c70",
-    WorkflowEvent: "17cffde1bc7ee0c9",
+    WorkflowEvent: "f89e75828331a8ba",
     UndoEvent: "e684203d11d1e87b",
     Resolution: "89611c01f7284c91",
     Timeout: "805b4a93e5c364e2",

@@ -84,7 +84,7 @@ LEFT_OUT = frozenset({
     ("WorkflowEvent", "destroyed_by"),
     ("StepEvent", "is_request"), ("StepEvent", "optional"), ("StepEvent", "shared_key"), ("StepEvent", "may_repeat"),
     ("StepEvent", "looks_successful"), ("StepEvent", "finds_existing"), ("StepEvent", "image_digest"),
-    ("WorkflowEvent", "handled"),
+    ("WorkflowEvent", "handled"), ("WorkflowEvent", "relative_calls"),
     ("UndoEvent", "current"), ("UndoEvent", "expected"), ("UndoEvent", "current_digest"),
     ("Resolution", "written"), ("Resolution", "origin"), ("Resolution", "generated_id"),
     ("UndoEntry", "guarded"), ("UndoEntry", "forced"), ("UndoEntry", "overwrites"), ("UndoEntry", "shields"),

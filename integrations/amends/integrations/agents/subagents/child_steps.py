@@ -1,7 +1,8 @@
 """Keeps the steps of finished child workflows that an agent can still undo with an `agent_tool`. No I/O.
 
-A processor matches such a call only with the steps of the same workflow. So a child that succeeds hands these steps to
-its parent, which saves them for a resume, and a matching call is copied into the child's workflow (see `reporting`).
+A processor matches such a call with another workflow's step only by the digests in its STARTED, and a resumed agent no
+longer knows which arguments to digest. So a child that succeeds hands these steps to its parent, which saves them for a
+resume, and a matching call is copied into the child's workflow (see `reporting`).
 """
 
 from __future__ import annotations

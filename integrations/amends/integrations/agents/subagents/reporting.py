@@ -1,7 +1,7 @@
 """Tells the other workflows of a task which of their steps an agent has changed or undone. Never waits.
 
 These are the runs above the agent, and the children that they or the agent have finished. A child that is still running
-or paused is not told.
+or paused learns of an undo as any related workflow does (`producers.deduplication.family_undos`).
 """
 
 from __future__ import annotations
@@ -43,7 +43,6 @@ def report_changes(
         parent, handle = ancestors[0]
         added = parent.of_children.add(own.list_for_parent(own_handle.status.epoch))
         save_notes(handle, [step.build_note() for step in added].copy)
-        own_handle.hand_over_undos()
 
 
 def _report_to_children(attempt: Attempt, runs: Sequence[Ancestor]) -> None:

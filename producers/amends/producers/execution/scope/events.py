@@ -10,7 +10,8 @@ from typing import Any, Protocol
 from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.family_deletions import build_deletion_notice, find_deletion
 from amends.producers.deduplication.family_ids import FamilyIds
-from amends.producers.deduplication.known_steps import STARTED
+from amends.producers.deduplication.family_undos import FamilyUndos, build_withdrawal
+from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
 from amends.producers.execution.outbox import Outbox, OutboxEvent
@@ -49,7 +50,6 @@ from amends.producers.model.ledger import History, Ledger, filter_by_run
 from amends.producers.model.savepoints import LedgerPosition
 from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.contract import Contract
 from amends.schemas.facts import (
     BEHIND,
     PAUSED,
@@ -61,6 +61,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.keys import retried_step, salt_of
 from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT
+from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 
 logger = logging.getLogger(__name__)
 
@@ -100,7 +101,8 @@ class EventTracker:
         self._parent: EventTracker | None = None
         self._withdrawn: dict[str, StepEvent] = {}  # by attempt, until its flow has ended
         self._made_ids = FamilyIds()  # shared with the parent and children in this process
-        self._child_undos: dict[str, set[str]] = {}  # also shared: `agent_tool` -> the children whose calls it undoes
+        self._family_undos = FamilyUndos()  # also shared
+        self._announced: dict[str, list[WorkflowEvent]] = {}  # by attempt, what to withdraw if it has no effect
 
     # --- calls ------------------------------------------------------------------------------------------------------
 
@@ -118,32 +120,28 @@ class EventTracker:
                 call.contract.tool_name,
                 retried_step(admission.attempt),
             )
-        if type(admission) is Admitted and (self._parent is not None or self._child_undos):
-            self._check_child_undos(call.contract)
+        if (undo := call.contract.undo) is not None and undo.agent_tool:
+            self._family_undos.declare(undo)
+        if type(admission) is Admitted and call.contract.tool_name in self._family_undos.deciding:
+            deciding = admission.deciding | self._family_undos.deciding[call.contract.tool_name]
+            admission = replace(admission, deciding=deciding, may_undo=True)
+            if not admission.again:
+                self._announced[admission.attempt] = []
         return admission if self._results is None else self._answered(admission)
 
-    def _check_child_undos(self, contract: Contract) -> None:
-        """Warn of a call that may undo a child's call, because a processor matches those only within one workflow."""
-        if self._parent is not None and contract.undo is not None and contract.undo.agent_tool:
-            self._child_undos.setdefault(contract.undo.agent_tool, set()).add(self._terms.workflow_id)
-        children = set(self._child_undos.get(contract.tool_name, ()))
-        tracker: EventTracker | None = self
-        while children and tracker is not None:
-            children.discard(tracker._terms.workflow_id)
-            tracker = tracker._parent
-        if children:
-            logger.warning(
-                "workflow %r calls %s, which may undo a call of the child workflow %r. amends cannot match the two, "
-                "so a rollback may undo that call a second time. Make both calls in one workflow.",
-                self._terms.workflow_id,
-                contract.tool_name,
-                min(children),
-            )
-
-    def hand_over_undos(self) -> None:
-        """Note that the caller now matches `agent_tool` calls with this child's steps, so they need no warning."""
-        for children in tuple(self._child_undos.values()):
-            children.discard(self._terms.workflow_id)
+    def _tell_relatives(self, event: StepEvent) -> None:
+        """Announce a call to the other workflows whose steps it may undo, or withdraw that if it had no effect."""
+        self._family_undos.note(event)
+        notices: list[WorkflowEvent] = []
+        if event.status is not STARTED:
+            announced = self._announced.pop(event.attempt, [])
+            notices = [build_withdrawal(each) for each in announced if event.status in WITHOUT_EFFECT]
+        elif not (self._opening.observe or self._terms.is_upgrading or event.call_id.endswith(UNDONE_BY_RELATIVE)):
+            notices = self._family_undos.build_announcements(event)
+            if event.attempt in self._announced:
+                self._announced[event.attempt] = notices
+        for notice in notices:
+            self.queue_untracked(notice)
 
     def admit_again(self, effect: AdmitAgain) -> Admission:
         """Decide again about a call that was admitted before more of the history was known."""
@@ -206,6 +204,9 @@ class EventTracker:
             if self._results is not None:
                 self._results.remember(history)
             self.call_log.remember(history)
+        for _, event in history:
+            if isinstance(event, StepEvent):
+                self._family_undos.note(event)
         self._report_deletion(find_deletion(event for _, event in history))
 
     def apply(self, effect: Effect) -> Any:
@@ -320,6 +321,8 @@ class EventTracker:
             else:
                 ended = heartbeats.attempts.pop(event.attempt, None)
                 self.call_log.note(event, is_awaited=is_awaited)
+        if self._family_undos.deciding:
+            self._tell_relatives(event)
         if ended is not None and ended.started.destroys:
             self._report_deletion(find_deletion((ended.started, event)))
         if event.attributes and (why := event.attributes.get(UNDO_UNRESOLVED)) is not None:
@@ -361,9 +364,9 @@ class EventTracker:
             self.queue(replace(beat, error=cause))
 
     def adopt(self, child: EventTracker) -> None:
-        """Share generated ids with a child in this process, and learn of its deletions. The caller holds the lock."""
+        """Share ids and undos with a child in this process, and learn of its deletions. The caller holds the lock."""
         child._parent = self
-        child._made_ids, child._child_undos = self._made_ids, self._child_undos
+        child._made_ids, child._family_undos = self._made_ids, self._family_undos
 
     def _report_deletion(self, deletion: str) -> None:
         """Note a deletion in this scope and the enclosing ones, and tell the parent of each."""

@@ -1,0 +1,92 @@
+"""Announces a call of an undo's `agent_tool` to the other workflows of a family whose steps it may undo. No I/O.
+
+A rollback carries such calls through the family (`processors.aggregate.safeguards.relative_undos`), but a child can
+also fail by itself, or be rolled back alone. So the members of a family that run in one process share this record of
+their undoable steps. The agent writes the announcement before it makes the call, and withdraws it if the call fails.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import NamedTuple
+
+from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT, decoded_contract
+from amends.schemas._record import replace
+from amends.schemas.contract import UndoTerms
+from amends.schemas.facts import Party, RelativeCall, StepEvent, WorkflowEvent, WorkflowStatus
+from amends.schemas.rules.data_flow import UNKNOWN_ID, UndoTargetIds, deciding, newly_made, target_of
+
+STEPS_MAX = 10_000
+_NO_EPOCH = -1
+
+
+class _Undoable(NamedTuple):
+    run: tuple[str, int]  # the workflow's id and start offset
+    undo: UndoTerms
+    uses: tuple[str, ...]
+    target: UndoTargetIds | None = None  # None until the outcome gives the undo's arguments
+
+    def may_be_undone_by(self, call: StepEvent) -> bool:
+        target, uses = self.target, call.uses
+        if self.undo.agent_tool != call.tool_name:
+            return False
+        return target is None or UNKNOWN_ID in uses or target.is_named_by(uses) or target.may_be_meant_by(uses)
+
+
+class FamilyUndos:
+    """The latest steps of a family that an `agent_tool` can undo. Atomic enough for parallel calls.
+
+    Attributes:
+        deciding: For each such tool, the arguments that say which step a call of it undoes.
+    """
+
+    def __init__(self) -> None:
+        self.deciding: dict[str, frozenset[str]] = {}
+        self._attempts: OrderedDict[tuple[str, str], _Undoable] = OrderedDict()
+
+    def declare(self, undo: UndoTerms) -> None:
+        """Register an undo that has an `agent_tool`."""
+        self.deciding[undo.agent_tool] = self.deciding.get(undo.agent_tool, frozenset()) | deciding(undo.arguments)
+
+    def note(self, event: StepEvent) -> None:
+        """Apply an event of any workflow of the family."""
+        key = event.step_id, event.attempt
+        if event.status is STARTED:
+            contract = decoded_contract(event.contract)
+            if contract is not None and contract.undo is not None and contract.undo.agent_tool:
+                self.declare(contract.undo)
+                self._attempts[key] = _Undoable((event.workflow_id, event.workflow_offset), contract.undo, event.uses)
+                if len(self._attempts) > STEPS_MAX:
+                    self._attempts.popitem(last=False)
+        elif event.status in WITHOUT_EFFECT:
+            self._attempts.pop(key, None)
+        elif event.undo_arguments is not None and (step := self._attempts.get(key)) is not None:
+            target = target_of(event.undo_arguments, step.undo.arguments, newly_made(event.makes, step.uses))
+            self._attempts[key] = step._replace(target=target)
+
+    def build_announcements(self, started: StepEvent) -> list[WorkflowEvent]:
+        """Return the events that announce a call. Its own workflow gets one too, so that it reports how it ended."""
+        if started.tool_name not in self.deciding:
+            return []
+        own = started.workflow_id, started.workflow_offset
+        others = {step.run for step in tuple(self._attempts.values()) if step.may_be_undone_by(started)} - {own}
+        call = RelativeCall(started.step_id, started.tool_name, started.timestamp_ms, started.uses)
+        return [
+            WorkflowEvent(
+                workflow_id,
+                _NO_EPOCH,
+                WorkflowStatus.HEARTBEAT,
+                started.agent_id,
+                offset,
+                Party.PARENT,  # not the workflow's agent, so it neither renews the lease nor ends a pause
+                timestamp_ms=started.timestamp_ms,
+                relative_calls=(call,),
+            )
+            for workflow_id, offset in ((*sorted(others), own) if others else ())
+        ]
+
+
+def build_withdrawal(announcement: WorkflowEvent) -> WorkflowEvent:
+    """Return the event that says that an announced call had no effect."""
+    calls = tuple(replace(call, is_gone=True) for call in announcement.relative_calls)
+    return replace(announcement, relative_calls=calls)
