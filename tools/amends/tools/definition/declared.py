@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+from bisect import bisect_left
 from collections.abc import Iterator
 from types import ModuleType
 from weakref import WeakKeyDictionary
@@ -37,8 +38,15 @@ def _importing() -> Iterator[ModuleType]:
 
 def with_submodules(name: str) -> list[ModuleType]:
     """Return a module and its imported submodules."""
-    names = (name, *sorted(n for n in list(sys.modules) if n.startswith(f"{name}.")))
-    return [module for each in names if (module := sys.modules.get(each)) is not None]
+    return _with_submodules([name])
+
+
+def _with_submodules(names: list[str]) -> list[ModuleType]:
+    """Sort the imported modules once, because an SDK refers to hundreds and a process can have thousands."""
+    imported, found = sorted(sys.modules), []
+    for name in names:  # "/" follows "." in the order of characters
+        found += [name, *imported[bisect_left(imported, f"{name}.") : bisect_left(imported, f"{name}/")]]
+    return [module for each in found if (module := sys.modules.get(each)) is not None]
 
 
 def declared_tools(loaded: list[ModuleType]) -> list[Tool]:
@@ -54,5 +62,5 @@ def declared_contracts(loaded: list[ModuleType]) -> list[object]:
 def _reached(loaded: list[ModuleType]) -> list[ModuleType]:
     held = {value for module in loaded for value in list(vars(module).values()) if type(value) is ModuleType}
     names = sorted({module.__name__ for module in held} - {"__main__"})
-    modules = [*(module for name in names for module in with_submodules(name)), *loaded]
+    modules = [*_with_submodules(names), *loaded]
     return [module for module in modules if type(module) is ModuleType]
