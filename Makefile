@@ -25,8 +25,9 @@ test: $(STAMP)
 	FRAMEWORKS=langchain,tool_loop $(BIN)/python -m pytest $(WITH_SERVERS) tests/integration tests/frameworks
 endif
 
+# MARKS="not exhaustive" leaves out the cases that repeat a slow one for a further version or variant.
 test-slow: $(STAMP)
-	$(BIN)/python -m pytest $(WITH_SERVERS) $(SLOW_SUITES)
+	$(BIN)/python -m pytest $(WITH_SERVERS) -m "$(MARKS)" $(SLOW_SUITES)
 
 # Runs the suite of `protect` for each agent framework in its own environment, and the durable engines' tests on their
 # real servers, all at pinned versions. A skipped test is a failure. ARGS="crewai temporal" selects some, and
@@ -42,7 +43,7 @@ ifneq ($(NAMED_FRAMEWORKS)$(if $(NAMED_ENGINES),,all),)
 endif
 ifneq ($(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),)
 	echo $(or $(NAMED_ENGINES),$(ENGINES)) | tr ' ' '\n' | xargs -P $(ENGINES_AT_ONCE) -I NAME \
-	  $(BIN)/python -m tests.engines NAME $(filter-out --newest $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
+	  $(BIN)/python -m tests.engines NAME $(filter-out --newest --after-make-test $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
 endif
 
 # Locks the frameworks' environments again, for the releases in constraints.txt.

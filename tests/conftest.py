@@ -14,6 +14,7 @@ AMENDS_TEST_SERVERS=containers or =programs restricts the choice between the las
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 import threading
@@ -30,6 +31,9 @@ from tests.support.pipeline import MemoryPipeline, memory_pipeline
 from amends.local.servers.kafka import KafkaServer, embedded_broker_binary, start_kafka, why_no_apache_kafka
 from amends.local.servers.redis import RedisServer, embedded_redis_binary, start_redis, why_no_redis_server
 from amends.producers.execution.condition import SharedCondition
+
+# The suites import large frameworks, and with the default thresholds the collector would scan them again and again.
+gc.set_threshold(20_000, 20, 20)
 
 # Taken out of the environment: what tests start would refuse them as unknown settings.
 GIVEN_KAFKA = os.environ.pop("AMENDS_TEST_KAFKA", None)

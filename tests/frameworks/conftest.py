@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 
 import pytest
@@ -11,6 +12,9 @@ from tests.frameworks.servers import running_amends
 from tests.frameworks.world import VARIABLE, World
 
 from amends.testing import Sandbox
+
+# The suites import large frameworks, and with the default thresholds the collector would scan them again and again.
+gc.set_threshold(20_000, 20, 20)
 
 # amends would refuse these as unknown settings. Where tests/conftest.py is loaded, it has taken them already.
 GIVEN_KAFKA = os.environ.pop("AMENDS_TEST_KAFKA", None)

@@ -50,6 +50,8 @@ TOOL_LOOP_TESTS = {"test_tool_loop", "test_tool_loop_sdks"}
 EXCLUDED = {"langchain": ("langchain-google-genai",)}
 # Files that need a further distribution of an environment. They are skipped everywhere else, also in `make test`.
 FURTHER_TESTS = {"test_deepagents": "langchain"}
+# `make test` runs LangChain's suite too, but lacks the packages for these files.
+BEYOND_MAKE_TEST = {"langchain": ["-k", "test_deepagents or test_shared_mcp"]}
 EXTRAS = "processors,compensators,overlay,console"
 COMMON = ["psutil", "pytest", "pytest-timeout"]
 SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "-q", "-p", "no:cacheprovider", "tests/frameworks"]
@@ -149,6 +151,7 @@ def parse_options(arguments):
     versions.add_argument("--newest", action="store_true", help="use the newest releases instead of the locked ones")
     versions.add_argument("--lock", action="store_true", help="only write the lock files again")
     parser.add_argument("--install-only", action="store_true", help="do not run the suite")
+    parser.add_argument("--after-make-test", action="store_true", help="leave out what `make test` has run")
     parser.add_argument("--at-once", type=int, default=2, metavar="N", help="how many suites run at once (default: 2)")
     options = parser.parse_args(arguments)
     if unknown := [name for name in options.names if name not in FRAMEWORKS]:
@@ -177,10 +180,13 @@ def main(arguments):
     if pythons and not options.install_only:
         at_once = max(1, min(options.at_once, len(pythons)))
         with shared_servers() as servers, ThreadPoolExecutor(at_once) as pool:
-            runs = {
-                name: pool.submit(run_suite, name, python, servers, arguments[split + 1 :], is_alone=at_once == 1)
-                for name, python in pythons.items()
-            }
+            runs = {}
+            for name, python in pythons.items():
+                selection = [
+                    *(BEYOND_MAKE_TEST.get(name, ()) if options.after_make_test else ()),
+                    *arguments[split + 1 :],
+                ]
+                runs[name] = pool.submit(run_suite, name, python, servers, selection, is_alone=at_once == 1)
             problems |= {name: run.result() for name, run in runs.items()}
     for name in names:
         label = release(name, pythons[name]) if name in pythons else name

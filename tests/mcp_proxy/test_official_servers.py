@@ -178,7 +178,9 @@ def test_the_listing_is_unchanged_and_every_tool_has_a_contract(deployment, name
     assert "WARNING" not in capfd.readouterr().err
 
 
-@pytest.mark.parametrize(("before_kb", "added_kb"), [(300, 0), (900, 0), (100, 400)])
+@pytest.mark.parametrize(
+    ("before_kb", "added_kb"), [pytest.param(300, 0, marks=pytest.mark.exhaustive), (900, 0), (100, 400)]
+)
 def test_the_edit_of_a_large_file_is_undone_and_a_newer_edit_is_kept(deployment, folder, before_kb, added_kb):
     before = "first\n" + ("é" + "x" * 997 + "\n") * before_kb
     edits = [{"oldText": "first", "newText": "1st" + "y" * 1000 * added_kb}]

@@ -23,7 +23,7 @@ from amends.processors.engines.transactional.engine import TransactionalEngine
 from amends.processors.service.run import state_machine_factory
 from amends.processors.service.startup_checks import check_start
 from amends.processors.settings import ProcessorSettings
-from amends.producers import workflow
+from amends.producers import ProducerSettings, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.topics import FAUST
 
@@ -154,7 +154,7 @@ def compensator(kafka: KafkaSettings, redis_url: str = "") -> Iterator[Worker]:
 
 def fail_a_workflow(kafka: KafkaSettings, workflow_id: str, *, fails: bool = True) -> None:
     """Be an agent that books two things and fails, or succeeds."""
-    runtime = kafka_runtime(kafka)
+    runtime = kafka_runtime(kafka, ProducerSettings(standing_within_ms=120_000))
 
     async def agent() -> None:
         with contextlib.suppress(ShopClosedError):

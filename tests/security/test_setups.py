@@ -41,7 +41,7 @@ def test_a_workflow_that_fails_is_undone_through_listeners_that_are_secured(
     assert "all topics exist and are configured correctly" in amends(settings("console"), "topics", "check")
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", [*(pytest.param(way, marks=pytest.mark.exhaustive) for way in WAYS[:-1]), WAYS[-1]])
 def test_the_engine_faust_comes_in_the_same_ways(
     secured: SecuredBroker, way: str, topic_prefix: str, tmp_path: Path
 ) -> None:

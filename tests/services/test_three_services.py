@@ -14,7 +14,9 @@ UNDONE = ["carrier cancelled pickup-4711", "bank refunded charge-4711", "warehou
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("victim", ["orders", "billing", "shipping"])
+@pytest.mark.parametrize(
+    "victim", ["billing", *(pytest.param(name, marks=pytest.mark.exhaustive) for name in ("orders", "shipping"))]
+)
 def test_the_effects_of_all_three_services_are_undone_once(victim, request):
     servers = []  # the default run starts its own
     if victim != "billing":

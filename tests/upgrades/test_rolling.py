@@ -28,7 +28,10 @@ ROLLBACK_ARGUMENTS = {"0.1.0": (REFOLD,), "0.2.0": (), "0.3.0": ()}
 @pytest.mark.redis
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("version", released_versions())
+@pytest.mark.parametrize(
+    "version",
+    [*(pytest.param(each, marks=pytest.mark.exhaustive) for each in released_versions()[:-1]), released_versions()[-1]],
+)
 def test_no_promise_is_broken_while_a_release_is_rolled_out_over_another_and_back(
     version: str, kafka: KafkaServer, own_redis: RedisServer, tmp_path: Path
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 
 _NEEDS = ("typer", "rich")
@@ -9,6 +10,7 @@ _NEEDS = ("typer", "rich")
 
 def main() -> None:
     """Run the CLI and exit with one of the codes in `cli/exit_codes.py`."""
+    gc.set_threshold(20_000)  # imports create no garbage, and collecting during them takes a tenth of a command's time
     try:
         from amends.console.cli.app import run
     except ModuleNotFoundError as missing:
