@@ -1,6 +1,8 @@
 """The features of Microsoft Agent Framework that the shared suite does not cover."""
 
 import asyncio
+import uuid
+from contextlib import nullcontext
 
 import pytest
 
@@ -74,6 +76,24 @@ def test_an_agent_in_a_framework_workflow_is_protected(world):
     with pytest.raises(RolledBack):
         asyncio.run(run())
     assert world.cancelled() == ["flight Rome"]
+
+
+@pytest.mark.parametrize("is_one_task", [False, True])
+def test_a_graph_is_one_task_or_is_reported(backend, world, caplog, is_one_task):
+    name = f"flights_{uuid.uuid4().hex}"  # The warning is logged once for each name.
+    first = AgentExecutor(protected(flight(), "Booked.", name=name))
+    second = AgentExecutor(protected(car("Full"), "Sorry.", name="cars"))
+    graph = WorkflowBuilder(start_executor=first).add_edge(first, second).build()
+
+    async def run():
+        async with workflow("trip") if is_one_task else nullcontext():
+            await graph.run("Go.")
+
+    with pytest.raises(RolledBack):
+        asyncio.run(run())
+    backend.settle()
+    assert (world.booked(), backend.incidents()) == ([] if is_one_task else ["flight Rome"], [])
+    assert caplog.text.count(f"The graph of {name!r} runs outside a workflow") == (not is_one_task)
 
 
 def test_tools_given_to_one_run_are_recorded(world):

@@ -8,6 +8,7 @@ from contextvars import Context
 import pytest
 
 from amends.producers import workflow
+from amends.producers.deduplication import family_undos
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import compensable, irreversible
 
@@ -233,3 +234,26 @@ def test_more_refunds_than_a_request_can_list_are_not_repeated(sandbox, shop):
     with sandbox.failing_workflow("parent"):
         shop.run([["charge 0", "reserve 99"], *(f"refund {order}" for order in range(70))])
     assert (shop.refunds.count("order-0"), shop.refunds.count("order-99")) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    "charger", ["remote child", "remote grandchild", "parent of a remote child", "paused child", ""]
+)
+def test_an_undo_that_a_relative_could_make_unnoticed_is_reported_once(shop, caplog, charger):
+    family_undos._log_warning.cache_clear()
+    charges = ["charge 1", "charge 2"]
+
+    def serve():
+        with workflow("service", parent=reference):
+            shop.run(charges if charger == "remote child" else [charges], "service")
+
+    with suppress(BrokenError), workflow("parent") as parent:
+        with workflow("child") as child:
+            shop.run(charges)
+            if charger == "paused child":
+                child.pause("a question", "10s")
+        if "remote" in charger:
+            reference = parent.reference()
+            apart(serve) if charger.startswith("remote") else shop.run(charges)
+        raise BrokenError
+    assert caplog.text.count("the undo of shop.charge may be repeated") == bool(charger)

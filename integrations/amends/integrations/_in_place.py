@@ -54,6 +54,15 @@ def warn_of_hand_off(name: str | None) -> None:
     )
 
 
+def warn_of_graph(name: str | None) -> None:
+    """Log that the agents of a graph cannot be rolled back together. `name` is that of a protected one."""
+    logger.warning(
+        "The graph of %r runs outside a workflow. Each node's run is then a task of its own, so its calls stay if "
+        "another node fails. To make them one task, run the graph inside `with workflow(...)`.",
+        name,
+    )
+
+
 def parse_result(text: str) -> Any:
     """Return the object or list that a framework turned into JSON. Other text, such as "007", stays text."""
     if text.startswith(("{", "[")):

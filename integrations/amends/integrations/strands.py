@@ -183,11 +183,7 @@ def _warn_of_graph(graph: Graph) -> bool:
         )
     is_split = len(members) > 1 and _in_place.is_outside_workflow()
     if is_split:
-        logger.warning(
-            "The graph of %r runs outside a workflow. Each node's run is then a task of its own, so its calls stay if "
-            "another node fails. To make them one task, run the graph inside `with workflow(...)`.",
-            protected[0].name,
-        )
+        _in_place.warn_of_graph(protected[0].name)
     return is_split or bool(unprotected)
 
 

@@ -265,5 +265,6 @@ def find_gate(scope: Scope) -> WorkflowGate | None:
 
 def gated_reference_flow(scope: Scope) -> ReferenceFlow:
     """Return the flow that builds a reference for other processes. The gate runs first, as it cannot hold them."""
+    scope.events.note_reference()
     gate, flow = find_gate(scope), scope.build_reference_flow()
     return flow if gate is None or gate.is_open else gate.guard(None, flow)

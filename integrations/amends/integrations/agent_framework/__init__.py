@@ -40,6 +40,7 @@ from amends.integrations.agents.subagents.tools import (
 with needs_extra("agent-framework"):
     from agent_framework import (
         Agent,
+        AgentExecutor,
         ChatMiddleware,
         Content,
         FunctionInvocationContext,
@@ -49,6 +50,7 @@ with needs_extra("agent-framework"):
         Message,
         MiddlewareFailure,
         ResponseStream,
+        Workflow,
         normalize_messages,
     )
     from agent_framework._tools import (
@@ -75,6 +77,8 @@ FRAGILE_NAMES = (
     "agent_framework:Agent.run(middleware)",
     "agent_framework:FunctionTool._instance",
     "agent_framework:ResponseStream.with_result_hook",
+    "agent_framework:AgentExecutor.agent",
+    "agent_framework:Workflow.get_executors_list",
     # `_build_request` imitates this function, whose name is also the key that marks its requests.
     f"agent_framework._tools:{_REPLACEMENT}",
 )
@@ -93,6 +97,7 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     require_names("agent-framework", "_wrapped_agent", on=Agent.as_tool(agent, name="probe"))
     _protect(agent, options, is_automatic=False)
     _watch_inner_agents()
+    _watch_graphs()
     return agent
 
 
@@ -161,6 +166,34 @@ def _watch_inner_agents() -> None:
         return _run(child, runs, functools.partial(original, child), messages, stream, kwargs)
 
     Agent.run = run
+
+
+@functools.cache
+def _watch_graphs() -> None:
+    """Warn of a graph whose protected agents would keep their calls if another agent failed."""
+    original = Workflow.run
+    warn = functools.lru_cache(maxsize=1_024)(_in_place.warn_of_graph)  # A service builds a graph for each request.
+
+    @functools.wraps(original)
+    def run(graph: Workflow, *args: Any, **kwargs: Any) -> Any:
+        if _in_place.is_outside_workflow():
+            members = list(_list_members(graph))
+            protected = [each for each in members if _in_place.is_protected(each) and not each._amends_is_automatic]
+            if protected and len(members) > 1:
+                warn(protected[0].name)
+        return original(graph, *args, **kwargs)
+
+    Workflow.run = run
+
+
+def _list_members(graph: Workflow) -> Iterator[Any]:
+    """Yield the agents of a graph, including those of the graphs that are its nodes."""
+    for executor in graph.get_executors_list():
+        node = executor.agent if isinstance(executor, AgentExecutor) else executor
+        if isinstance(inner := getattr(node, "workflow", None), Workflow):
+            yield from _list_members(inner)
+        elif node is not executor:
+            yield node
 
 
 def _find_inherited(agent: Agent) -> AgentRuns | None:

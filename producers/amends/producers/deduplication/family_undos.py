@@ -1,20 +1,25 @@
-"""Announces a call of an undo's `agent_tool` to the other workflows of a family whose steps it may undo. No I/O.
+"""Announces a call of an undo's `agent_tool` to the other workflows of a family whose steps it may undo.
 
 A rollback carries such calls through the family (`processors.aggregate.safeguards.relative_undos`), but a child can
 also fail by itself, or be rolled back alone. So the members of a family that run in one process share this record of
 their undoable steps. The agent writes the announcement before it makes the call, and withdraws it if the call fails.
+Where an announcement may not reach a step, `warn_of_repeat` says so.
 """
 
 from __future__ import annotations
 
+import functools
+import logging
 from collections import OrderedDict
 from typing import NamedTuple
 
 from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT, decoded_contract
 from amends.schemas._record import replace
-from amends.schemas.contract import UndoTerms
+from amends.schemas.contract import Idempotency, UndoTerms
 from amends.schemas.facts import Party, RelativeCall, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.data_flow import UNKNOWN_ID, UndoTargetIds, deciding, newly_made, target_of
+
+logger = logging.getLogger(__name__)
 
 STEPS_MAX = 10_000
 _NO_EPOCH = -1
@@ -38,10 +43,12 @@ class FamilyUndos:
 
     Attributes:
         deciding: For each such tool, the arguments that say which step a call of it undoes.
+        has_reference: A member has made a reference, with which another process can start a child.
     """
 
     def __init__(self) -> None:
         self.deciding: dict[str, frozenset[str]] = {}
+        self.has_reference = False
         self._attempts: OrderedDict[tuple[str, str], _Undoable] = OrderedDict()
 
     def declare(self, undo: UndoTerms) -> None:
@@ -63,6 +70,10 @@ class FamilyUndos:
         elif event.undo_arguments is not None and (step := self._attempts.get(key)) is not None:
             target = target_of(event.undo_arguments, step.undo.arguments, newly_made(event.makes, step.uses))
             self._attempts[key] = step._replace(target=target)
+
+    def list_undos(self, workflow_id: str) -> list[UndoTerms]:
+        """Return the undos of a workflow's steps."""
+        return [step.undo for step in tuple(self._attempts.values()) if step.run[0] == workflow_id]
 
     def build_announcements(self, started: StepEvent) -> list[WorkflowEvent]:
         """Return the events that announce a call. Its own workflow gets one too, so that it reports how it ended."""
@@ -90,3 +101,20 @@ def build_withdrawal(announcement: WorkflowEvent) -> WorkflowEvent:
     """Return the event that says that an announced call had no effect."""
     calls = tuple(replace(call, is_gone=True) for call in announcement.relative_calls)
     return replace(announcement, relative_calls=calls)
+
+
+def warn_of_repeat(undo: UndoTerms, why: str) -> None:
+    """Warn, once for each undo and reason, that a rollback may miss a call of its `agent_tool` and do harm."""
+    if undo.idempotency is not Idempotency.NATURAL:
+        _log_warning(undo.handler, undo.agent_tool, why)
+
+
+@functools.lru_cache(maxsize=1_024)
+def _log_warning(handler: str, agent_tool: str, why: str) -> None:
+    logger.warning(
+        "the undo of %s may be repeated: %s, so a rollback can miss a call of %s in a related workflow. Make both "
+        "calls in one workflow, or have the undo check whether the effect is still there.",
+        handler,
+        why,
+        agent_tool,
+    )

@@ -85,6 +85,33 @@ def test_different_charges_and_one_that_was_undone_are_not_reported(box, caplog,
     assert (sorted(shop.charges.values()), "have both called" in caplog.text) == ([5, 7], False)
 
 
+def test_an_equal_charge_by_concurrent_sub_agents_is_reported_after_one_of_them_was_paused(box, caplog):
+    shop = Shop(is_separate=False)
+
+    async def delegate(is_resumed: bool) -> None:
+        together = asyncio.Barrier(2)
+
+        async def wait() -> None:
+            await together.wait()
+
+        async def run(name: str) -> None:
+            inner = Agent(shop.charge, wait, contracts=shop.contracts)
+            inner.protection = agent.protection.for_child()
+            asks = [] if is_resumed else [Ask("charge", {"cents": 5}), Ask("wait")]
+            if name == "paused" and not is_resumed:
+                asks.append(lambda: inner.protection.current().pause("a question"))
+            await inner.ainvoke(*asks, workflow_id=name, resuming=is_resumed)
+
+        await asyncio.gather(*map(run, ["paused"] if is_resumed else ["paused", "finished"]))
+
+    agent = Agent(shop.charge, delegate, contracts=shop.contracts)
+    first = Ask("delegate", {"is_resumed": False}), lambda: agent.protection.current().pause("a question")
+    asyncio.run(agent.ainvoke(*first, workflow_id="task"))
+    assert "have both called" not in caplog.text
+    asyncio.run(agent.ainvoke(Ask("delegate", {"is_resumed": True}), workflow_id="task", resuming=True))
+    assert (shop.made, caplog.text.count("have both called charge")) == (2, 1)
+
+
 class Desk:
     """Holds seats. Releasing a seat also takes back its upgrade."""
 

@@ -9,8 +9,8 @@ After a resume, it is also in doubt if it has such a contract, or arguments that
 then runs, with a warning.
 
 Sub-agents that run at the same time do not share their calls, because either may yet fail and undo its own. Neither
-does an agent with its own `protect`. Both equal calls then run, and a warning is logged once one workflow holds both,
-unless the task was resumed in between. Calls that a tool's own code makes are not compared.
+does an agent with its own `protect`. Both equal calls then run, and a warning is logged once one workflow holds both.
+A resume forgets the calls of a finished agent with its own `protect`. Calls by a tool's own code are not compared.
 """
 
 from __future__ import annotations
@@ -132,8 +132,7 @@ class Repeats:
 
     def _warn_if_made_twice(self, new: DoneCall) -> None:
         for old in self._list_held():
-            is_comparable = old.tool == new.tool and old.maker != new.maker and old.arguments is not None
-            if is_comparable and _is_equal(old, new.arguments, new.find_key()):
+            if old.tool == new.tool and old.maker != new.maker and _is_equal(old, new.arguments, new.find_key()):
                 logger.warning(
                     "workflows %r and %r of one task have both called %s with the same arguments, so it has run twice. "
                     "Sub-agents that run at the same time or have their own `protect` do not see each other's calls. "
@@ -186,7 +185,7 @@ def _build_key(arguments: Mapping[str, Any], secrets: frozenset[str]) -> str:
 
 def _is_equal(done: DoneCall, arguments: Mapping[str, Any] | None, key: str) -> bool:
     try:
-        return done.find_key() == key and (done.arguments is None or done.arguments == arguments)
+        return done.find_key() == key and (done.arguments is None or arguments is None or done.arguments == arguments)
     except Exception:  # an argument that a framework has converted can define any comparison
         return False
 

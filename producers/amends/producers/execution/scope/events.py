@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.family_deletions import build_deletion_notice, find_deletion
 from amends.producers.deduplication.family_ids import FamilyIds
-from amends.producers.deduplication.family_undos import FamilyUndos, build_withdrawal
+from amends.producers.deduplication.family_undos import FamilyUndos, build_withdrawal, warn_of_repeat
 from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
@@ -64,6 +64,8 @@ from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT
 from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 
 logger = logging.getLogger(__name__)
+
+_UPGRADING = "AMENDS_KAFKA__RECORDS_OF is set"
 
 
 class Process(Protocol):
@@ -122,12 +124,34 @@ class EventTracker:
             )
         if (undo := call.contract.undo) is not None and undo.agent_tool:
             self._family_undos.declare(undo)
+            if why := self._explain_missed_undos():
+                warn_of_repeat(undo, why)
         if type(admission) is Admitted and call.contract.tool_name in self._family_undos.deciding:
             deciding = admission.deciding | self._family_undos.deciding[call.contract.tool_name]
             admission = replace(admission, deciding=deciding, may_undo=True)
             if not admission.again:
                 self._announced[admission.attempt] = []
         return admission if self._results is None else self._answered(admission)
+
+    def _explain_missed_undos(self) -> str:
+        """Return why a relative's `agent_tool` call may not be announced to this workflow, or "" if it would be."""
+        root = self
+        while root._parent is not None:
+            root = root._parent
+        status = root._status.latest
+        if self._family_undos.has_reference or (status is not None and status.parent_id):
+            return "its workflow may have relatives in other processes"
+        return _UPGRADING if self._terms.is_upgrading and root is not self else ""
+
+    def note_reference(self) -> None:
+        """Note that another process may start a child of this workflow."""
+        self._family_undos.has_reference = True
+
+    def note_pause(self) -> None:
+        """Warn of a child's steps that an `agent_tool` can undo, because a resumed parent does not know them."""
+        if self._parent is not None:
+            for undo in self._family_undos.list_undos(self._terms.workflow_id):
+                warn_of_repeat(undo, "its child workflow is paused, and a resumed parent may not enter it again")
 
     def _tell_relatives(self, event: StepEvent) -> None:
         """Announce a call to the other workflows whose steps it may undo, or withdraw that if it had no effect."""
@@ -367,6 +391,9 @@ class EventTracker:
         """Share ids and undos with a child in this process, and learn of its deletions. The caller holds the lock."""
         child._parent = self
         child._made_ids, child._family_undos = self._made_ids, self._family_undos
+        if self._terms.is_upgrading:
+            for undo in self._family_undos.list_undos(self._terms.workflow_id):
+                warn_of_repeat(undo, _UPGRADING)
 
     def _report_deletion(self, deletion: str) -> None:
         """Note a deletion in this scope and the enclosing ones, and tell the parent of each."""
