@@ -230,6 +230,15 @@ def test_a_refund_outlasts_a_rollback_to_a_savepoint(sandbox, shop):
     assert shop.is_even()
 
 
+def test_a_refund_that_a_rollback_to_a_savepoint_has_counted_does_not_count_again(sandbox, shop):
+    with sandbox.failing_workflow("parent") as parent:
+        shop.run(["charge 1"])
+        parent.savepoint("paid")
+        shop.run([["charge 1"], "refund 1"])
+        parent.undo_to("paid")
+    assert shop.is_even()
+
+
 def test_more_refunds_than_a_request_can_list_are_not_repeated(sandbox, shop):
     with sandbox.failing_workflow("parent"):
         shop.run([["charge 0", "reserve 99"], *(f"refund {order}" for order in range(70))])

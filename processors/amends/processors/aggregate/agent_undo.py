@@ -29,6 +29,7 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import call_status, first_sent, has_open_attempt, outstanding_status
 from amends.processors.steps import call_attempts
+from amends.schemas.rules.data_flow import UndoTargetIds, id_digest
 
 
 class UndoneSpan(NamedTuple):
@@ -112,8 +113,14 @@ def close_undone_by_agent(workflow: WorkflowView, canceller: Step, offset: int, 
     if not can_be_closed(workflow, canceller) and not _is_kept_by_operator(canceller):
         return []
     closed: dict[frozenset[str], Step] = {}
+    # In a rollback to a savepoint, the call may already have closed a child's step with the same target.
+    spent = {
+        each for call in workflow.header.relative_calls if call.step_id == canceller.step_id for each in call.spent_on
+    }
     for step in sorted((workflow.steps[n] for n in numbers), key=lambda s: s.first_offset, reverse=True):
         ids = workflow.coverage.target_of(step).names
+        if spent and digest_target(workflow.coverage.target_of(step)) in spent:
+            continue
         if certainly_targets(workflow, canceller, step) and ids not in closed and can_be_closed(workflow, step):
             closed[ids] = step
             evidence = f"undone by the agent itself with {canceller.tool_name} (step {canceller.step_id})"
@@ -122,6 +129,11 @@ def close_undone_by_agent(workflow: WorkflowView, canceller: Step, offset: int, 
         evidence = "the agent undid earlier steps with it"
         workflow.put(close_step(canceller, UndoneSpan(offset + 1, NOWHERE, state=UndoState.NOTHING), evidence, at_ms))
     return list(closed.values())
+
+
+def digest_target(target: UndoTargetIds) -> str:
+    """Return the digest by which a `RelativeCall` names a target that it is spent on."""
+    return id_digest(" ".join(sorted(target.names)))
 
 
 def certainly_targets(workflow: WorkflowView, canceller: Step, step: Step) -> bool:

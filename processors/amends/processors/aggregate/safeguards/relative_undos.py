@@ -19,7 +19,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from amends.processors.aggregate.agent_undo import NO_END, UndoneSpan, can_be_closed, close_step, effective_attempts
+from amends.processors.aggregate.agent_undo import (
+    NO_END,
+    UndoneSpan,
+    can_be_closed,
+    close_step,
+    digest_target,
+    effective_attempts,
+)
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import (
     ABSENT,
@@ -36,7 +43,7 @@ from amends.processors.model.state import (
 from amends.processors.model.step_queries import call_status, has_open_attempt
 from amends.schemas.contract import Effect
 from amends.schemas.facts import RelativeCall
-from amends.schemas.rules.data_flow import UNKNOWN_ID, UndoTargetIds, bounded, id_digest, newly_made, target_of
+from amends.schemas.rules.data_flow import UNKNOWN_ID, UndoTargetIds, bounded, newly_made, target_of
 from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 
 CALLS_MAX = 64
@@ -89,7 +96,9 @@ def _describe(workflow: WorkflowView, step: Step) -> HeardCall:
     is_gone = status is ABSENT or (is_marked and step.number not in workflow.outstanding and not is_left)
     stays = is_left or step.effect is Effect.IRREVERSIBLE or contract is None or contract.undo is None
     is_known = status is PRESENT and not has_open_attempt(step) and step.flow is not None and not step.flow.varied
-    spent_on = {_digest(workflow.coverage.target_of(each)) for each in undone if not _is_contested(workflow, each)}
+    spent_on = {
+        digest_target(workflow.coverage.target_of(each)) for each in undone if not _is_contested(workflow, each)
+    }
     return HeardCall(
         _original_id(step),
         step.tool_name,
@@ -160,7 +169,7 @@ def close_if_undone(workflow: WorkflowView, step: Step, at_ms: int) -> bool:
             continue
         evidence = truncate_text(f"undone by the agent itself with {_name(call)}")
         workflow.put(close_step(undone, UndoneSpan(call.offset, NO_END, call.at_ms), evidence, at_ms))
-        spent = call._replace(spent_on=tuple(sorted((*call.spent_on, _digest(target)))))
+        spent = call._replace(spent_on=tuple(sorted((*call.spent_on, digest_target(target)))))
         _store(workflow, tuple(spent if each is call else each for each in workflow.header.relative_calls))
         if undone.number == step.number:
             return True
@@ -193,7 +202,7 @@ def _is_pending_child(other: Step, step: Step) -> bool:
 
 def _calls_about(workflow: WorkflowView, step: Step, target: UndoTargetIds) -> list[HeardCall]:
     """Return the calls of the step's `agent_tool` in other workflows that may have come after it and still count."""
-    tools, digest = (_agent_tool(workflow, step), _ANY_TOOL), _digest(target)
+    tools, digest = (_agent_tool(workflow, step), _ANY_TOOL), digest_target(target)
     calls = [
         call
         for call in workflow.header.relative_calls
@@ -238,10 +247,6 @@ def _target(workflow: WorkflowView, step: Step) -> UndoTargetIds | None:
     if terms is None or not terms.agent_tool or flow is None or step.undo_arguments is None:
         return None
     return target_of(step.undo_arguments, terms.arguments, newly_made(flow.makes or (), flow.uses))
-
-
-def _digest(target: UndoTargetIds) -> str:
-    return id_digest(" ".join(sorted(target.names)))
 
 
 def _name(call: HeardCall) -> str:
