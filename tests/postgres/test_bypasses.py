@@ -1,6 +1,7 @@
 """A write that amends cannot record is refused or reported, and a transaction has one workflow."""
 
 import asyncio
+import contextvars
 import time
 from contextlib import closing, contextmanager, nullcontext, suppress
 
@@ -119,6 +120,56 @@ def test_a_write_after_a_rollback_to_a_savepoint_in_one_text_is_undone(database,
         connection.execute(f"rollback to first; {UPDATE}")
         connection.commit()
     assert (numbers(database), sandbox.incidents()) == ([0, 0, 0], [])
+
+
+def test_a_write_to_a_foreign_table_is_reported_and_a_read_is_not(database, bare_database, sandbox, connection):
+    bare_database.run(ITEMS)
+    database.run(
+        f"""create extension postgres_fdw; create server other foreign data wrapper postgres_fdw
+            options (host '127.0.0.1', port '{database.server.port}', dbname '{bare_database.name}');
+        create user mapping for postgres server other options (user 'postgres');
+        create foreign table remote (n int) server other options (table_name 'items')"""
+    )
+    with sandbox.failing_workflow():
+        for text in ("select * from remote", "update remote set n = 1"):
+            connection.execute(text)
+            connection.commit()
+    assert (numbers(bare_database), len(steps(sandbox)), len(sandbox.incidents())) == ([1, 1, 1], 1, 1)
+
+
+def test_a_write_after_reset_all_is_reported_whatever_follows_it(database, sandbox, connection):
+    def write():
+        connection.execute("reset all")
+        connection.execute(UPDATE)
+
+    def return_to_savepoint():
+        write()
+        connection.execute("savepoint first")
+        connection.execute("rollback to first")
+
+    def fail_in_block():
+        write()
+        with suppress(psycopg.DataError), connection.transaction():
+            connection.execute("select 1 / 0")
+
+    def write_in_block():
+        with connection.transaction():
+            write()
+
+    def leave_workflow():
+        write()
+        contextvars.Context().run(connection.execute, "select 1")
+
+    def write_in_one_text():
+        connection.execute(f"reset all; {UPDATE}; savepoint first; rollback to first")
+
+    for case in (return_to_savepoint, fail_in_block, write_in_block, leave_workflow, write_in_one_text):
+        with sandbox.failing_workflow(case.__name__):
+            connection.execute("select 1")
+            case()
+            connection.execute("select 1")
+            connection.commit()
+        assert len(sandbox.incidents(case.__name__)) == 1, case.__name__
 
 
 @pytest.mark.parametrize("policy", ["record", "block", "allow"])

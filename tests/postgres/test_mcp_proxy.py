@@ -16,6 +16,8 @@ from amends.integrations.mcp_proxy.gateway import Gateway
 from amends.integrations.mcp_proxy.tool_contracts import ToolContracts
 from amends.integrations.mcp_proxy.workflows import Client as Connection
 from amends.integrations.postgres import fitting
+from amends.integrations.postgres.checks import check_database
+from amends.integrations.postgres.database import connect
 from amends.integrations.propagation.settings import load_service_settings
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract
@@ -226,6 +228,25 @@ async def test_no_call_is_made_once_a_write_could_go_unlogged(client, database, 
     finally:
         database.run(repair)
     assert database.contents() == before
+
+
+async def test_no_call_is_made_while_the_role_has_a_session_from_before_its_guard(client, database):
+    before, alter = database.contents(), f"alter role {ROLE} in database mcp set amends.guarded_at"
+    query = "select s from pg_db_role_setting, unnest(setconfig) s where setrole = %s::regrole and s like '%%_at=%%'"
+    [(setting,)] = database.run(query, [ROLE])
+    await client.call(sql="select 1")
+    database.install(unguarded=[ROLE])
+    try:
+        with psycopg.connect(database.server.url("mcp", ROLE)) as older:
+            database.install(guarded=[ROLE], rows_max=100)
+            assert "from before it was guarded" in await client.call(sql="update orders set total = 0")
+            with connect(database.url) as connection:
+                assert str(older.info.backend_pid) in "".join(check_database(connection).warnings)
+    finally:
+        database.run(f"{alter} = '{setting.partition('=')[2]}'")  # the server is shared with the other tests
+    assert database.contents() == before
+    database.install(guarded=[ROLE], rows_max=100)
+    assert "private ann" in await client.call(sql="select name from customers")
 
 
 def test_a_role_without_the_guard_is_reported(database):

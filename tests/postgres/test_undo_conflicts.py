@@ -5,14 +5,17 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 
 import psycopg
 import pytest
 from tests.postgres.databases import Database
 
+from amends.integrations.mcp_proxy.sql_tool import load_contract
 from amends.integrations.postgres.transactions import TRANSACTION, new_tag
 from amends.integrations.postgres.undo import handlers
 from amends.producers import workflow
+from amends.schemas.contract import is_restorable
 from amends.testing import AgentKilled
 from amends.tools import Step
 from amends.tools.answers import Absent, Present, Unknown
@@ -26,6 +29,8 @@ create table bystander (id int primary key, n int); insert into bystander values
 """
 SWAP = """update people set email = null where id = 1; update people set email = 'secret1' where id = 2;
 update people set email = 'secret2' where id = 1"""
+SWAP_KEYS = "update people set id = -id where id < 3; update people set id = 3 + id where id < 0"
+OWNERS = "select array[o.id, n] from orders o join people p on p.id = person"
 SKIP = {"skip_conflicts": True}
 
 
@@ -177,6 +182,27 @@ CONFLICTS = {
         "(id = 3) of people has another value in n",
         ("select email from people", ["secret1", "secret2", "secret3"]),
     ),
+    "new child of a row whose key was swapped": (
+        "",
+        SWAP_KEYS,
+        "insert into orders values (9, 1)",
+        "(id = 1) of people has taken another row's key, and a row of orders",
+        (OWNERS, [[1, 1], [2, 2], [9, 2]]),
+    ),
+    "changed row whose key was swapped": (
+        "",
+        SWAP_KEYS,
+        "update people set email = 'secret other' where id = 1",
+        "(id = 1) of people has another value in email",
+        (OWNERS, [[1, 1], [2, 2]]),
+    ),
+    "new child of a row whose unique value was swapped": (
+        "create table t (email text references people (email) on update cascade)",
+        SWAP,
+        "insert into t values ('secret1')",
+        "(id = 2) of people has taken another row's key, and a row of t",
+        ("select n from t join people using (email)", [2]),
+    ),
     "move between partitions": (
         PARTS,
         "update t set zone = 2 where id = 1; update t set n = 0 where id = 2",
@@ -207,11 +233,26 @@ def test_a_conflict_restores_nothing_until_the_operator_skips_it(shop, sandbox, 
     shop.run(schema)
     incident = fail(sandbox, shop, own, other)
     assert named in incident.detail
+    assert "deletes any copy that they made of a skipped row" in incident.detail
     assert "secret" not in repr([incident, sandbox.events()])
     sandbox.decide(incident, "edit-args", arguments=SKIP)
     assert sandbox.incidents() == []
     assert column(shop, query) == values
     assert column(shop, "select n from bystander") == [0]
+
+
+def test_swapped_keys_are_restored_with_the_children_that_followed_them(shop, sandbox):
+    shop.run("create table t (person int primary key references people on update cascade, n int)")
+    shop.run("insert into t values (1, 1), (2, 2)")
+    before = shop.contents()
+    with sandbox.failing_workflow():
+        commit(shop, SWAP_KEYS)
+    assert (shop.contents(), sandbox.incidents()) == (before, [])
+
+
+def test_undo_anyway_lets_a_new_child_follow_a_swapped_key(shop, sandbox):
+    sandbox.decide(fail(sandbox, shop, SWAP_KEYS, "insert into orders values (9, 1)"), "undo-anyway")
+    assert (column(shop, OWNERS), sandbox.incidents()) == ([[1, 1], [2, 2], [9, 1]], [])
 
 
 def test_retry_checks_again(shop, sandbox):
@@ -276,6 +317,11 @@ def test_earlier_steps_wait_for_a_conflict_and_continue_afterwards(shop, sandbox
         sandbox.decide(*sandbox.incidents(), "undo-anyway")
         expected = ([("other", 1)], "CLOSED_WITH_LOSS")
     assert (shop.run("select name, n from people where id = 1"), sandbox.phase()) == expected
+
+
+def test_no_other_contract_counts_as_restorable_without_a_capture():
+    assert is_restorable(load_contract())
+    assert not is_restorable(replace(load_contract(), tool_name="crm.delete"))
 
 
 def test_an_earlier_step_waits_for_a_conflict_in_an_insertion(shop, sandbox):

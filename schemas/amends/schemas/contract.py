@@ -186,11 +186,11 @@ class Contract:
 
 
 def is_restorable(contract: Contract | None) -> bool:
-    """Whether the undo puts back what the call replaced, from a before-image in the ledger or at the service."""
+    """Whether the undo puts back what the call replaced, from a before-image in the ledger or in PostgreSQL."""
     if contract is None or contract.undo is None or NO_BEFORE_IMAGE in contract.attributes:
         return False
     if not contract.captures:
-        return contract.restores == HANDLER
+        return contract.restores == HANDLER and contract.tool_name == POSTGRES_TRANSACTION
     if contract.restores in (COMPARE, HANDLER) or contract.effect is Effect.REVERSIBLE:
         return True
     return any("captured" in text for text in contract.undo.arguments.values())

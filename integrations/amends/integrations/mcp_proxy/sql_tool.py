@@ -70,6 +70,11 @@ class SqlCall:
                 f"The MCP server's role {session['role']} is not guarded, so its writes could not be undone. As a "
                 f"superuser, run `amends postgres install --guard {session['role']}`, and then restart the server."
             )
+        if session["older_sessions"]:  # a pool may send the call through one of them
+            raise Rejected(
+                f"The role {session['role']} has sessions from before it was guarded, whose writes could not be undone "
+                f"(pid {', '.join(map(str, session['older_sessions']))}). Restart the MCP server, or end them."
+            )
         if session["uncovered"]:
             raise Rejected(
                 f"A write to {', '.join(session['uncovered'])} could not be undone, because the trigger is missing. "

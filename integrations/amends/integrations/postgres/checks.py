@@ -79,7 +79,16 @@ union all
 select format('the guarded role %I is a superuser or owns the database, and no guard can refuse DROP DATABASE', rolname)
 from ({_GUARDED}) guarded where rolsuper or oid = (select datdba from pg_database where datname = current_database())
 union all
-select format('any role could plant a function that the triggers run: REVOKE CREATE ON SCHEMA %s FROM PUBLIC',
+select format('the guard of %I does not apply to its older sessions, so end them: pid %s', role,
+    string_agg(pid::text, ', ' order by pid))
+from amends.unguarded_sessions() group by role
+union all
+select format('%s owns the functions that a superuser runs with any DDL, and so could act as one: uninstall, and '
+    'install as a superuser', proowner::regrole)
+from pg_event_trigger join pg_proc p on p.oid = evtfoid join pg_roles r on r.oid = proowner
+where evtname = 'amends_guard' and not rolsuper and proowner <> evtowner
+union all
+select format('any role could plant a function that undos run: REVOKE CREATE ON SCHEMA %s FROM PUBLIC',
     extnamespace::regnamespace)
 from pg_extension where extname = 'hstore' and has_schema_privilege('public', extnamespace, 'CREATE')
 order by 1

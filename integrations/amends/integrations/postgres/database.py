@@ -58,7 +58,7 @@ def describe(error: psycopg.Error) -> str:
     """Return the server's message, unless that can quote a value."""
     if error.sqlstate is None:
         return "the connection to PostgreSQL was lost"
-    is_safe = not isinstance(error, psycopg.DataError)
+    is_safe = not error.sqlstate.startswith(("22", "P0"))  # an invalid value, or a RAISE in a user's function
     return f"{error.diag.message_primary if is_safe else type(error).__name__} (SQLSTATE {error.sqlstate})"
 
 

@@ -14,6 +14,13 @@ _NAME = re.compile(rf"(?:{_PART})(?:\.(?:{_PART})){{0,2}}")
 _LOCK_TIMEOUT = "set local lock_timeout = '10s'; -- a waiting CREATE TRIGGER would block the table's writers"
 
 _GUARD = """do $amends$ begin
+    if not exists (
+        select from pg_db_role_setting join pg_roles r on r.oid = setrole join pg_database d on d.oid = setdatabase
+        where rolname = {role} and datname = current_database() and 'amends.tag=required' = any(setconfig)
+    ) then
+        execute format('alter role %I in database %I set amends.guarded_at = %L', {role}, current_database(),
+            extract(epoch from clock_timestamp()));
+    end if;
     execute format('alter role %I in database %I set amends.tag = required', {role}, current_database());
     execute format('alter role %I in database %I set amends.rows_max = {rows_max}', {role}, current_database());
 end $amends$;"""
@@ -26,6 +33,7 @@ _UNGUARD = """do $amends$ declare guarded name; begin
     loop
         execute format('alter role %I in database %I reset amends.tag', guarded, current_database());
         execute format('alter role %I in database %I reset amends.rows_max', guarded, current_database());
+        execute format('alter role %I in database %I reset amends.guarded_at', guarded, current_database());
     end loop;
 end $amends$;"""
 
@@ -49,7 +57,7 @@ def build_install(options: Options) -> str:
     schema = Path(__file__).with_name("schema.sql").read_text()
     save = "select set_config('amends.own_path', current_setting('search_path'), true);"
     restore = "select set_config('search_path', current_setting('amends.own_path'), true);"
-    return "\n".join([_LOCK_TIMEOUT, save, "", schema, *_declare(options), "call amends.cover();", restore, ""])
+    return "\n".join([_LOCK_TIMEOUT, save, "", schema, *_declare(options), restore, ""])
 
 
 def build_uninstall() -> str:
@@ -73,6 +81,7 @@ def _declare(options: Options) -> Iterator[str]:
             )
     if options.keep_ms is not None:
         yield f"update amends.installation set keep = interval '1 second' * {options.keep_ms / 1000};"
+    yield "call amends.cover();"  # it may wait for locks, and a guard's time must be close to the commit
     for name in options.unguarded:
         yield _UNGUARD.format(which=f"rolname = {_role(name)}")
     for name in options.guarded:

@@ -85,6 +85,23 @@ def pass_control(link: Link, send: Action, *, ends: bool) -> Flow[Any]:
     return (yield send)
 
 
+def begin_block(link: Link, send: Action) -> Flow[Any]:
+    """Send a driver's own BEGIN or SAVEPOINT."""
+    yield from fail_statement(link)
+    if not link.in_transaction():
+        link.state.transaction = None
+    yield from _check_tag(link)
+    return (yield send)
+
+
+def _check_tag(link: Link) -> Flow[None]:
+    """Note a tag that the caller's SQL has removed, before a new one or a return to a savepoint can hide that."""
+    if (transaction := link.state.transaction) is not None and transaction.setting:
+        found = yield functools.partial(link.fetch, "select pg_catalog.current_setting('amends.tag', true)")
+        if found != transaction.setting:
+            transaction.has_lost_tag, transaction.setting = True, None
+
+
 def begin_statement(link: Link) -> Flow[None]:
     """Make sure that the next statement runs under the tag of its workflow, or under none. Call `fail_statement` if
     this raises.
@@ -103,6 +120,7 @@ def begin_statement(link: Link) -> Flow[None]:
         transaction = state.transaction = Transaction()  # a reader's outcome must not decide about later writes
     if (setting := transaction.enlist(writer)) == transaction.setting:
         return
+    yield from _check_tag(link)
     transaction.setting = None
     commands = [f"set local amends.tag = '{setting}'" if setting else "set local amends.tag to default"]
     if writer is not None and not writer.handle.is_enforced:
@@ -141,8 +159,10 @@ def end_statement(link: Link, text: str) -> Flow[None]:
     has_ended = Control.COMMIT in controls or Control.ROLLBACK in controls
     if not link.in_transaction():
         link.state.transaction, has_ended = None, True
-    if has_ended or Control.ROLLBACK_TO in controls:
+    if has_ended:
         transaction.setting = None
+    elif {Control.SAVEPOINT, Control.ROLLBACK_TO} & {*controls, find_control(text)}:
+        yield from _check_tag(link)
     if link.state.transaction is None or Control.BEGIN in controls:
         transaction.is_wrapper = False
     # The database would have refused a COMMIT after a logged write, but not before one.
@@ -184,14 +204,14 @@ def _summarize(link: Link, transaction: Transaction) -> Flow[Summary | None]:
     try:
         if not state.is_installed:
             exists = "pg_catalog.to_regprocedure('amends.prepare_commit(uuid)') is not null"
-            found = yield functools.partial(link.fetch, f"select ({exists})::text where {_HAS_WRITTEN}")
+            found = yield functools.partial(link.fetch, f"select ({exists})::text where {_HAS_WRITTEN} or {exists}")
             if found is None:
                 return None
             if found == "false":
                 why = "a write to a database without `amends postgres install`"
                 return Summary(transaction.writers, {}, [why])
         state.is_installed = False  # until it has answered
-        query = f"select amends.prepare_commit('{transaction.tag}') where {_HAS_WRITTEN}"
+        query = f"select amends.prepare_commit('{transaction.tag}') where {_HAS_WRITTEN} or amends.has_foreign_write()"
         text = yield functools.partial(link.fetch, query)
         state.is_installed = True
     except Exception as error:

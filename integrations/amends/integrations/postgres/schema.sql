@@ -8,9 +8,29 @@ create extension if not exists hstore;
 create schema if not exists amends;
 grant usage on schema amends to public;
 
--- The functions below keep this path.
-select set_config('search_path', 'pg_catalog, ' || extnamespace::regnamespace || ', pg_temp', true)
-from pg_extension where extname = 'hstore';
+-- The functions below may run as a superuser, and an ordinary role can usually create an overload in hstore's schema.
+-- So that schema is never on the path, and an operator, which is bound to one function, turns a row into its image.
+set local search_path = pg_catalog, pg_temp;
+do $$
+declare
+    home regnamespace := (select extnamespace from pg_extension where extname = 'hstore');
+begin
+    if to_regoperator('amends.#(none, record)') is null then
+        execute format('create operator amends.# (rightarg = record, function = %s.hstore)', home);
+    end if;
+    if to_regclass('amends.changes') is null then
+        execute format('create table amends.changes (
+            tag uuid not null,
+            transaction xid8 not null default pg_current_xact_id(),
+            relation regclass not null,
+            operation "char" not null, -- I, U, D or T
+            before %1$s.hstore,
+            after %1$s.hstore
+        )', home);
+        create index changes_tag on amends.changes (tag);
+        alter table amends.changes replica identity full; -- or a publication of all tables would prevent pruning
+    end if;
+end $$;
 
 create table if not exists amends.installation (
     is_only boolean primary key default true check (is_only),
@@ -28,16 +48,6 @@ create table if not exists amends.declarations (
     primary key (schema_name, table_name, column_name)
 );
 
-create table if not exists amends.changes (
-    tag uuid not null,
-    transaction xid8 not null default pg_current_xact_id(),
-    relation regclass not null,
-    operation "char" not null, -- I, U, D or T
-    before hstore,
-    after hstore
-);
-create index if not exists changes_tag on amends.changes (tag);
-
 -- The tags that a probe or an undo has seen. No further write may use them.
 create table if not exists amends.closed (tag uuid primary key, is_undone boolean not null default false);
 
@@ -45,12 +55,8 @@ create or replace function amends.version() returns int language sql immutable r
 
 -- What a step calls this database. A copy under another name is another database.
 create or replace function amends.database() returns text language sql stable security definer
-set search_path from current
-as $$ select current_database() || '/' || id from amends.installation $$;
-
-create or replace function amends.name_of(relation regclass) returns text language sql stable
 set search_path = pg_catalog, pg_temp
-as $$ select coalesce(pg_partition_root(relation), relation)::text $$;
+as $$ select current_database() || '/' || id from amends.installation $$;
 
 -- Coverage ------------------------------------------------------------------------------------------------------------
 
@@ -79,7 +85,7 @@ grant select on amends.installation, amends.declarations, amends.tables to publi
 
 -- Adds the triggers to one table or to all, and removes them from excluded ones. It skips other owners' tables.
 create or replace procedure amends.cover(wanted regclass default null) language plpgsql
-set search_path from current as $$
+set search_path = pg_catalog, pg_temp as $$
 declare
     each record;
     action text := $a$when (current_setting('amends.tag', true) <> '') execute function amends.capture()$a$;
@@ -149,7 +155,7 @@ revoke execute on function amends.enter() from public;
 
 -- Images are text by column name. The settings make that text exact, and independent of the session.
 create or replace function amends.capture() returns trigger language plpgsql security definer
-set search_path from current set datestyle = 'ISO' set intervalstyle = 'postgres' set extra_float_digits = 3
+set search_path = pg_catalog, pg_temp set datestyle = 'ISO' set intervalstyle = 'postgres' set extra_float_digits = 3
 set timezone = 'UTC' set bytea_output = 'hex' set lc_monetary = 'C' set row_security = off as $$
 declare
     added bigint := 1;
@@ -164,14 +170,16 @@ begin
             perform set_config('amends.unprotected', 'a TRUNCATE above READ COMMITTED, which may miss rows', true);
         end if;
         execute format(
-            'insert into amends.changes (tag, relation, operation, before) select $1, $2, $3, hstore(t.*) from only %s t',
+            'insert into amends.changes (tag, relation, operation, before) '
+            'select $1, $2, $3, operator(amends.#) t.* from only %s t',
             tg_relid::regclass
         ) using left(current_setting('amends.tag'), 36)::uuid, tg_relid, 'T'::"char";
         get diagnostics added = row_count;
     else
         insert into amends.changes (tag, relation, operation, before, after)
         values (left(current_setting('amends.tag'), 36)::uuid, tg_relid, left(tg_op, 1)::"char",
-            case when tg_op <> 'INSERT' then hstore(old) end, case when tg_op <> 'DELETE' then hstore(new) end);
+            case when tg_op <> 'INSERT' then operator(amends.#) old end,
+            case when tg_op <> 'DELETE' then operator(amends.#) new end);
     end if;
     if rows_max <> '' then
         total := coalesce(nullif(current_setting('amends.rows', true), ''), '0')::bigint + added;
@@ -256,6 +264,15 @@ begin
     );
 end $$;
 
+-- A write to a foreign table gives the transaction no id, so only its lock shows it.
+create or replace function amends.has_foreign_write() returns boolean language plpgsql
+set search_path = pg_catalog, pg_temp as $$
+begin
+    return exists (select from pg_foreign_table) and exists (
+        select from pg_lock_status() join pg_foreign_table on ftrelid = relation
+        where pid = pg_backend_pid() and mode = 'RowExclusiveLock');
+end $$;
+
 -- Deferred triggers run first, with the caller's rights, so that their writes count and their errors need no step.
 create or replace function amends.prepare_commit(tag uuid) returns text language plpgsql as $$
 begin
@@ -270,6 +287,15 @@ create or replace function amends.to_token(value json) returns text language sql
 set search_path = pg_catalog, pg_temp
 as $$ select 'amends_' || encode(convert_to(value::text, 'UTF8'), 'hex') || '_end' $$;
 
+-- The sessions that began before their role was guarded. Other roles' are visible only with pg_read_all_stats.
+create or replace function amends.unguarded_sessions() returns table (role name, pid int) language sql
+set search_path = pg_catalog, pg_temp as $$
+    select usename, pid
+    from pg_stat_activity join pg_db_role_setting on setrole = usesysid and setdatabase = datid, unnest(setconfig) s
+    where datname = current_database() and extract(epoch from backend_start)
+        < substring(s from '^amends\.guarded_at=([0-9.]+)$')::numeric
+$$;
+
 -- Any uncovered table counts, because cascades, views and triggers reach those that the role may not write to itself.
 create or replace function amends.describe_session() returns text language sql stable
 set search_path = pg_catalog, pg_temp as $$
@@ -278,6 +304,7 @@ set search_path = pg_catalog, pg_temp as $$
         'role', quote_ident(session_user), 'rows_max', rows_max,
         'is_guarded', current_setting('amends.tag', true) = 'required' and rows_max is not null
             and exists (select from pg_event_trigger where evtname = 'amends_guard' and evtenabled in ('A', 'O')),
+        'older_sessions', array(select pid from amends.unguarded_sessions() where role = session_user limit 5),
         'uncovered', array(select relation::text from amends.tables where not is_covered and not is_excluded limit 5)))
     from amends.installation, cast(nullif(current_setting('amends.rows_max', true), '') as bigint) as rows_max
 $$;

@@ -71,12 +71,14 @@ class Transaction:
     Attributes:
         setting: The value of `amends.tag` on the server: "" for its default, or None if it is not known.
         is_wrapper: amends began the transaction for one statement in autocommit mode, and ends it.
+        has_lost_tag: The caller's SQL has changed the setting, for example with RESET ALL.
     """
 
     tag: str = field(default_factory=new_tag)
     writers: list[Writer] = field(default_factory=list)
     setting: str | None = None
     is_wrapper: bool = False
+    has_lost_tag: bool = False
 
     def changes_hands(self, writer: Writer | None) -> bool:
         """Return whether the next statement is the first one after those of another workflow."""
@@ -119,7 +121,7 @@ def read_summary(text: str, transaction: Transaction) -> Summary:
     """Return the summary in the result of `amends.prepare_commit`."""
     found: dict[str, Any] = json.loads(text)
     unprotected = list(dict.fromkeys(found["unprotected"]))
-    if transaction.setting and found["setting"] != transaction.setting:
+    if transaction.has_lost_tag or (transaction.setting and found["setting"] != transaction.setting):
         unprotected.append("statements after its own SQL had removed the tag of amends")
     writers = [transaction.writers[int(number)] for number in dict.fromkeys(found["writers"].split())]
     tables = found["tables"] or {}

@@ -109,12 +109,14 @@ def _rollback(original: Any, connection: Any) -> Any:
 
 def _enter_block(original: Any, block: Any) -> Any:
     link, send = _link_to(block.connection), functools.partial(original, block)
-    return _run(link, recording.pass_control(link, send, ends=False), send)
+    return _run(link, recording.begin_block(link, send), send)
 
 
 def _exit_block(original: Any, block: Any, kind: Any, error: Any, traceback: Any) -> Any:
     link, send = _link_to(block.connection), functools.partial(original, block, kind, error, traceback)
-    if block._outer_transaction and error is None and not block.force_rollback:
+    if error is None and not block.force_rollback:
+        if not block._outer_transaction:  # RELEASE leaves the tag as it is
+            return send()
         return _run(link, _commit_block(link, functools.partial(original, block)), send)
     return _run(link, recording.pass_control(link, send, ends=block._outer_transaction), send)
 

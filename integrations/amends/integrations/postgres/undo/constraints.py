@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from amends.integrations.postgres.database import Database, fetch_one, identifier
+from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.tables import INSERTED, NET, Column, Table, names_of
 
 _NAMES = """array(
@@ -20,7 +20,8 @@ select conname::text, contype, {_TABLE.format("conrelid")}, {_TABLE.format("conf
     array(select pg_get_indexdef(conindid, place, false) from generate_series(1, indnkeyatts) place),
     array(select format('operator(%s.%s)', oprnamespace::regnamespace, oprname)
         from unnest(conexclop) with ordinality k (number, place) join pg_operator o on o.oid = number order by place),
-    coalesce(pg_get_expr(indpred, indrelid), 'true'), indnullsnotdistinct
+    coalesce(pg_get_expr(indpred, indrelid), 'true'), indnullsnotdistinct,
+    coalesce(pg_partition_root(conrelid), conrelid)::oid
 from pg_constraint join pg_index on indexrelid = conindid
 where conparentid = 0 and (conrelid in (table tree) or confrelid in (table tree))
     and (contype = 'f' or condeferrable and contype in ('p', 'u', 'x'))
@@ -38,7 +39,7 @@ class Violation:
 
 @dataclass(frozen=True, slots=True)
 class _Constraint:
-    """A row of `_CONSTRAINTS`. The fields from `expressions` on describe the constraint's index."""
+    """A row of `_CONSTRAINTS`. The fields from `expressions` to `are_nulls_equal` describe the constraint's index."""
 
     name: str
     kind: str
@@ -53,13 +54,22 @@ class _Constraint:
     operators: list[str]
     predicate: str
     are_nulls_equal: bool
+    child_oid: int
 
 
-def find_violations(database: Database, table: Table) -> Iterator[Violation]:
-    """Yield the broken foreign keys from and to a table, and its broken deferrable constraints."""
+def find_violations(database: Database, table: Table, logged: str, *, is_forced: bool) -> Iterator[Violation]:
+    """Yield the broken foreign keys from and to a table, and its broken deferrable constraints.
+
+    Args:
+        logged: The condition for the transaction's rows in the log.
+        is_forced: Allow a reference that is valid, but now leads to another row.
+    """
     for row in database.execute(_CONSTRAINTS.format(oid=table.oid)).fetchall():
         each = _Constraint(*row)
-        for rows, problem in _check_reference(table, each) if each.kind == "f" else _check_index(database, table, each):
+        checks = [*(_check_reference(table, each) if each.kind == "f" else _check_index(database, table, each))]
+        if each.is_parent and not is_forced:
+            checks += _check_swapped_keys(database, table, each, logged)
+        for rows, problem in checks:
             if (ids := fetch_one(database, f"select array_agg(distinct n.id)::text from {rows}")[0]) is not None:
                 yield Violation(ids, problem)
 
@@ -105,6 +115,34 @@ def _check_reference(table: Table, constraint: _Constraint) -> Iterator[tuple[st
         parents = f"select from {parent} p where {_row('p', referenced)} = {key}"
         problem = f"is in use: a row of {child_name} refers to it with {', '.join(own)}"
         yield f"{rows} and exists ({children}) and not exists ({parents})", problem
+
+
+def _check_swapped_keys(
+    database: Database, table: Table, constraint: _Constraint, logged: str
+) -> Iterator[tuple[str, str]]:
+    """Yield the rows whose undo would give a child another parent, because a key has passed from one row to another."""
+    columns = [column for name in constraint.referenced for column in table.columns if column.name == name]
+    referenced, own = names_of(columns), f"array[{', '.join(map(literal, constraint.own))}]"
+    log = f"amends.changes where {logged} and coalesce(pg_partition_root(relation), relation)::oid = {table.oid}"
+    log += f" and before -> {referenced} <> after -> {referenced}"
+    swapped = f"select after -> {referenced} from {log} intersect select before -> {referenced} from {log}"
+    if not fetch_one(database, f"select exists (select from {log}) and exists ({swapped})")[0]:
+        return
+    parents = f"{NET} n where n.relation = {table.oid} and n.after -> {referenced} in ({swapped})"
+    children = f"{NET} n where n.relation = {constraint.child_oid} and n.problem is null"
+    key = ", ".join(each.value_in("n.after") for each in columns)
+    current = f"select hstore(c.*) -> {own} from {constraint.child} c"
+    current += f" where {_row('c', constraint.own)} in (select {key} from {parents})"
+    restored = f"select n.before -> {own} from (select * from {children}) n, generate_series(1, n.copies)"
+    others = f"{current} except all {restored}"
+    name = constraint.child.removeprefix("only ")
+    yield (
+        f"{parents} and n.problem is null and n.after -> {referenced} in ({others})",
+        f"has taken another row's key, and a row of {name} that refers to it with {', '.join(constraint.own)} would "
+        "then belong to that row",
+    )
+    skipped = f"select n.after -> {referenced} from {parents} and n.problem is not null"
+    yield f"{children} and n.before -> {own} in ({skipped})", "refers to a key that another row has kept"
 
 
 def _touched(table: Table, names: list[str], image: str, nulls_max: int = 0) -> tuple[str, str]:

@@ -39,7 +39,10 @@ set local array_nulls = on; set local row_security = off; set local jit = off; s
 set local statement_timeout = 0; set local lock_timeout = '20s'; set local idle_in_transaction_session_timeout = '30s'
 """
 _PRUNED = "the database no longer has the log of this transaction"
-_CHOICES = 'To restore only the rows without a conflict, use edit-args with {"skip_conflicts": true}'
+_CHOICES = (
+    'To restore only the rows without a conflict, use edit-args with {"skip_conflicts": true}. Earlier steps are then '
+    "undone too, which deletes any copy that they made of a skipped row"
+)
 
 
 def probe(step: Step) -> ProbeAnswer:

@@ -76,7 +76,7 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
         database.execute(f"analyze {NET}")
         for part in parts if is_forced else ():
             part.rows.overrule()
-        _restore_parts(database, parts, skips_conflicts=skips_conflicts)
+        _restore_parts(database, parts, logged, is_forced=is_forced, skips_conflicts=skips_conflicts)
         for part in parts:
             if part.was_truncated:
                 _advance_sequences(database, part.rows.table)
@@ -125,7 +125,9 @@ def _mark_moved(database: Database, table: Table, logged: str) -> None:
     database.execute(f"update {NET} n set is_moved = true where {table.rows} and {own} in ({moved})")
 
 
-def _restore_parts(database: Database, parts: list[_Part], *, skips_conflicts: bool) -> None:
+def _restore_parts(
+    database: Database, parts: list[_Part], logged: str, *, is_forced: bool, skips_conflicts: bool
+) -> None:
     """Restore the rows. When skipping, start again without those that turn out to break a constraint."""
     for _ in range(_ROUNDS_MAX):
         database.execute("savepoint amends_round")
@@ -136,7 +138,7 @@ def _restore_parts(database: Database, parts: list[_Part], *, skips_conflicts: b
         marks = []
         for part in parts:
             table = part.rows.table
-            for violation in find_violations(database, table):
+            for violation in find_violations(database, table, logged, is_forced=is_forced):
                 problem = literal(violation.problem)
                 marks.append(f"update {NET} set problem = {problem} where id = any('{violation.ids}'::bigint[])")
                 if not skips_conflicts:
