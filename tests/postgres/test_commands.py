@@ -144,7 +144,6 @@ def test_the_grants_that_check_prints_are_enough_for_an_undo(database, sandbox, 
 def test_an_owner_can_install_without_a_superuser_and_is_told_what_is_missing(bare_database, sandbox, monkeypatch):
     role, url = new_role(bare_database)
     bare_database.run(f"alter database {bare_database.name} owner to {role}")
-    bare_database.run(f"grant set on parameter session_replication_role to {role}")
     monkeypatch.setenv("AMENDS_POSTGRES__URL", url)
     with psycopg.connect(url, autocommit=True) as owner:
         owner.execute(SHOP)
@@ -152,11 +151,23 @@ def test_an_owner_can_install_without_a_superuser_and_is_told_what_is_missing(ba
         owner.execute("create table later (id int)")
     assert code == 0
     assert "new tables are not covered automatically" in output
+    bare_database.run(f"grant set on parameter session_replication_role to {role}")
     assert is_undone(bare_database, sandbox, url, "truncate stock; insert into audit values ('a')")
     assert [each.partition(":")[0] for each in check()["problems"]] == ["public.later is not covered"]
     assert not is_undone(bare_database, sandbox, url, "alter table stock add column note text default 'new'")
     assert len(sandbox.incidents()) == 1
-    assert amends("install", "--guard", role)[0] == 2
+    code, output = amends("install", "--guard", role)
+    assert (code, "need a superuser" in output) == (2, True)
+
+
+def test_check_warns_of_an_excluded_table_that_a_guarded_role_may_change(database):
+    role, _ = new_role(database)
+    database.run(f"{SHOP}; grant insert on audit to {role}")
+    database.install(excluded=["audit"], guarded=[role])
+    assert check()["warnings"] == []
+    database.run(f"grant delete on audit to {role}")
+    [warning] = check()["warnings"]
+    assert warning.startswith("the guard does not apply to the excluded table public.audit")
 
 
 @pytest.mark.parametrize(

@@ -306,7 +306,7 @@ def test_added_columns_and_a_renamed_table_do_not_prevent_the_undo(database, san
         ("alter table items drop n", "column n of items"),
         ("alter table items rename n to old; alter table items add n int", "items has been renamed to old"),
         ("alter table items add must int default 0 not null; alter table items alter must drop default", "must"),
-        ("alter table items alter name type int using id", "no longer fits"),
+        ("alter table items alter name type int using id", "name of items has been altered"),
         ("drop table items", "has been dropped"),
         ("drop table items; create table items (id int primary key, name text, n int)", "has been dropped"),
     ],

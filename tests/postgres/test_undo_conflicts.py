@@ -233,12 +233,37 @@ def test_a_conflict_restores_nothing_until_the_operator_skips_it(shop, sandbox, 
     shop.run(schema)
     incident = fail(sandbox, shop, own, other)
     assert named in incident.detail
-    assert "deletes any copy that they made of a skipped row" in incident.detail
     assert "secret" not in repr([incident, sandbox.events()])
     sandbox.decide(incident, "edit-args", arguments=SKIP)
-    assert sandbox.incidents() == []
-    assert column(shop, query) == values
+    [rest] = sandbox.incidents()
+    assert "Of those, " in rest.detail
+    assert "secret" not in repr([rest, sandbox.events()])
+    sandbox.decide(rest, "accept-loss")
+    assert (column(shop, query), sandbox.phase()) == (values, "CLOSED_WITH_LOSS")
     assert column(shop, "select n from bystander") == [0]
+
+
+@pytest.mark.parametrize("deleted", ["id = 3", "id >= 2"], ids=["no row restored", "some rows restored"])
+def test_skipping_a_row_keeps_the_copy_that_an_earlier_step_made_of_it(shop, sandbox, deleted):
+    shop.run("create table archive (like people including all)")
+    with sandbox.failing_workflow():
+        commit(shop, f"insert into archive select * from people where {deleted}", f"delete from people where {deleted}")
+        shop.run("insert into people values (9, 'secret3')")
+    for decision, arguments in (("edit-args", SKIP), ("retry", None), ("accept-loss", None)):
+        [conflict] = [each for each in sandbox.incidents() if each.kind == "changed_since"]
+        assert "(id = 3)" in conflict.detail
+        sandbox.decide(conflict, decision, arguments=arguments)
+    assert [each.kind for each in sandbox.incidents()] == ["undo_withheld"]
+    assert (column(shop, "select id from people"), 3 in column(shop, "select id from archive")) == ([1, 2, 9], True)
+
+
+def test_a_value_is_not_restored_into_a_column_that_has_been_converted(shop, sandbox):
+    conversion = "alter table people alter n type bigint using n * 100"
+    incident = fail(sandbox, shop, "delete from people where id = 3", conversion)
+    assert "the column n of people has been altered" in incident.detail
+    assert "edit-args with" not in incident.detail
+    sandbox.decide(incident, "undo-anyway")
+    assert column(shop, "select n from people") == [3, 100, 200]
 
 
 def test_swapped_keys_are_restored_with_the_children_that_followed_them(shop, sandbox):
@@ -299,7 +324,7 @@ def test_undo_anyway_breaks_no_constraint_and_brings_no_deleted_row_back(shop, s
     [incident] = sandbox.incidents()
     assert shop.contents() == written
     sandbox.decide(incident, "edit-args", arguments=SKIP)
-    assert (sandbox.incidents(), column(shop, "select n from bystander")) == ([], [0])
+    assert (len(sandbox.incidents()), column(shop, "select n from bystander")) == (1, [0])
     assert set(shop.contents()["people"]) <= set(written["people"])
 
 

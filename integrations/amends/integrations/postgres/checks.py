@@ -21,6 +21,12 @@ select format('%s is not covered: %s', relation, case when is_foreign then 'it i
     else 'run `amends postgres install` as its owner, or exclude it' end)
 from amends.tables where not is_covered and not is_excluded
 union all
+select format('the guard of %I cannot refuse DDL: run `amends postgres install` as a superuser', rolname)
+from ({_GUARDED}) guarded where not {_HAS_EVENT_TRIGGERS}
+order by 1
+"""
+
+_MISSING_PRIVILEGES = """
 select format('%s lacks a privilege: GRANT %s ON %s TO %I', current_user, string_agg(privilege, ', '), relation,
     current_user)
 from (
@@ -58,9 +64,6 @@ from amends.tables where is_covered and row_security_active(relation)
 union all
 select format('%s is guarded, so it cannot run undos: give the compensator another role', current_user)
 where current_setting('amends.rows_max', true) <> ''
-union all
-select format('the guard of %I cannot refuse DDL: run `amends postgres install` as a superuser', rolname)
-from ({_GUARDED}) guarded where not {_HAS_EVENT_TRIGGERS}
 order by 1
 """
 
@@ -87,6 +90,11 @@ select format('%s owns the functions that a superuser runs with any DDL, and so 
     'install as a superuser', proowner::regrole)
 from pg_event_trigger join pg_proc p on p.oid = evtfoid join pg_roles r on r.oid = proowner
 where evtname = 'amends_guard' and not rolsuper and proowner <> evtowner
+union all
+select format('the guard does not apply to the excluded table %s, which %I may change: revoke what it does not need',
+    relation, rolname)
+from ({_GUARDED}) guarded, amends.tables
+where is_excluded and has_table_privilege(guarded.oid, relation, 'UPDATE, DELETE, TRUNCATE')
 union all
 select format('any role could plant a function that undos run: REVOKE CREATE ON SCHEMA %s FROM PUBLIC',
     extnamespace::regnamespace)
@@ -121,8 +129,8 @@ class Report:
     notes: list[str] = field(default_factory=list)
 
 
-def check_database(database: Database) -> Report:
-    """Check a database for the role that is connected, which should be the compensator's."""
+def check_database(database: Database, *, with_privileges: bool = True) -> Report:
+    """Check a database and, `with_privileges`, that the connected role could run its undos."""
     name, version = fetch_one(database, "select current_database(), current_setting('server_version_num')::int")
     if version < 150_000:
         return Report(name, ["amends needs PostgreSQL 15 or later"])
@@ -130,5 +138,9 @@ def check_database(database: Database) -> Report:
         return Report(name, ["amends is not installed: run `amends postgres install`"])
     with database.transaction():
         database.execute("set local search_path = pg_catalog")  # so that all names have their schema
-        found = [[text for (text,) in database.execute(query)] for query in (_PROBLEMS, _WARNINGS, _NOTES)]
-    return Report(name, *found)
+
+        def find(query: str) -> list[str]:
+            return [text for (text,) in database.execute(query)]
+
+        missing = find(_MISSING_PRIVILEGES) if with_privileges else []
+        return Report(name, [*find(_PROBLEMS), *missing], find(_WARNINGS), find(_NOTES))

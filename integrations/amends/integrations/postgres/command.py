@@ -75,8 +75,8 @@ def install(
         if prints:
             typer.echo(f"-- Run this in one transaction.\n{script}", nl=False)
             return
-        _run(script)
-    check()
+        _run(script, needs_superuser=bool(guard or unguard))
+    _report(as_json=False, with_privileges=False)
 
 
 @app.command()
@@ -85,6 +85,10 @@ def check(as_json: AsJson = False) -> None:
 
     Exit codes: 0 no problem (warnings are allowed), 2 invalid settings or no connection, 4 a problem.
     """
+    _report(as_json=as_json, with_privileges=True)
+
+
+def _report(*, as_json: bool, with_privileges: bool) -> None:
     with _explained():
         from amends.integrations.postgres.checks import check_database
         from amends.integrations.postgres.database import connect
@@ -93,7 +97,7 @@ def check(as_json: AsJson = False) -> None:
         reports: list[Report] = []
         for url in load_urls():
             with connect(url) as database:
-                reports.append(check_database(database))
+                reports.append(check_database(database, with_privileges=with_privileges))
     is_ok = not any(report.problems for report in reports)
     if as_json:
         show_json({"ok": is_ok, "databases": reports})
@@ -128,15 +132,20 @@ def uninstall(
     typer.echo("amends has been removed.")
 
 
-def _run(script: str) -> None:
-    from amends.integrations.postgres.database import connect
+def _run(script: str, *, needs_superuser: bool = False) -> None:
+    from psycopg.errors import InsufficientPrivilege
+
+    from amends.integrations.postgres.database import connect, describe
     from amends.integrations.postgres.settings import load_urls
 
     for url in load_urls():
         with connect(url) as database, database.transaction():
             if database.info.server_version < 150_000:
                 _refuse("amends needs PostgreSQL 15 or later")
-            database.execute(script)
+            try:
+                database.execute(script)
+            except InsufficientPrivilege as error:
+                _refuse(describe(error) + (". --guard and --unguard need a superuser" if needs_superuser else ""))
 
 
 @contextmanager

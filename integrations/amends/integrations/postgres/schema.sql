@@ -49,7 +49,11 @@ create table if not exists amends.declarations (
 );
 
 -- The tags that a probe or an undo has seen. No further write may use them.
-create table if not exists amends.closed (tag uuid primary key, is_undone boolean not null default false);
+create table if not exists amends.closed (
+    tag uuid primary key,
+    is_undone boolean not null default false,
+    remainder text -- what an undo that skipped conflicts has left
+);
 
 create or replace function amends.version() returns int language sql immutable return 1;
 

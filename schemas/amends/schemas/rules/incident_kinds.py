@@ -127,8 +127,7 @@ _KINDS = {
         check="Compare the old, the expected and the current value, and find out who changed or used the data.",
         press="Press `accept-loss` to keep the current value, or `undo-anyway` to overwrite it. If you repair the data "
         "yourself, press `mark-undone`. `retry` only checks again. For a PostgreSQL transaction, `edit-args` with "
-        '`{"skip_conflicts": true}` restores only the rows without a conflict. Earlier steps are then undone too, '
-        "which deletes any copy that they made of a skipped row.",
+        '`{"skip_conflicts": true}` restores only the rows without a conflict.',
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         risk_if_forced="The undo may overwrite or remove someone else's work, which amends cannot bring back.",
         not_retried_in_bulk="The data changed after the call. Check who changed it, and decide this incident on its "

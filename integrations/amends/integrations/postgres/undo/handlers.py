@@ -5,7 +5,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
 from amends.tools import Step, current_step
@@ -39,10 +39,17 @@ set local array_nulls = on; set local row_security = off; set local jit = off; s
 set local statement_timeout = 0; set local lock_timeout = '20s'; set local idle_in_transaction_session_timeout = '30s'
 """
 _PRUNED = "the database no longer has the log of this transaction"
-_CHOICES = (
-    'To restore only the rows without a conflict, use edit-args with {"skip_conflicts": true}. Earlier steps are then '
-    "undone too, which deletes any copy that they made of a skipped row"
-)
+_CHOICES = 'To restore only the rows without a conflict, use edit-args with {"skip_conflicts": true}'
+_AFTER_SKIPPING = "Check the totals that counted them. Then use accept-loss, or repair the rows and use mark-undone"
+
+
+class _Log(NamedTuple):
+    """What a database holds for a tag. `remainder` describes the rows that a partial undo has left."""
+
+    rows: int
+    is_undone: bool
+    remainder: str | None
+    may_be_pruned: bool
 
 
 def probe(step: Step) -> ProbeAnswer:
@@ -50,9 +57,10 @@ def probe(step: Step) -> ProbeAnswer:
     from amends.integrations.postgres.database import DatabaseError
 
     try:
-        with _closed(step) as (_, rows, _, is_pruned):
-            answer = Present({"rows": rows}) if rows else Absent("the database has logged nothing under its tag")
-            return Unknown(_PRUNED) if is_pruned and not rows else answer
+        with _closed(step) as (_, log):
+            if log.rows:
+                return Present({"rows": log.rows})
+            return Unknown(_PRUNED) if log.may_be_pruned else Absent("the database has logged nothing under its tag")
     except DatabaseError as error:
         return Unknown(str(error))
 
@@ -60,53 +68,66 @@ def probe(step: Step) -> ProbeAnswer:
 def undo(
     step: Step, skip_conflicts: bool = False
 ) -> Undone | AlreadyUndone | NothingToUndo | InUse | NotUndone | Unknown:
-    """Restore the rows that the step's transaction changed: all of them, or none."""
-    from amends.integrations.postgres.database import DatabaseError
-    from amends.integrations.postgres.undo.restore import restore
-    from amends.integrations.postgres.undo.tables import ConflictError
+    """Restore the rows that the step's transaction changed: all of them, or none.
 
-    is_forced, is_committing = current_step().forced, False
+    With `skip_conflicts`, restore those that have no conflict. If any are left, the step is not undone, so that an
+    operator decides on them and the earlier steps, which may hold their last copy, stay as they are.
+    """
+    from amends.integrations.postgres.database import DatabaseError, literal
+    from amends.integrations.postgres.undo.restore import restore
+    from amends.integrations.postgres.undo.tables import ConflictError, DefinitionError
+
+    is_forced, is_committing, remainder = current_step().forced, False, None
     try:
-        with _closed(step) as (database, rows, is_undone, is_pruned):
-            if is_undone:
-                return AlreadyUndone()
-            if _is_lost(step, rows, is_pruned):
+        with _closed(step) as (database, log):
+            if log.is_undone:
+                return InUse(log.remainder) if log.remainder else AlreadyUndone()
+            if _is_lost(step, log):
                 return NotUndone(f"{_PRUNED}, or has lost it in a failover", retryable=False)
-            if not rows:
+            if not log.rows:
                 return NothingToUndo("the database has logged nothing under its tag")
-            if (unprotected := step.input.get("unprotected")) and not (is_forced or skip_conflicts):
+            if (unprotected := step.input.get("unprotected")) and not is_forced:
                 return InUse(
                     f"Nothing was restored, because the transaction also has {'; '.join(unprotected)}. Revert that "
                     "yourself, and use undo-anyway for the rest"
                 )
             restored = restore(database, _tag_of(step), is_forced=is_forced, skips_conflicts=skip_conflicts is True)
-            database.execute(f"update amends.closed set is_undone = true where tag = '{_tag_of(step)}'")
+            if restored.skipped and not restored.rows:
+                raise ConflictError(f"every row has a conflict: {restored.example}")
+            if restored.skipped:
+                counts = f"{restored.rows} row(s) were restored and {restored.skipped} left"
+                remainder = f"{counts}. {_AFTER_SKIPPING}. Of those, {restored.example}"
+            database.execute(
+                f"update amends.closed set is_undone = true, remainder = {literal(remainder)} "
+                f"where tag = '{_tag_of(step)}'"
+            )
             is_committing = True
     except ConflictError as conflict:
-        return InUse(f"Nothing was restored, because {conflict}" + ("" if skip_conflicts else f". {_CHOICES}"))
+        may_skip = not (skip_conflicts or isinstance(conflict, DefinitionError))
+        return InUse(f"Nothing was restored, because {conflict}" + (f". {_CHOICES}" if may_skip else ""))
     except DatabaseError as error:
         return Unknown(str(error)) if is_committing else NotUndone(str(error))
-    left = f"; {restored.skipped} were left as they are, because of conflicts" if restored.skipped else ""
-    return Undone(f"{restored.rows} rows were restored{left}")
+    return InUse(remainder) if remainder else Undone(f"{restored.rows} row(s) were restored")
 
 
 def verify(step: Step) -> Undone | StillThere | Unknown:
-    """Wait for an undo that is still running, and return whether one has committed."""
+    """Wait for an undo that is still running, and return whether one has restored all rows."""
     from amends.integrations.postgres.database import DatabaseError
 
     try:
-        with _closed(step) as (_, rows, is_undone, is_pruned):
-            return Undone() if is_undone or not (rows or _is_lost(step, rows, is_pruned)) else StillThere()
+        with _closed(step) as (_, log):
+            remains = bool(log.remainder) if log.is_undone else log.rows or _is_lost(step, log)
+            return StillThere() if remains else Undone()
     except DatabaseError as error:
         return Unknown(str(error))
 
 
-def _is_lost(step: Step, rows: int, is_pruned: bool) -> bool:
+def _is_lost(step: Step, log: _Log) -> bool:
     """Return whether the step may have logged more rows than the database has."""
     recorded = sum(sum(counts.values()) for counts in (step.input.get("tables") or {}).values())
     if isinstance(step.output, dict):  # a proxy's step, or a probed one, has the count in its output
         recorded = max(recorded, step.output.get("rows") or 0)
-    return rows < recorded if rows else is_pruned or (step.output_known and recorded > 0)
+    return log.rows < recorded if log.rows else log.may_be_pruned or (step.output_known and recorded > 0)
 
 
 def _tag_of(step: Step) -> str:
@@ -114,11 +135,8 @@ def _tag_of(step: Step) -> str:
 
 
 @contextmanager
-def _closed(step: Step) -> Iterator[tuple[Database, int, bool, bool]]:
-    """Begin a transaction in which nothing more can be written under the step's tag.
-
-    Yields the connection, the number of logged rows, whether they are undone, and whether they may have been pruned.
-    """
+def _closed(step: Step) -> Iterator[tuple[Database, _Log]]:
+    """Begin a transaction in which nothing more can be written under the step's tag."""
     from amends.integrations.postgres.database import fetch_one
 
     tag = _tag_of(step)
@@ -126,12 +144,11 @@ def _closed(step: Step) -> Iterator[tuple[Database, int, bool, bool]]:
         database.execute(_BEGIN)
         database.execute(f"select pg_advisory_xact_lock(hashtextextended('{tag}', 0))")
         database.execute(f"insert into amends.closed values ('{tag}') on conflict do nothing")
-        rows, is_undone, is_pruned = fetch_one(
-            database,
-            f"select (select count(*) from amends.changes where tag = '{tag}'), is_undone, tag < amends.oldest_tag() "
-            f"from amends.closed where tag = '{tag}'",
+        rows = f"select count(*) from amends.changes where tag = '{tag}'"
+        query = (
+            f"select ({rows}), is_undone, remainder, tag < amends.oldest_tag() from amends.closed where tag = '{tag}'"
         )
-        yield database, rows, is_undone, is_pruned
+        yield database, _Log(*fetch_one(database, query))
 
 
 @contextmanager
@@ -139,7 +156,7 @@ def _connect_to(name: str) -> Iterator[Database]:
     """Connect to the configured database that has this name. A step never chooses an address."""
     from amends.integrations.postgres.database import DatabaseError, connect, fetch_one, is_installed
 
-    why, is_found = f"{URL} does not name the database {name}", False
+    why, is_found = f"{URL} does not name the database {name}, or its log was deleted by an uninstall", False
     for url in load_urls():
         try:
             with connect(url) as database:

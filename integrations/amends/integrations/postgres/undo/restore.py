@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.constraints import find_violations
 from amends.integrations.postgres.undo.rows import Rows
-from amends.integrations.postgres.undo.tables import NET, ConflictError, Table, names_of, read_table
+from amends.integrations.postgres.undo.tables import NET, ConflictError, DefinitionError, Table, names_of, read_table
 
 _ROUNDS_MAX = 50
+_MOVED = "may be the same row as one that has a conflict"
 
 _CREATE_NET = f"""
 create table {NET} (
@@ -37,13 +38,22 @@ where tgrelid in (table tree) and tgenabled in ('A', 'R') and not tgisinternal
 union all select 'rule ' || rulename from pg_rewrite where ev_class = {oid} and ev_enabled in ('A', 'R')
 """
 
+# The catalog does not say how a column was altered. A new type can come with a conversion, such as to cents.
+_ALTERED = f"""
+select attname::text from pg_attribute
+where attrelid = {{oid}} and attnum > 0 and not attisdropped
+    and age(xmin) between -1000000 and (select age(xmin) - 1 from amends.changes where {{logged}} limit 1)
+    and exists (select from {NET} n where n.relation = {{oid}} and defined(n.before - coalesce(n.after, ''), attname))
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """How many rows an undo has restored, and how many it has left because of a conflict."""
+    """How many rows an undo has restored, and how many it has left because of a conflict, such as `example`."""
 
     rows: int = 0
     skipped: int = 0
+    example: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +92,8 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
                 _advance_sequences(database, part.rows.table)
         counts = "coalesce(sum(copies) filter (where problem is {}), 0)::bigint"
         rows, skipped = fetch_one(database, f"select {counts.format('null')}, {counts.format('not null')} from {NET}")
-        total = Restored(total.rows + rows, total.skipped + skipped)
+        problems = filter(None, (part.rows.describe_problem() for part in parts if skipped))
+        total = Restored(total.rows + rows, total.skipped + skipped, total.example or next(problems, ""))
     return total
 
 
@@ -97,7 +108,7 @@ def _load_parts(database: Database, logged: str, *, is_forced: bool, skips_confl
         database.execute(f"lock table {read_table(database, oid).sql} in row exclusive mode")
         table = read_table(database, oid)
         if not is_forced and (hook := database.execute(_REPLICA_HOOKS.format(oid=oid)).fetchone()):
-            raise ConflictError(
+            raise DefinitionError(
                 f"the {hook[0]} of {table.name} is enabled for replicas, so it would run during the undo and could "
                 "repeat its effect. If that is harmless, use undo-anyway"
             )
@@ -107,7 +118,13 @@ def _load_parts(database: Database, logged: str, *, is_forced: bool, skips_confl
         database.execute(_FILL_NET.format(logged=own, oid=oid, same=same))
         if is_forced or skips_conflicts:
             _mark_moved(database, table, own)
-        yield _Part(Rows(database, table, stops=not skips_conflicts), was_truncated)
+        rows = Rows(database, table, stops=not skips_conflicts)
+        if not is_forced and (altered := database.execute(_ALTERED.format(oid=oid, logged=own)).fetchone()):
+            raise DefinitionError(
+                f"the column {altered[0]} of {table.name} has been altered since. If its old values still mean the "
+                "same, use undo-anyway"
+            )
+        yield _Part(rows, was_truncated)
 
 
 def _mark_moved(database: Database, table: Table, logged: str) -> None:
@@ -147,7 +164,7 @@ def _restore_parts(
             moved = f"n.relation = {table.oid} and is_moved"
             outcomes = f"select count(distinct problem is null) from {NET} n where {moved}"
             if skips_conflicts and fetch_one(database, outcomes)[0] > 1:
-                marks.append(f"update {NET} n set problem = 'moved' where {moved}")
+                marks.append(f"update {NET} n set problem = '{_MOVED}' where {moved}")
         if not marks:
             return
         database.execute("rollback to savepoint amends_round")

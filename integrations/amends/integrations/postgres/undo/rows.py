@@ -16,7 +16,7 @@ from amends.integrations.postgres.undo.tables import (
     NET,
     UPDATED,
     Column,
-    ConflictError,
+    DefinitionError,
     Table,
     names_of,
 )
@@ -45,7 +45,7 @@ class Rows:
         stops: Stop at the first problem, since nothing will be restored.
 
     Raises:
-        ConflictError: A logged column is gone.
+        DefinitionError: A logged column is gone.
     """
 
     def __init__(self, database: Database, table: Table, *, stops: bool) -> None:
@@ -54,10 +54,13 @@ class Rows:
         logged = {name for (names,) in database.execute(shapes) for name in names}
         self._logged = [each for each in table.columns if each.name in logged]  # a newer column keeps its default
         if gone := sorted(logged - {each.name for each in table.columns}):
-            raise ConflictError(f"the column {', '.join(gone)} of {table.name} has been renamed or dropped")
+            raise DefinitionError(
+                f"the column {', '.join(gone)} of {table.name} has been renamed or dropped. If it was renamed, give it "
+                "its old name for a retry"
+            )
         # New columns come last, so one among the logged ones has given its name to another.
         if renamed := [each.name for each in table.columns[: len(logged)] if each.name not in logged]:
-            raise ConflictError(f"a column of {table.name} has been renamed to {renamed[0]}")
+            raise DefinitionError(f"a column of {table.name} has been renamed to {renamed[0]}")
         self._loose = [each for each in self._logged if each.is_generated or each.declared == "ignore"]
         self._counters = [each for each in self._logged if each.declared == "counter" and not each.is_generated]
         # A value that has been written to a newer column would be lost with its row, so it is a conflict.

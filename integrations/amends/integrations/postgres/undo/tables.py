@@ -32,6 +32,10 @@ class ConflictError(Exception):
     """Something stands in the way of an undo. The message names tables, keys and columns, and no other values."""
 
 
+class DefinitionError(ConflictError):
+    """The conflict is with a table's definition, so skipping rows would not help."""
+
+
 @dataclass(frozen=True, slots=True)
 class Column:
     name: str
@@ -92,7 +96,7 @@ def read_table(database: Database, oid: int) -> Table:
     """Raises ConflictError if the table has been dropped."""
     name, kind = fetch_one(database, f"select {oid}::regclass::text, (select relkind from pg_class where oid = {oid})")
     if kind is None:
-        raise ConflictError("a table that the transaction wrote to has been dropped")
+        raise DefinitionError("a table that the transaction wrote to has been dropped")
     columns = database.execute(_COLUMNS.format(oid=oid)).fetchall()
     return Table(oid, name, kind == "p", tuple(Column(*row) for row in columns))
 
