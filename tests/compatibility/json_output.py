@@ -21,6 +21,7 @@ from tests.support.partition_ledger import Entry, Ledger, contract_of
 
 from amends.console.cli.app import run
 from amends.console.operations.cluster import existing_lanes
+from amends.integrations.postgres.checks import Report
 from amends.kafka import Ack, KafkaSettings, PartitionReader, Publisher, Record, TopicPartition
 from amends.kafka.access.connection_check import require_connection_once
 from amends.kafka.access.reachability import why_unreachable
@@ -75,6 +76,7 @@ INVOCATIONS = {
     "amends keys show": [KEYS],
     "amends ledger dump": ["", "--payloads"],
     "amends pause": [f"--tool {TEXT} {DECIDE}"],
+    "amends postgres check": [""],
     "amends resume": [f"--lane default {DECIDE}"],
     "amends schemas check": [""],
     "amends schemas list": [""],
@@ -126,9 +128,14 @@ def key_paths(value: object, prefix: str = "") -> Iterator[str]:
 
 
 def _run(arguments: list[str]) -> Iterator[Any]:
-    registry = {"AMENDS_SCHEMA_REGISTRY__URL": "http://registry.invalid"} if arguments[0] == "schemas" else {}
+    variables = {
+        "schemas": {"AMENDS_SCHEMA_REGISTRY__URL": "http://registry.invalid"},
+        "postgres": {"AMENDS_POSTGRES__URL": "postgresql://database.invalid"},
+    }
     with (
-        mock.patch.dict(os.environ, registry),
+        mock.patch.dict(os.environ, variables.get(arguments[0], {})),
+        mock.patch("amends.integrations.postgres.database.connect"),
+        mock.patch("amends.integrations.postgres.checks.check_database", return_value=Report(TEXT, [])),
         contextlib.redirect_stdout(io.StringIO()) as output,
         contextlib.redirect_stderr(io.StringIO()) as errors,
     ):

@@ -186,7 +186,7 @@ def test_commands_in_the_documents_exist_with_their_options(words: list[str]) ->
     is_whole = not getattr(command, "commands", {}) or not words
     assert is_whole or (command.invoke_without_command and words[0].startswith("--")), f"{name} has no {words}"
     options = {option for parameter in command.params for option in parameter.opts} | {"--help"}
-    for word in words:
+    for word in words[: words.index("--")] if "--" in words else words:  # the rest is another program's
         if word.startswith("--"):
             assert word.split("=")[0] in options, f"amends {name} has no option {word}"
 

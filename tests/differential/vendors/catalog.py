@@ -13,7 +13,9 @@ FAMILIES = {
     )
 }
 RESIDUES = (*stripe.RESIDUES, *github.RESIDUES)
-CONTRACTS = {name: entry for each in ready_made_among(SDKS) for name, entry in each.tools.items()}
+# tests/postgres/test_undo_property.py generates the programs for PostgreSQL.
+_SETS = ready_made_among(name for name in SDKS if name != "postgres")
+CONTRACTS = {name: entry for each in _SETS for name, entry in each.tools.items()}
 
 
 def read_residue(contract):

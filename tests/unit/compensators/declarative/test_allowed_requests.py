@@ -127,7 +127,7 @@ def test_a_forged_step_cannot_have_a_tool_resent(pipeline, kind):
     assert "was not re-sent" in incident_text(pipeline)
 
 
-@pytest.mark.parametrize("name", SHIPPED)
+@pytest.mark.parametrize("name", [name for name in SHIPPED if name != "postgres"])  # its undo sends no request
 def test_the_proxys_contracts_are_allowed_by_their_file(name):
     file = read_contract_file(SHIPPED[name]).value
     allowed, proxy = AllowedRequests([(name, file)]), ToolContracts("server", [name])

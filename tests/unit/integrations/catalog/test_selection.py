@@ -66,7 +66,7 @@ def test_every_contract_has_its_vendors_page_and_the_name_of_its_set(name):
     [found] = ready_made_among([name])
     for contract, entry in found.tools.items():
         assert contract.startswith(f"{name}.")
-        assert entry["docs"].startswith("https://docs.")
+        assert entry["docs"].startswith(("https://docs.", "https://www.postgresql.org/docs/"))
 
 
 @pytest.mark.parametrize("is_first", [True, False])
