@@ -110,7 +110,7 @@ def waiting_agent(site):
             agent.kill()
 
 
-@pytest.mark.parametrize("site", ["transactions", "faust"], indirect=True)
+@pytest.mark.parametrize("site", ["transactions", pytest.param("faust", marks=pytest.mark.exhaustive)], indirect=True)
 def test_an_agent_cannot_approve_its_own_wire_transfer(site):
     site.turn_signing_on()
     with site.processor(), waiting_agent(site) as (agent, request):

@@ -16,7 +16,7 @@ from amends.schemas.topics import FAUST, TRANSACTIONS
 pytestmark = [pytest.mark.kafka]
 
 
-@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+@pytest.mark.parametrize("engine", [TRANSACTIONS, pytest.param(FAUST, marks=pytest.mark.exhaustive)])
 def test_a_workflow_is_undone_with_tokens_from_a_callback(secured, engine, topic_prefix, tmp_path, monkeypatch):
     def settings(part):
         given = secured.settings("OAUTHBEARER", part, topic_prefix)
