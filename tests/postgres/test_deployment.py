@@ -120,13 +120,15 @@ def await_rollback(world, scene):
 def test_an_agent_that_is_killed_at_its_commit_is_rolled_back_without_an_operator(world, scene, found, undos):
     exit_code, timeline = await_rollback(world, scene)
     assert exit_code == -signal.SIGKILL
-    counts = [timeline.count(text) for text in ("calls postgres.transaction", "succeeded", found, "rows were restored")]
+    counts = [
+        timeline.count(text) for text in ("calls postgres.transaction", "succeeded", found, "row(s) were restored")
+    ]
     assert counts == [2, 1, 1, undos], timeline
 
 
 def test_transactions_and_a_stripe_charge_are_rolled_back_together(world):
     _, timeline = await_rollback(world, "stripe")
-    assert timeline.count("rows were restored") == 2, timeline
+    assert timeline.count("row(s) were restored") == 2, timeline
     charges = world.stripe.get("/v1/charges", params={"customer": world.variables["STRIPE_CUSTOMER"]}).json()["data"]
     assert [(each["amount"], each["amount_refunded"]) for each in charges] == [(3000, 3000)]
 
