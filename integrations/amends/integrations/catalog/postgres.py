@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.tools.contracts.ready_made import ContractSet
 
 _PACKAGE = "amends.integrations.postgres"
@@ -28,4 +29,4 @@ _TRANSACTION = {
     "tested_against": "PostgreSQL",
 }
 
-CONTRACTS = ContractSet("postgres", {"postgres.transaction": _TRANSACTION}, upkeep=f"{_PACKAGE}.upkeep:prepare")
+CONTRACTS = ContractSet("postgres", {POSTGRES_TRANSACTION: _TRANSACTION}, upkeep=f"{_PACKAGE}.upkeep:prepare")

@@ -13,12 +13,12 @@ from amends.integrations.outgoing.registry import Rules, active
 from amends.integrations.outgoing.steps import is_exempt
 from amends.producers.extension import WorkflowHandle, clock, find_handle
 from amends.schemas.commands import Phase
+from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.tools.calling.blocks import AnyRunner
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.errors import AmendsError, Rejected
 
-TRANSACTION = "postgres.transaction"
-"""The name of the contract and of its steps."""
+TRANSACTION = POSTGRES_TRANSACTION
 
 
 def new_tag() -> str:
