@@ -9,6 +9,7 @@ from amends.console.rewind.model import MemberStatus, Rewind, RewindStatus
 MEMBERS: Mapping[str, tuple[str, str]] = {
     MemberStatus.UNDONE: ("Undone", "good"),
     MemberStatus.PARTLY_UNDONE: ("Partly undone", "warn"),
+    MemberStatus.NEEDS_CHECK: ("Needs a check", "bad"),
     MemberStatus.STUCK: ("Needs an operator", "bad"),
     MemberStatus.ROLLING_BACK: ("Rolling back", "info"),
     MemberStatus.READY: ("Waiting", "plain"),
@@ -36,6 +37,8 @@ def label_status(rewind: Rewind) -> tuple[str, str]:
         return MEMBERS[MemberStatus.STUCK]
     if rewind.status is RewindStatus.STOPPED and not has_started(rewind):
         return "Cancelled", "plain"
+    if rewind.status is RewindStatus.FINISHED and rewind.states.get(MemberStatus.NEEDS_CHECK):
+        return "Finished, needs a check", "bad"
     if rewind.status is RewindStatus.FINISHED and rewind.remaining.calls:
         return "Finished, effects remain", "warn"
     return _STATUSES[rewind.status]

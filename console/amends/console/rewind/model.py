@@ -42,6 +42,7 @@ class MemberStatus(StrEnum):
     STUCK = "stuck"  # Its rollback needs an operator. The rewind goes on by itself afterwards.
     UNDONE = "undone"
     PARTLY_UNDONE = "partly-undone"  # Its rollback has ended, and some effects remain.
+    NEEDS_CHECK = "needs-check"  # Its rollback has ended, but another workflow has interfered. See `conflict`.
 
 
 class SkipCause(StrEnum):
@@ -116,11 +117,12 @@ class Member:
     later: tuple[LaterUse, ...] = ()  # A few of them. Its undo may fail, or may take back what they did.
     after: tuple[int, ...] = ()  # the members whose rollbacks must finish first
     outside: tuple[LaterUse, ...] = ()  # the part of `later` that does not match the selection
-    busy: tuple[str, ...] = ()  # the names of its resources that had steady later traffic in the preview
+    busy: tuple[str, ...] = ()  # the ids that it shares with other members and with steady later traffic
     fingerprint: str = ""  # of the calls that the preview showed
     settled: tuple[str, ...] = ()  # the calls that an earlier rollback had dealt with, which count in no total
     is_written: bool = False  # The ledger is known to have a request to roll it back.
     is_cleared: bool = False  # No undo of it is outstanding, so older members need not wait for it.
+    conflict: str = ""  # why its undos may have left a wrong result
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,6 +199,11 @@ class MemberQuery:
     with_later: bool = False
     cannot_undo: bool = False  # It has a call that cannot be undone.
     text: str = ""  # the start of the workflow id
+
+
+def list_runs(member: Member) -> tuple[tuple[str, int], ...]:
+    """Return the id and offset of a member's run, and then those of its descendants."""
+    return (member.workflow_id, member.workflow_offset), *member.children
 
 
 def is_included(member: Member) -> bool:

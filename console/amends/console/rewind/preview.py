@@ -99,8 +99,8 @@ def warn_of_unseen(candidates: Iterable[Candidate], members: Iterable[Member]) -
     warning = warn_of_overwrites(call for each in candidates if each.cause is None for call in list_uses(each.family))
     if any(each.busy and is_included(each) for each in members):
         warning += (
-            f" Some resources have {LATER_MAX} or more later users. An undo that deletes or revokes such a resource "
-            "runs even if more workflows use it after this preview."
+            f" Several of these workflows share an id, such as an account's, with {LATER_MAX} or more later workflows. "
+            "Their undos run even if more workflows use that id after this preview, unless they share another resource."
         )
     return warning.strip()
 

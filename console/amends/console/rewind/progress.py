@@ -16,7 +16,8 @@ from amends.schemas.text import format_count
 
 INCIDENTS_MAX = 5
 IN_PROGRESS = (MemberStatus.ROLLING_BACK, MemberStatus.STUCK)
-BEGUN = (*IN_PROGRESS, MemberStatus.UNDONE, MemberStatus.PARTLY_UNDONE)
+ENDED = (MemberStatus.UNDONE, MemberStatus.PARTLY_UNDONE, MemberStatus.NEEDS_CHECK)
+BEGUN = (*IN_PROGRESS, *ENDED)
 _ELSEWHERE = "Its rollback was requested outside this rewind."
 _REMAINING = frozenset(Fate) - GONE
 
@@ -49,6 +50,12 @@ def skip_changed(member: Member, why: str) -> Member:
     return replace(member, status=MemberStatus.SKIPPED, cause=SkipCause.CHANGED, note=note)
 
 
+def has_just_ended(member: Member, family: Family | None) -> bool:
+    """Return whether the last undo that this rewind requested for a member has ended since it was last observed."""
+    is_requested = member.status in IN_PROGRESS and not member.note.startswith(_ELSEWHERE)
+    return is_requested and not member.is_cleared and family is not None and has_no_undo_left(family)
+
+
 def observe_member(member: Member, family: Family | None, incidents: Sequence[OpenIncident], now_ms: int) -> Member:
     """Return a followed member as the read model has it now."""
     if family is None:
@@ -74,6 +81,8 @@ def observe_member(member: Member, family: Family | None, incidents: Sequence[Op
     elif is_stuck:
         kinds = ", ".join(dict.fromkeys(kind for _, kind, _ in incidents))
         status, note = MemberStatus.STUCK, f"Its rollback needs an operator{f' ({kinds})' if kinds else ''}."
+    if member.conflict:
+        status, note = MemberStatus.NEEDS_CHECK if status in ENDED else status, f"{member.conflict} {note}"
     note = f"{_ELSEWHERE} {note}" if member.note.startswith(_ELSEWHERE) else note
     is_written = member.is_written or root.is_rolled_back
     return replace(member, status=status, note=note.strip(), results=results, is_written=is_written)
@@ -166,7 +175,9 @@ def with_results(rewind: Rewind, members: Sequence[Member]) -> Rewind:
 
 def with_message(rewind: Rewind) -> Rewind:
     """Return the rewind with the sentences that say what is happening and what to do next."""
-    return replace(rewind, message=" ".join(filter(None, _describe(rewind))))
+    why = "a check, because another workflow changed the same resource during the rollback."
+    check = _count(rewind.states.get(MemberStatus.NEEDS_CHECK, 0), "workflow needs", "workflows need", why)
+    return replace(rewind, message=" ".join(filter(None, [*_describe(rewind), check])))
 
 
 def _describe(rewind: Rewind) -> list[str]:

@@ -11,8 +11,6 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
-from msgspec import structs
-
 from amends.console.actions.bulk import RESUMED_WITHIN_MS
 from amends.console.actions.interfaces import Ledger
 from amends.console.actions.leases import LEASE_MS, Lease, Run
@@ -21,13 +19,12 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.workflow_plans import with_skips
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, build_rollback_event
 from amends.console.rewind import progress
-from amends.console.rewind.model import LaterUse, Member, MemberStatus, Rewind, RewindStatus
-from amends.console.rewind.preview import explain_rollback
-from amends.console.rewind.selection import Retention, read_calls, read_families, read_retention
+from amends.console.rewind.model import Member, MemberStatus, Rewind, RewindStatus, list_runs
+from amends.console.rewind.selection import Retention, read_families, read_retention
 from amends.console.rewind.storage import RewindStore
+from amends.console.rewind.watch import UseWatch
 from amends.console.store import Store
-from amends.console.views.effects.footprint import Call, Family, RunId, list_unsettled
-from amends.console.views.effects.order import LaterUses, OtherRollbacks
+from amends.console.views.effects.footprint import Family
 from amends.kafka.errors import KafkaFault, SettingsWrong
 from amends.schemas.rules.operator_actions import BULK_ID, CONFIRMED_BY, EARLIER_WRITERS, STARTED_BY
 
@@ -57,7 +54,7 @@ class Runner:
         self._renewed_at_ms, self._changed_at_ms, self._begun_at_ms = clock(), clock(), 0
         self._retention, self._retention_at_ms = Retention(), 0
         self._abandoned_run = lease.run if lease.unattended_ms > RESUMED_WITHIN_MS else None
-        self._watch: _UseWatch | None = None
+        self._watch: UseWatch | None = None
         self._turns: progress.Turns | None = None
         self._ended_at_ms: deque[int] = deque(maxlen=IN_FLIGHT_MAX)
         self._problem = ""
@@ -72,7 +69,7 @@ class Runner:
         self._members = self._members or self._rewinds.all_members(rewind.id)
         pause_reason, saved = self._find_pause_reason(run, may_operate), None
         try:
-            changed = self._follow()
+            changed = self._follow(rewind)
             turns, may_begin = self._find_turns(changed), rewind.status is RewindStatus.RUNNING and not pause_reason
             if may_begin and (begun := self._begin(rewind, turns, changed)):
                 changed |= begun
@@ -114,7 +111,7 @@ class Runner:
         is_old = run == self._abandoned_run  # continuing replaces the run
         return "It has paused, because no process had worked on it for more than an hour." if is_old else ""
 
-    def _follow(self) -> dict[int, Member]:
+    def _follow(self, rewind: Rewind) -> dict[int, Member]:
         """Return the members whose rollbacks have got further, by number."""
         followed = [each for each in self._members if progress.is_followed(each)]
         if any(map(_is_unwritten, followed)):
@@ -123,28 +120,42 @@ class Runner:
         if any(family is None or _may_be_half_read(member, family) for member, family, _, _ in found):
             self._state.refresh()
             found = self._read_changed([member for member, *_ in found])
+        conflicts = self._find_conflicts(rewind, [m for m, family, *_ in found if progress.has_just_ended(m, family)])
         now_ms, changed = self._clock(), {}
         for member, family, incidents, basis in found:
             self._seen[member.number] = basis
-            if (observed := progress.observe_member(member, family, incidents, now_ms)) != member:
+            checked = replace(member, conflict=conflicts[member.number]) if member.number in conflicts else member
+            if (observed := progress.observe_member(checked, family, incidents, now_ms)) != member:
                 changed[member.number] = observed
         return changed
+
+    def _find_conflicts(self, rewind: Rewind, ended: Sequence[Member]) -> dict[int, str]:
+        """Return what has interfered with the undos of members that have just ended, by number."""
+        if not ended or not (watch := self._open_watch(rewind)).is_needed:
+            return {}
+        self._state.refresh()
+        watch.catch_up()
+        return {each.number: conflict for each in ended if (conflict := watch.explain_conflict(each))}
+
+    def _open_watch(self, rewind: Rewind) -> UseWatch:
+        self._watch = self._watch or UseWatch(self._store, rewind, self._members)
+        return self._watch
 
     def _read_changed(
         self, members: Sequence[Member]
     ) -> list[tuple[Member, Family | None, list[progress.OpenIncident], object]]:
         """Read the members that have had an event, or whose incidents have changed, since they were last read."""
         with self._store.reading_runs() as runs:
-            names = [name for each in members for name, _ in _list_runs(each)]
+            names = [name for each in members for name, _ in list_runs(each)]
             offsets, opened = {row.id: row.last_offset for row in runs.by_ids(names)}, runs.open_incidents(names)
             found = []
             for each in members:
-                incidents = [incident for run in _list_runs(each) for incident in opened.get(run, ())]
-                basis = [offsets.get(run) for run in _list_runs(each)], incidents
+                incidents = [incident for run in list_runs(each) for incident in opened.get(run, ())]
+                basis = [offsets.get(run) for run in list_runs(each)], incidents
                 if basis != self._seen.get(each.number):
                     found.append((each, incidents, basis))
-            families = read_families(runs, (_list_runs(each)[0] for each, _, _ in found))
-        return [(each, families.get(_list_runs(each)[0]), incidents, basis) for each, incidents, basis in found]
+            families = read_families(runs, (list_runs(each)[0] for each, _, _ in found))
+        return [(each, families.get(list_runs(each)[0]), incidents, basis) for each, incidents, basis in found]
 
     def _begin(self, rewind: Rewind, turns: progress.Turns, changed: Mapping[int, Member]) -> dict[int, Member]:
         """Return the members that begin now, or turn out to have changed, by number."""
@@ -161,18 +172,18 @@ class Runner:
         self._state.refresh()
         if now_ms - self._retention_at_ms >= RETENTION_EVERY_MS:
             self._retention, self._retention_at_ms = read_retention(self._store, with_time=False), now_ms
-        self._watch = self._watch or _UseWatch(self._store, rewind, self._members)
-        self._watch.catch_up()
+        watch = self._open_watch(rewind)
+        watch.catch_up()
         with self._store.reading_runs() as runs:
-            families = read_families(runs, (_list_runs(each)[0] for each in batch))
-            rows = runs.by_ids(name for each in batch for name, _ in _list_runs(each))
+            families = read_families(runs, (list_runs(each)[0] for each in batch))
+            rows = runs.by_ids(name for each in batch for name, _ in list_runs(each))
         expired, begun = {row.id for row in rows if not self._retention.has(row)}, {}
         starts = {(row.id, row.started_at_ms) for row in rows}  # a replaced ledger may have another run at the offset
-        expired.update(_list_runs(m)[0] for m in batch if (_list_runs(m)[0], m.started_at_ms) not in starts)
+        expired.update(list_runs(m)[0] for m in batch if (list_runs(m)[0], m.started_at_ms) not in starts)
         for each in batch:
-            family = families.get(_list_runs(each)[0]) if expired.isdisjoint(_list_runs(each)) else None
+            family = families.get(list_runs(each)[0]) if expired.isdisjoint(list_runs(each)) else None
             member = progress.begin_member(each, family)
-            begun[each.number] = member if member.is_written else self._watch.skip_if_unsafe(each) or member
+            begun[each.number] = member if member.is_written else watch.skip_if_unsafe(each) or member
         self._begun_at_ms = now_ms
         return begun
 
@@ -226,62 +237,8 @@ class Runner:
             raise error
 
 
-class _UseWatch:
-    """Finds the uses and rollbacks of a member's resources since the preview, if its undo would not notice them."""
-
-    def __init__(self, store: Store, rewind: Rewind, members: Sequence[Member]) -> None:
-        self._store, self._since_ms = store, rewind.created_at_ms
-        self._read_to = {int(partition): offset for partition, offset in rewind.read_to.items()}
-        kept = (MemberStatus.SKIPPED, MemberStatus.LEFT_OUT)
-        self._own = {run for each in members if each.status not in kept for run in _list_runs(each)}
-        unrequested = (each for each in members if each.status is MemberStatus.READY or _is_unwritten(each))
-        with store.reading_runs() as runs:
-            families = read_families(runs, (_list_runs(each)[0] for each in unrequested))
-        calls = [list_unsettled(families.get(_list_runs(each)[0], {})) for each in members]
-        watched = [_list_watched(own, each) for own, each in zip(calls, members, strict=True)]
-        self._later = LaterUses[LaterUse](watched) if any(watched) else None
-        self._rollbacks = OtherRollbacks(calls)
-        self._awaited = self._own | {run for each in members if progress.is_followed(each) for run in _list_runs(each)}
-
-    def catch_up(self) -> None:
-        if self._later is not None:
-            with self._store.reading_runs() as runs:
-                rows = runs.changed_after(self._read_to)
-                for other in read_calls(runs, [r for r in rows if self._rollbacks.is_needed or r.id not in self._own]):
-                    run = other.use.workflow_id, other.use.workflow_offset
-                    self._rollbacks.add(other.use.workflow_id, other.reversals, is_awaited=run in self._awaited)
-                    if run not in self._own:
-                        self._later.add(other.use, (call for call in other.calls if call.at_ms >= self._since_ms))
-                self._read_to = runs.ledger_ends()
-
-    def skip_if_unsafe(self, member: Member) -> Member | None:
-        if other_id := self._rollbacks.found.get(member.number):
-            return replace(progress.skip_changed(member, ""), note=explain_rollback(other_id))
-        for user in () if self._later is None else self._later.find(member.number):
-            why = f"Its undo could take back what the workflow {user.workflow_id} has used since the preview."
-            return progress.skip_changed(member, why)
-        return None
-
-
 def _is_unwritten(member: Member) -> bool:
     return member.status in progress.IN_PROGRESS and not member.is_written
-
-
-def _list_watched(calls: Sequence[Call], member: Member) -> list[Call]:
-    """Return the calls with the claims for which a new user keeps the member from being rolled back.
-
-    A name of whose steady traffic the preview has warned counts only for an overwrite. Otherwise an id that all
-    workflows share would make every rewind skip them.
-    """
-    return [
-        structs.replace(call, claims=tuple(c for c in call.claims if call.overwrites or c[1:] not in member.busy))
-        for call in calls
-        if call.overwrites or call.is_unchecked
-    ]
-
-
-def _list_runs(member: Member) -> tuple[RunId, ...]:
-    return (member.workflow_id, member.workflow_offset), *member.children
 
 
 def _may_be_half_read(member: Member, family: Family) -> bool:

@@ -2,8 +2,11 @@
 
 import pytest
 
+from amends.console.actions.leases import LEASE_MS
+from amends.console.commands.rewind.session import find_exit_code
 from amends.console.decisions.planning.plan import Conflict
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, build_rollback_event
+from amends.console.rewind.labels import label_status
 from amends.producers import workflow
 
 
@@ -104,3 +107,49 @@ def test_only_the_first_write_of_a_workflow_decides_what_it_restores(bench, serv
         bench.run("inner", (bench.overwrite, "ada", 2), detached=True)
         bench.overwrite("ada", 3)
     assert (bench.rewind(service, bench.preview(service)).states, bench.records) == ({"undone": 2}, {"ada": 0})
+
+
+def begin(bench, service, *ids):
+    """Start a rewind, and return it when it has requested its first rollbacks, of which no undo has run."""
+    preview = bench.preview(service, ids=ids)
+    service.start(preview.id, preview.version, "ann", "wrong")
+    service.advance()
+    assert service.get(preview.id).states["rolling-back"]
+    return preview
+
+
+def finish(bench, service, rewind, *, restarts):
+    """Let the undos run, and return the rewind and the notes of the workflows that need a check."""
+    bench.pipeline.work(1)
+    if restarts:
+        bench.pipeline.pass_by(2 * LEASE_MS)
+        service = bench.rewinds()
+    bench.settle(service)
+    members = service.members(rewind.id).rows
+    return service.get(rewind.id), {each.workflow_id: each.note for each in members if each.status == "needs-check"}
+
+
+@pytest.mark.usefixtures("writers")
+@pytest.mark.parametrize("restarts", [False, True])
+class TestAfterTheRequest:
+    @pytest.mark.parametrize("ids", [("new", "apart"), ("old", "new", "apart")])
+    def test_a_rollback_of_the_older_writer_is_reported(self, bench, service, ids, restarts):
+        rewind = begin(bench, service, *ids)
+        request_rollback(bench, service, "old")
+        rewind, to_check = finish(bench, service, rewind, restarts=restarts)
+        assert list(to_check) == ["new"]
+        assert "rollback of old" in to_check["new"]
+        assert (label_status(rewind)[0], find_exit_code(rewind)) == ("Finished, needs a check", 4)
+        assert "1 workflow needs a check" in rewind.message
+
+    def test_a_write_that_the_undo_overwrites_is_reported(self, bench, service, restarts):
+        rewind = begin(bench, service, "new", "apart")
+        bench.run("good", (bench.overwrite, "ada", 7), agent="good")
+        rewind, to_check = finish(bench, service, rewind, restarts=restarts)
+        assert (bench.records["ada"], list(to_check)) == (1, ["new"])
+        assert "good used the same resource" in to_check["new"]
+
+    def test_the_undos_of_the_rewind_itself_are_no_conflict(self, bench, service, restarts):
+        bench.run("nested", (bench.overwrite, "eve", 1), (bench.overwrite, "eve/phone", 2), (bench.overwrite, "eve", 3))
+        rewind, _ = finish(bench, service, begin(bench, service, "old", "new", "apart", "nested"), restarts=restarts)
+        assert (rewind.states, set(bench.records.values())) == ({"undone": 4}, {0})

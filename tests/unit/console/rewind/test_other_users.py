@@ -47,6 +47,16 @@ class TestGetOrCreate:
         assert bench.rewind(service, preview).states == {"undone": 1, "skipped": 1}
         assert list(bench.records.values()) == ["plans"]
 
+    @pytest.mark.parametrize("selected", [1, 2])
+    def test_a_thing_with_many_later_users_is_kept_for_a_further_one(self, bench, service, options, selected):
+        ensure = declare_boards(bench, **options)
+        for number in range(selected + 5):
+            bench.run(f"w{number}", (ensure, "plans"), agent="bad" if number < selected else "good")
+        preview = bench.preview(service)
+        bench.run("unseen", (ensure, "plans"), agent="good")
+        bench.rewind(service, preview)
+        assert list(bench.records.values()) == ["plans"]
+
 
 def test_a_grant_that_is_repeated_after_the_preview_is_revoked_only_once_a_preview_has_shown_that(bench, service):
     @compensable("access.grant", idempotency="natural")

@@ -88,8 +88,8 @@ def show_rewind(rewinds: Rewinds, rewind: Rewind, kafka: str | None, console_url
     if rewind.started_at_ms:
         title = f"Undone: {describe_totals(rewind.undone)}. Still in effect: {describe_totals(rewind.remaining)}"
         show_tools(title, rewind.results, fate_column="outcome")
-        show_status(MEMBERS[MemberStatus.STUCK][0], MemberStatus.STUCK)
-        show_status("Partly undone", MemberStatus.PARTLY_UNDONE)
+        for status in (MemberStatus.STUCK, MemberStatus.NEEDS_CHECK, MemberStatus.PARTLY_UNDONE):
+            show_status(MEMBERS[status][0], status)
     else:
         show_status("Workflows, in the order of their rollbacks", MemberStatus.READY)
         show_impact(rewind.impact)

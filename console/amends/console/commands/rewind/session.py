@@ -56,6 +56,7 @@ def find_exit_code(rewind: Rewind) -> int:
         and not rewind.remaining.calls
         and not rewind.notices  # for example, the period begins before the ledger does
         and not rewind.states.get(MemberStatus.PARTLY_UNDONE.value)
+        and not rewind.states.get(MemberStatus.NEEDS_CHECK.value)
         and all(each.cause in _NOTHING_OWED for each in rewind.skipped)
     )
     return OK if is_complete else NEEDS_ATTENTION

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from amends.console.views.effects.claims import OVERWRITES, is_unchecked, list_claims
 from amends.console.views.effects.impact import GONE, Fate, ToolTotals, Totals, group_by_tool
@@ -189,6 +190,18 @@ def list_calls(family: Family) -> Iterator[tuple[str, Call]]:
 def list_unsettled(family: Family, settled: Container[str] | None = None) -> list[Call]:
     """Return the calls that no rollback has dealt with, or had dealt with when `settled` listed their keys."""
     return [call for key, call in list_calls(family) if not (call.is_settled and (settled is None or key in settled))]
+
+
+def with_undone_claims(family: Family) -> Family:
+    """Return the family with the claims that its undone calls had. Calls of one millisecond get each other's too."""
+    restored = {}
+    for run, footprint in family.items():
+        claims = defaultdict[int, tuple[str, ...]](tuple)
+        for each in footprint.reversals:
+            claims[each.called_at_ms] += each.claims
+        calls = (structs.replace(c, claims=claims[c.at_ms]) if c.fate is Fate.UNDONE else c for c in footprint.calls)
+        restored[run] = structs.replace(footprint, calls=tuple(calls))
+    return restored
 
 
 def list_uses(family: Family) -> list[Call]:

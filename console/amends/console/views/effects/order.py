@@ -12,7 +12,7 @@ value, so its workflows are reported as `unsafe`.
 from __future__ import annotations
 
 from bisect import bisect
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
@@ -125,7 +125,7 @@ class LaterUses(Generic[K]):
 
     def __init__(self, workflows: Sequence[Sequence[Call]]) -> None:
         self._workflows, self._makers = workflows, _find_makers(workflows)
-        self._names = {claim[1:] for calls in workflows for call in calls for claim in call.claims}
+        self._names = Counter(name for calls in workflows for name in {c[1:] for call in calls for c in call.claims})
         self._latest: defaultdict[tuple[str, bool], list[tuple[int, K]]] = defaultdict(list)  # by name and "it writes"
         self._made_elsewhere = set[str]()
 
@@ -158,14 +158,22 @@ class LaterUses(Generic[K]):
         return found
 
     def find_busy(self, index: int) -> set[str]:
-        """Return the names that have steady traffic after a workflow's call, if that call's undo is unchecked."""
-        return {
-            claim[1:]
-            for call in self._workflows[index]
-            for claim in (call.claims if call.is_unchecked and not call.overwrites else ())
-            for latest in (self._latest.get((claim[1:], writes), []) for writes in (True, False))
-            if claim[0] != READS and len(latest) == LATER_MAX and latest[-1][0] >= call.at_ms
-        }
+        """Return the ids, such as an account's, whose further use says nothing about a workflow's unchecked undos.
+
+        Such an id has steady later traffic, is claimed by several of the workflows, and comes with another name that
+        identifies what the call did. Watching it would make a rewind of a live system skip every workflow.
+        """
+        busy, needed = set[str](), set[str]()
+        for call in self._workflows[index]:
+            if call.is_unchecked and not call.overwrites:
+                written = {claim[1:] for claim in call.claims if claim[0] == WRITES}
+                shared = {name for name in written if self._names[name] > 1 and self._has_traffic(name, call.at_ms)}
+                (busy if shared < written else needed).update(shared)
+        return busy - needed
+
+    def _has_traffic(self, name: str, since_ms: int) -> bool:
+        uses = (self._latest.get((name, writes), []) for writes in (True, False))
+        return any(len(latest) == LATER_MAX and latest[-1][0] >= since_ms for latest in uses)
 
 
 class OtherRollbacks:
@@ -188,8 +196,13 @@ class OtherRollbacks:
             uses.sort()
         self.is_needed = bool(self._uses)
 
-    def add(self, workflow_id: str, reversals: Iterable[Reversal], *, is_awaited: bool) -> None:
-        """Take another workflow's undos. `is_awaited` says that older workflows wait for the end of its rollback."""
+    def add(
+        self, workflow_id: str, reversals: Iterable[Reversal], *, is_awaited: bool, owner: int | None = None
+    ) -> None:
+        """Take a workflow's undos.
+
+        `is_awaited` says that older workflows wait for the end of its rollback. `owner` is its own index, if any.
+        """
         for each in reversals:
             after_ms = each.called_at_ms if is_awaited or each.undone_at_ms is not None else -1
             until_ms = inf if each.undone_at_ms is None else each.undone_at_ms
@@ -199,8 +212,8 @@ class OtherRollbacks:
                 roles = {OVERWRITES: OVERWRITES + READS, WRITES: OVERWRITES, READS: OVERWRITES * overwrites}
                 for uses in (self._uses.get(role + claim[1:], []) for role in roles.get(claim[0], "")):
                     between = slice(bisect(uses, (after_ms, inf)), bisect(uses, (until_ms, inf)))
-                    self.found |= {index: workflow_id for _, index in uses[between]}
-                    del uses[between]
+                    self.found |= {index: workflow_id for _, index in uses[between] if index != owner}
+                    uses[between] = [use for use in uses[between] if use[1] == owner]
 
 
 def share_overwritten(some: Iterable[Call], others: Iterable[Call]) -> bool:

@@ -15,6 +15,7 @@ from amends.console.rewind.model import (
     RewindStatus,
     Selection,
 )
+from amends.console.rewind.progress import ENDED
 from amends.console.views.times import format_timestamp
 from amends.console.web.display.text import capitalize, shorten
 from amends.console.web.display.times import format_count
@@ -23,7 +24,7 @@ from amends.console.web.display.words import Label
 
 def count_ended(rewind: Rewind) -> int:
     """Return the number of workflows whose rollback has ended."""
-    return rewind.states.get(MemberStatus.UNDONE, 0) + rewind.states.get(MemberStatus.PARTLY_UNDONE, 0)
+    return sum(rewind.states.get(status, 0) for status in ENDED)
 
 
 def label_member(rewind: Rewind, status: MemberStatus) -> Label:

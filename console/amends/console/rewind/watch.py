@@ -1,0 +1,83 @@
+"""Watches the resources of a rewind's members for uses and rollbacks that their undos would not notice.
+
+The runner asks twice. Before it requests a member's rollback, a finding keeps the member from being rolled back. A
+request cannot be taken back, so a finding at the end of the rollback asks an operator to check the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from msgspec import structs
+
+from amends.console.rewind import progress
+from amends.console.rewind.model import LaterUse, Member, MemberStatus, Rewind, list_runs
+from amends.console.rewind.preview import explain_rollback
+from amends.console.rewind.selection import read_calls, read_families
+from amends.console.store import Store
+from amends.console.views.effects.footprint import Call, list_unsettled, with_undone_claims
+from amends.console.views.effects.order import LaterUses, OtherRollbacks
+
+
+class UseWatch:
+    """Finds the uses and rollbacks of the members' resources since the preview. Not thread-safe."""
+
+    def __init__(self, store: Store, rewind: Rewind, members: Sequence[Member]) -> None:
+        self._store, self._since_ms = store, rewind.created_at_ms
+        self._read_to = {int(partition): offset for partition, offset in rewind.read_to.items()}
+        kept = (MemberStatus.SKIPPED, MemberStatus.LEFT_OUT)
+        self._own = {run: each.number for each in members if each.status not in kept for run in list_runs(each)}
+        unfinished = (each for each in members if each.status in (MemberStatus.READY, *progress.IN_PROGRESS))
+        with store.reading_runs() as runs:
+            families = read_families(runs, (list_runs(each)[0] for each in unfinished))
+        calls = [list_unsettled(with_undone_claims(families.get(list_runs(m)[0], {})), m.settled) for m in members]
+        watched = [_list_watched(own, each) for own, each in zip(calls, members, strict=True)]
+        self.is_needed = any(watched)
+        self._later, self._rollbacks = LaterUses[LaterUse](watched), OtherRollbacks(calls)
+        self._awaited = {*self._own, *(run for m in members if progress.is_followed(m) for run in list_runs(m))}
+
+    def catch_up(self) -> None:
+        """Take what the read model has received since the last call."""
+        if not self.is_needed:
+            return
+        with self._store.reading_runs() as runs:
+            rows = runs.changed_after(self._read_to)
+            for other in read_calls(runs, [r for r in rows if self._rollbacks.is_needed or r.id not in self._own]):
+                run = other.use.workflow_id, other.use.workflow_offset
+                self._rollbacks.add(run[0], other.reversals, is_awaited=run in self._awaited, owner=self._own.get(run))
+                if run not in self._own:
+                    self._later.add(other.use, (call for call in other.calls if call.at_ms >= self._since_ms))
+            self._read_to = runs.ledger_ends()
+
+    def skip_if_unsafe(self, member: Member) -> Member | None:
+        """Return the member as skipped if its rollback must not be requested."""
+        if other_id := self._rollbacks.found.get(member.number):
+            return replace(progress.skip_changed(member, ""), note=explain_rollback(other_id))
+        for user in self._later.find(member.number):
+            why = f"Its undo could take back what the workflow {user.workflow_id} has used since the preview."
+            return progress.skip_changed(member, why)
+        return None
+
+    def explain_conflict(self, member: Member) -> str:
+        """Return why the finished undos of a member may have left a wrong result, or "" if nothing interfered."""
+        if other_id := self._rollbacks.found.get(member.number):
+            return (
+                f"The rollback of {other_id} changed the same record at about the same time, so the record may now "
+                "have a wrong value. Check it in the service."
+            )
+        if users := ", ".join(user.workflow_id for user in self._later.find(member.number)):
+            return (
+                f"After its rollback was requested, {users} used the same resource, so its undo may have taken back "
+                "that work. Check the resource in the service."
+            )
+        return ""
+
+
+def _list_watched(calls: Sequence[Call], member: Member) -> list[Call]:
+    """Return the calls with the claims for which a new user matters. See `LaterUses.find_busy` for the exception."""
+    return [
+        structs.replace(call, claims=tuple(c for c in call.claims if call.overwrites or c[1:] not in member.busy))
+        for call in calls
+        if call.overwrites or call.is_unchecked
+    ]
