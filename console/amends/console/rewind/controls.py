@@ -43,13 +43,14 @@ class AloneLimits:
             total = add_totals(parts)
             if own.workflows and total.workflows > self.workflows_max:
                 return f"{subject} has {total.workflows:,} workflows, and one person may rewind {self.workflows_max:,}."
-            for currency in own.amounts:
-                most = self.amounts_max.get(currency, self.amounts_max.get("DEFAULT", DEFAULT_AMOUNT_MAX))
-                if (amount := Decimal(total.amounts[currency])) > most:
-                    return (
-                        f"{subject} undoes {Money(amount, currency)}, and one person may undo {Money(most, currency)}."
-                    )
+            if over := [each for each in own.amounts if Decimal(total.amounts[each]) > self._find_limit(each)]:
+                amounts = " and ".join(str(Money(Decimal(total.amounts[each]), each)) for each in over)
+                limits = " and ".join(str(Money(self._find_limit(each), each)) for each in over)
+                return f"{subject} undoes {amounts}, and one person may undo {limits}."
         return ""
+
+    def _find_limit(self, currency: str) -> Decimal:
+        return self.amounts_max.get(currency, self.amounts_max.get("DEFAULT", DEFAULT_AMOUNT_MAX))
 
 
 def require_limit(limit: int | None) -> None:
