@@ -50,10 +50,13 @@ def skip_changed(member: Member, why: str) -> Member:
     return replace(member, status=MemberStatus.SKIPPED, cause=SkipCause.CHANGED, note=note)
 
 
-def has_just_ended(member: Member, family: Family | None) -> bool:
-    """Return whether the last undo that this rewind requested for a member has ended since it was last observed."""
-    is_requested = member.status in IN_PROGRESS and not member.note.startswith(_ELSEWHERE)
-    return is_requested and not member.is_cleared and family is not None and has_no_undo_left(family)
+def is_requested_elsewhere(member: Member) -> bool:
+    return member.note.startswith(_ELSEWHERE)
+
+
+def has_just_ended(member: Member, family: Family) -> bool:
+    """Return whether a member's last undo has ended since it was last observed."""
+    return member.status in IN_PROGRESS and not member.is_cleared and has_no_undo_left(family)
 
 
 def observe_member(member: Member, family: Family | None, incidents: Sequence[OpenIncident], now_ms: int) -> Member:
@@ -83,7 +86,7 @@ def observe_member(member: Member, family: Family | None, incidents: Sequence[Op
         status, note = MemberStatus.STUCK, f"Its rollback needs an operator{f' ({kinds})' if kinds else ''}."
     if member.conflict:
         status, note = MemberStatus.NEEDS_CHECK if status in ENDED else status, f"{member.conflict} {note}"
-    note = f"{_ELSEWHERE} {note}" if member.note.startswith(_ELSEWHERE) else note
+    note = f"{_ELSEWHERE} {note}" if is_requested_elsewhere(member) else note
     is_written = member.is_written or root.is_rolled_back
     return replace(member, status=status, note=note.strip(), results=results, is_written=is_written)
 
@@ -175,7 +178,7 @@ def with_results(rewind: Rewind, members: Sequence[Member]) -> Rewind:
 
 def with_message(rewind: Rewind) -> Rewind:
     """Return the rewind with the sentences that say what is happening and what to do next."""
-    why = "a check, because another workflow changed the same resource during the rollback."
+    why = "a check, because another workflow used the same resource during the rollback."
     check = _count(rewind.states.get(MemberStatus.NEEDS_CHECK, 0), "workflow needs", "workflows need", why)
     return replace(rewind, message=" ".join(filter(None, [*_describe(rewind), check])))
 

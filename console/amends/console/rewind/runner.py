@@ -120,7 +120,8 @@ class Runner:
         if any(family is None or _may_be_half_read(member, family) for member, family, _, _ in found):
             self._state.refresh()
             found = self._read_changed([member for member, *_ in found])
-        conflicts = self._find_conflicts(rewind, [m for m, family, *_ in found if progress.has_just_ended(m, family)])
+        ended = [(member, family) for member, family, *_ in found if family and progress.has_just_ended(member, family)]
+        conflicts = self._find_conflicts(rewind, ended)
         now_ms, changed = self._clock(), {}
         for member, family, incidents, basis in found:
             self._seen[member.number] = basis
@@ -129,13 +130,13 @@ class Runner:
                 changed[member.number] = observed
         return changed
 
-    def _find_conflicts(self, rewind: Rewind, ended: Sequence[Member]) -> dict[int, str]:
+    def _find_conflicts(self, rewind: Rewind, ended: Sequence[tuple[Member, Family]]) -> dict[int, str]:
         """Return what has interfered with the undos of members that have just ended, by number."""
         if not ended or not (watch := self._open_watch(rewind)).is_needed:
             return {}
         self._state.refresh()
         watch.catch_up()
-        return {each.number: conflict for each in ended if (conflict := watch.explain_conflict(each))}
+        return {each.number: conflict for each, family in ended if (conflict := watch.explain_conflict(each, family))}
 
     def _open_watch(self, rewind: Rewind) -> UseWatch:
         self._watch = self._watch or UseWatch(self._store, rewind, self._members)

@@ -16,8 +16,9 @@ from amends.console.rewind.model import LaterUse, Member, MemberStatus, Rewind, 
 from amends.console.rewind.preview import explain_rollback
 from amends.console.rewind.selection import read_calls, read_families
 from amends.console.store import Store
-from amends.console.views.effects.footprint import Call, list_unsettled, with_undone_claims
+from amends.console.views.effects.footprint import Call, Family, list_unsettled, with_undone_claims
 from amends.console.views.effects.order import LaterUses, OtherRollbacks
+from amends.console.views.effects.overlaps import Overlaps
 
 
 class UseWatch:
@@ -35,6 +36,8 @@ class UseWatch:
         watched = [_list_watched(own, each) for own, each in zip(calls, members, strict=True)]
         self.is_needed = any(watched)
         self._later, self._rollbacks = LaterUses[LaterUse](watched), OtherRollbacks(calls)
+        self._claims = [{claim for call in own for claim in call.claims} for own in watched]
+        self._overlaps = Overlaps({claim[1:] for claims in self._claims for claim in claims})
         self._awaited = {*self._own, *(run for m in members if progress.is_followed(m) for run in list_runs(m))}
 
     def catch_up(self) -> None:
@@ -46,8 +49,9 @@ class UseWatch:
             for other in read_calls(runs, [r for r in rows if self._rollbacks.is_needed or r.id not in self._own]):
                 run = other.use.workflow_id, other.use.workflow_offset
                 self._rollbacks.add(run[0], other.reversals, is_awaited=run in self._awaited, owner=self._own.get(run))
-                if run not in self._own:
-                    self._later.add(other.use, (call for call in other.calls if call.at_ms >= self._since_ms))
+                new = [] if run in self._own else [call for call in other.calls if call.at_ms >= self._since_ms]
+                self._later.add(other.use, new)
+                self._overlaps.add(run, sorted(new, key=lambda call: call.at_ms), other.reversals)
             self._read_to = runs.ledger_ends()
 
     def skip_if_unsafe(self, member: Member) -> Member | None:
@@ -59,16 +63,21 @@ class UseWatch:
             return progress.skip_changed(member, why)
         return None
 
-    def explain_conflict(self, member: Member) -> str:
+    def explain_conflict(self, member: Member, family: Family) -> str:
         """Return why the finished undos of a member may have left a wrong result, or "" if nothing interfered."""
-        if other_id := self._rollbacks.found.get(member.number):
+        undos = [each for footprint in family.values() for each in footprint.reversals]
+        undos = [each for each in undos if each.undone_at_ms is None or each.undone_at_ms >= self._since_ms]
+        # A rollback that began while this rewind's was running may have raced it, whatever the order of their ends.
+        racing = None if progress.is_requested_elsewhere(member) else self._rollbacks.found.get(member.number)
+        if other_id := next((name for name, _ in self._overlaps.find_crossed(undos, family)), racing):
             return (
-                f"The rollback of {other_id} changed the same record at about the same time, so the record may now "
+                f"The rollback of {other_id} changed the same record out of order, so the record may now "
                 "have a wrong value. Check it in the service."
             )
-        if users := ", ".join(user.workflow_id for user in self._later.find(member.number)):
+        users = self._overlaps.find_users(undos, self._claims[member.number])
+        if self._later.find(member.number) and (user := next(users, None)):
             return (
-                f"After its rollback was requested, {users} used the same resource, so its undo may have taken back "
+                f"Since the preview, {user[0]} used the same resource before the undo, which may have taken back "
                 "that work. Check the resource in the service."
             )
         return ""

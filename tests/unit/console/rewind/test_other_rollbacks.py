@@ -1,5 +1,7 @@
 """Rollbacks outside a rewind that change the same records: by another rewind, or by hand."""
 
+from contextlib import suppress
+
 import pytest
 
 from amends.console.actions.leases import LEASE_MS
@@ -137,10 +139,10 @@ class TestAfterTheRequest:
         rewind = begin(bench, service, *ids)
         request_rollback(bench, service, "old")
         rewind, to_check = finish(bench, service, rewind, restarts=restarts)
-        assert list(to_check) == ["new"]
+        assert to_check.keys() == set(ids) - {"apart"}
         assert "rollback of old" in to_check["new"]
         assert (label_status(rewind)[0], find_exit_code(rewind)) == ("Finished, needs a check", 4)
-        assert "1 workflow needs a check" in rewind.message
+        assert "a check, because" in rewind.message
 
     def test_a_write_that_the_undo_overwrites_is_reported(self, bench, service, restarts):
         rewind = begin(bench, service, "new", "apart")
@@ -153,3 +155,29 @@ class TestAfterTheRequest:
         bench.run("nested", (bench.overwrite, "eve", 1), (bench.overwrite, "eve/phone", 2), (bench.overwrite, "eve", 3))
         rewind, _ = finish(bench, service, begin(bench, service, "old", "new", "apart", "nested"), restarts=restarts)
         assert (rewind.states, set(bench.records.values())) == ({"undone": 4}, {0})
+
+    def test_a_later_writer_whose_rollback_restores_the_bad_value_is_reported(self, bench, service, restarts):
+        rewind = begin(bench, service, "apart")
+        with suppress(RuntimeError), workflow("good", agent="good"):
+            bench.overwrite("bob", 7)
+            raise RuntimeError
+        _, to_check = finish(bench, service, rewind, restarts=restarts)
+        assert bench.records["bob"] == 1
+        assert "rollback of good" in to_check["apart"]
+
+    def test_a_write_after_the_undo_is_no_conflict(self, bench, service, restarts):
+        rewind = begin(bench, service, "apart")
+        bench.pipeline.work(1)
+        bench.run("good", (bench.overwrite, "bob", 7), agent="good")
+        rewind, _ = finish(bench, service, rewind, restarts=restarts)
+        assert (rewind.states, bench.records["bob"]) == ({"undone": 1}, 7)
+
+
+@pytest.mark.usefixtures("writers")
+@pytest.mark.parametrize(("order", "value", "status"), [("old new", 1, "needs-check"), ("new old", 0, "undone")])
+def test_members_that_were_rolled_back_by_hand_are_checked_too(bench, service, order, value, status):
+    preview = bench.preview(service, ids=("old", "new"))
+    for name in order.split():
+        request_rollback(bench, service, name)
+        bench.pipeline.work(1)
+    assert (bench.rewind(service, preview).states, bench.records["ada"]) == ({status: 2}, value)

@@ -1,0 +1,54 @@
+"""Finds the calls and undos of other workflows that came between a call and its finished undo. No I/O.
+
+Undos that restore without comparing give the right value only if they nest: the later call must be undone first. The
+ledger times decide, so the answer does not depend on when the question is asked.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Iterable, Iterator, Sequence
+from math import inf
+
+from amends.console.views.effects.claims import ANY_RECORD, OVERWRITES, READS, WRITES
+from amends.console.views.effects.footprint import Call, Reversal, RunId
+
+
+class Overlaps:
+    """What other runs have done to some names."""
+
+    def __init__(self, names: Container[str]) -> None:
+        self._names = names
+        self._uses = defaultdict[str, dict[RunId, int]](dict)  # the time of each run's first use, by claim
+        self._undos = defaultdict[str, dict[tuple[RunId, int], float]](dict)  # each call's undo time, by claim
+
+    def add(self, run: RunId, calls: Iterable[Call], reversals: Iterable[Reversal]) -> None:
+        """Take a run's calls that stay in effect, oldest first, and its undos."""
+        for call in calls:
+            for claim in call.claims:
+                if claim[1:] in self._names:
+                    self._uses[claim].setdefault(run, call.at_ms)
+        for each in reversals:
+            for claim in each.claims:
+                if claim[0] != READS and claim[1:] in self._names:
+                    self._undos[claim][run, each.called_at_ms] = each.undone_at_ms or inf
+
+    def find_users(self, own: Sequence[Reversal], watched: Container[str]) -> Iterator[RunId]:
+        """Yield the runs that used the name of a `watched` claim before its undo had finished."""
+        for each in own:
+            for claim in each.claims:
+                if claim in watched and (claim[0] != READS or claim[1:].startswith(ANY_RECORD)):
+                    for role in OVERWRITES + WRITES + READS * (claim[0] != READS):
+                        uses = self._uses.get(role + claim[1:], {})
+                        yield from (run for run, at_ms in uses.items() if at_ms <= (each.undone_at_ms or inf))
+
+    def find_crossed(self, own: Sequence[Reversal], runs: Container[RunId]) -> Iterator[RunId]:
+        """Yield the runs, other than `runs`, whose undos do not nest with these."""
+        # A workflow's first write is undone last, so it decides the value.
+        first = {c: each for each in sorted(own, key=lambda each: -each.called_at_ms) for c in each.claims}
+        for claim, each in first.items():
+            start, end = each.called_at_ms, each.undone_at_ms or inf
+            for role in (OVERWRITES + WRITES) * (claim[0] == OVERWRITES):
+                for (run, called), undone in self._undos.get(role + claim[1:], {}).items():
+                    if run not in runs and (called < start < undone <= end or start < called <= end <= undone):
+                        yield run
