@@ -410,13 +410,18 @@ class Store:
             return [(key, row) for kind, key in keys for row in workflow_queries.list_holders(db, kind, key, since_ms)]
 
     def replay(
-        self, workflow_id: str, workflow_offset: int | None = None, visit: Visitor | None = None
+        self,
+        workflow_id: str,
+        workflow_offset: int | None = None,
+        visit: Visitor | None = None,
+        source: LedgerSource | None = None,
     ) -> Workflow | None:
         """Return the processor's state of a run, by default the newest. Raises PayloadsUnavailableError."""
         with self.database.reading() as db:
             newest = db.one("SELECT max(run) FROM runs WHERE workflow_id = ?", workflow_id)
             run = newest if workflow_offset is None else workflow_offset
-            return replay_run(db, Archive(self.ledger), self._config, workflow_id, run, visit).find_run(workflow_offset)
+            archive = Archive(source or self.ledger)
+            return replay_run(db, archive, self._config, workflow_id, run, visit).find_run(workflow_offset)
 
     def calls(self, workflow_id: str, workflow_offset: int) -> tuple[CallSummary, ...]:
         """Return the calls of a run with their amounts, resources and row counts. This never needs Kafka."""

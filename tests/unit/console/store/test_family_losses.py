@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import replace
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 from tests.support.families import Families
@@ -11,6 +12,8 @@ from tests.support.reports import in_sqlite, synchronize, totals
 from tests.unit.console.store.conftest import FakeKafka
 
 from amends.console.store.audit.report import ReportQuery
+from amends.console.store.runs import archive
+from amends.kafka.errors import RecordGone
 from amends.kafka.records import Record
 from amends.producers import workflow
 from amends.producers.extension import WORKFLOW_ID_BYTES_MAX
@@ -175,3 +178,28 @@ def test_a_child_that_is_read_before_its_parent_still_inherits_the_agent(pipelin
         trip.store.ingest(Record(e.topic, partition, e.offset, e.appended_at_ms, key, e.value) for e in records)
     synchronize(trip.store, trip.topic, now_ms=pipeline.now_ms)
     assert totals(trip.store, pipeline.now_ms, agent="biller") == {"recovered EUR": 50}
+
+
+@pytest.mark.parametrize(("obstacle", "reads"), [("none", 1), ("memory", 11), ("lost record", 11)])
+def test_the_amounts_of_archived_families_take_one_read_or_fall_back_to_one_per_run(
+    trip: Trip, monkeypatch: pytest.MonkeyPatch, obstacle: str, reads: int
+) -> None:
+    for number in range(1, 6):
+        with workflow(f"trip-{number}"):
+            trip.child(f"hotel-{number}", number)
+        trip.roll_back(f"trip-{number}")
+    trip.pipeline.work(10)
+    trip.pipeline.pass_by(3 * 3_600_000)
+    trip.child("clock", 1)
+    trip.store.ingest(trip.records())
+    read = trip.store.ledger.read = Mock(wraps=trip.store.ledger.read)
+    if obstacle == "memory":
+        monkeypatch.setattr(archive, "PREFETCHED_MAX_BYTES", 0)
+    if obstacle == "lost record":
+        read.side_effect = [RecordGone("no record"), *[DEFAULT] * reads]
+
+    synchronize(trip.store, trip.topic, now_ms=trip.pipeline.now_ms)
+
+    assert read.call_count == reads
+    amounts = {row.workflow_id: str(*row.amounts) for row in trip.store.audit().rows}
+    assert amounts == {f"trip-{number}": f"{number}.00 EUR" for number in range(1, 6)}

@@ -8,6 +8,8 @@ while Kafka cannot supply a run's events.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -16,7 +18,8 @@ from amends.console.store.audit.entries import ITEMIZED, Result, ResultEntry
 from amends.console.store.audit.results import Moment, ResultTracker, list_kept_steps, name_effect
 from amends.console.store.database import StoreError
 from amends.console.store.events import Visitor
-from amends.console.store.runs.archive import EXPIRED, RecordsLostError
+from amends.console.store.runs.archive import EXPIRED, PrefetchedSource, RecordsLostError
+from amends.console.store.runs.history import find_archived_family
 from amends.console.store.store import Store
 from amends.console.views.effects.footprint import RunId
 from amends.console.views.money import Money, add_money
@@ -29,18 +32,30 @@ logger = logging.getLogger(__name__)
 
 RUNS_SEARCHED_MAX = 20
 """How many runs of a child's id are searched for those that belong to its parent."""
+PREFETCHED_RUNS_MAX = 5_000
 CLOCK_SKEW_MS = 5_000
 Stakes = tuple[list[Money | None], list[str]]
 
 
-def derive_results(store: Store, workflow_id: str, run: int, tenant: str) -> list[ResultEntry]:
+class ReplayBatch:
+    """A store, with the records of some runs and their descendants fetched from Kafka in one pass."""
+
+    def __init__(self, store: Store, runs: Iterable[RunId]) -> None:
+        with store.database.reading() as db:
+            found = (each for run in runs for each in find_archived_family(db, *run))
+            archived = set(islice(found, PREFETCHED_RUNS_MAX))
+        self.store = store
+        self.source = None if store.ledger is None else PrefetchedSource(store.ledger, archived)
+
+
+def derive_results(batch: ReplayBatch, workflow_id: str, run: int, tenant: str) -> list[ResultEntry]:
     """Return the results of a run, as the ledger writer would have derived them."""
-    return _track(store, workflow_id, run, tenant)[1].results
+    return _track(batch, workflow_id, run, tenant)[1].results
 
 
-def derive_kept_calls(store: Store, workflow_id: str, run: int, offset: int) -> list[ResultEntry]:
+def derive_kept_calls(batch: ReplayBatch, workflow_id: str, run: int, offset: int) -> list[ResultEntry]:
     """Return the losses in the descendants of a run whose work an operator has kept with the decision at `offset`."""
-    parent, tracker = _track(store, workflow_id, run, "")
+    parent, tracker = _track(batch, workflow_id, run, "")
     if parent is None:
         return []
     lost = {each.identity: each for each in tracker.results if (each.version, each.result) == (offset, Result.LOST)}
@@ -49,18 +64,18 @@ def derive_kept_calls(store: Store, workflow_id: str, run: int, offset: int) -> 
         entry
         for child, loss in children
         if child is not None and loss is not None
-        for entry in _itemize(store, (workflow_id, run), child.workflow_id, loss)
+        for entry in _itemize(batch, (workflow_id, run), child.workflow_id, loss)
     ]
 
 
-def _itemize(store: Store, parent: RunId, child_id: str, loss: ResultEntry) -> list[ResultEntry]:
+def _itemize(batch: ReplayBatch, parent: RunId, child_id: str, loss: ResultEntry) -> list[ResultEntry]:
     """Return the losses for which a lost child stands. If a run is missing, the child stays a loss of unknown size."""
     entries: list[ResultEntry] = []
     waiting, is_whole = [(parent, child_id)], True
     for above, name in waiting:  # also visits the children that it appends
         is_found = False
-        for run, tenant in _list_runs(store, name, loss.at_ms):
-            child, tracker = _track(store, name, run, tenant)
+        for run, tenant in _list_runs(batch, name, loss.at_ms):
+            child, tracker = _track(batch, name, run, tenant)
             if child is not None and _is_child(child, above):
                 is_found = True
                 entries += tracker.list_kept_calls(Moment(child, tenant, None, 0, loss.at_ms), loss.identity)
@@ -72,7 +87,7 @@ def _itemize(store: Store, parent: RunId, child_id: str, loss: ResultEntry) -> l
     return entries
 
 
-def _track(store: Store, workflow_id: str, run: int, tenant: str) -> tuple[Workflow | None, ResultTracker]:
+def _track(batch: ReplayBatch, workflow_id: str, run: int, tenant: str) -> tuple[Workflow | None, ResultTracker]:
     trackers: list[ResultTracker] = []
 
     def visit(record: StoredRecord, event: Fact | None, workflow: Workflow | None) -> None:
@@ -81,12 +96,12 @@ def _track(store: Store, workflow_id: str, run: int, tenant: str) -> tuple[Workf
                 trackers.append(ResultTracker(has_start=record.offset == run))
             trackers[0].note(Moment(workflow, tenant, event, record.offset, record.appended_at_ms))
 
-    workflow = _replay(store, workflow_id, run, visit)
+    workflow = _replay(batch, workflow_id, run, visit)
     return workflow, trackers[0] if trackers else ResultTracker(has_start=True)
 
 
 def derive_amounts(
-    store: Store, workflow_id: str, run: int, step_id: str, offset: int, at_ms: int
+    batch: ReplayBatch, workflow_id: str, run: int, step_id: str, offset: int, at_ms: int
 ) -> tuple[Money, ...]:
     """Return the amounts that the decision at `offset` concerned, including those of the run's descendants."""
     latest: list[Workflow] = []
@@ -98,13 +113,13 @@ def derive_amounts(
         if record.offset == offset and latest:
             stakes.append(list_stakes(latest[0], step_id))
 
-    _replay(store, workflow_id, run, visit)
+    _replay(batch, workflow_id, run, visit)
     amounts, children = stakes[0] if stakes else ([], [])
     waiting, seen = [(workflow_id, run, child) for child in children], {(workflow_id, run)}
     for parent_id, parent_run, child_id in waiting:  # also visits the children that it appends
-        for child_run, _ in _list_runs(store, child_id, at_ms):
+        for child_run, _ in _list_runs(batch, child_id, at_ms):
             if (child_id, child_run) not in seen and (
-                found := _find_child_stakes(store, child_id, child_run, (parent_id, parent_run), at_ms)
+                found := _find_child_stakes(batch, child_id, child_run, (parent_id, parent_run), at_ms)
             ):
                 seen.add((child_id, child_run))
                 amounts += found[0]
@@ -112,9 +127,9 @@ def derive_amounts(
     return add_money(amounts)
 
 
-def _list_runs(store: Store, child_id: str, at_ms: int) -> list[tuple[int, str]]:
+def _list_runs(batch: ReplayBatch, child_id: str, at_ms: int) -> list[tuple[int, str]]:
     """Return the offset and the tenant of the latest runs of an id that had started by a time."""
-    with store.database.reading() as db:
+    with batch.store.database.reading() as db:
         sql = "SELECT run, tenant FROM runs WHERE workflow_id = ? AND started_at_ms <= ? ORDER BY run DESC LIMIT ?"
         return db.all(sql, child_id, at_ms + CLOCK_SKEW_MS, RUNS_SEARCHED_MAX)
 
@@ -124,7 +139,7 @@ def _is_child(workflow: Workflow, parent: RunId) -> bool:
     return link is not None and (link.parent_id, link.parent_offset) == parent
 
 
-def _find_child_stakes(store: Store, child_id: str, run: int, parent: RunId, at_ms: int) -> Stakes | None:
+def _find_child_stakes(batch: ReplayBatch, child_id: str, run: int, parent: RunId, at_ms: int) -> Stakes | None:
     """Return what was at stake in a run at a time, or None if it is not this parent's child."""
     stakes: list[Stakes] = []
 
@@ -134,16 +149,16 @@ def _find_child_stakes(store: Store, child_id: str, run: int, parent: RunId, at_
         if is_later and not stakes and workflow is not None and workflow.header.started_offset == run:
             stakes.append(list_stakes(workflow))
 
-    workflow = _replay(store, child_id, run, visit)
+    workflow = _replay(batch, child_id, run, visit)
     if workflow is None or not _is_child(workflow, parent):
         return None
     return stakes[0] if stakes else list_stakes(workflow)
 
 
-def _replay(store: Store, workflow_id: str, run: int, visit: Visitor) -> Workflow | None:
+def _replay(batch: ReplayBatch, workflow_id: str, run: int, visit: Visitor) -> Workflow | None:
     """Replay a run, and return None if that will never be possible."""
     try:
-        return store.replay(workflow_id, run, visit)
+        return batch.store.replay(workflow_id, run, visit, batch.source)
     except StoreError as error:
         if not isinstance(error, RecordsLostError) and str(error) != EXPIRED:
             raise

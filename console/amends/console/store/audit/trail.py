@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
 from amends.console.store.audit import tables
-from amends.console.store.audit.completion import derive_amounts, derive_kept_calls, derive_results
+from amends.console.store.audit.completion import ReplayBatch, derive_amounts, derive_kept_calls, derive_results
 from amends.console.store.audit.coverage import merge_spans
 from amends.console.store.audit.entries import CoverageEntry, DecisionEntry, ResultEntry, pack_amounts
 from amends.console.store.audit.notes import LedgerStart, Notes, note_unplaced, read_coverage, read_notes, write_notes
@@ -71,12 +71,13 @@ class Trail:
         with self._store.database.reading() as db:
             sql = "SELECT sort, workflow_id, run, step_id, offset, at_ms, action FROM audit WHERE amounts IS NULL"
             rows = db.all(f"{sql} AND at_ms <= ? ORDER BY at_ms LIMIT ?", self.as_of_ms, AT_ONCE)
-        if found := [(pack_amounts(derive_amounts(self._store, *row[1:6])), row[0]) for row in rows]:
+        batch = ReplayBatch(self._store, (row[1:3] for row in rows))
+        if found := [(pack_amounts(derive_amounts(batch, *row[1:6])), row[0]) for row in rows]:
             losses = [
                 loss
                 for _, workflow_id, run, step_id, offset, _, action in rows
                 if action == Decision.ACCEPT_LOSS.value and not step_id
-                for loss in derive_kept_calls(self._store, workflow_id, run, offset)
+                for loss in derive_kept_calls(batch, workflow_id, run, offset)
             ]
             with self.changing() as db:
                 tables.store_results(db, losses)
@@ -93,7 +94,8 @@ class Trail:
                 "ORDER BY sort LIMIT ?",
                 *(bytes.fromhex(after), AT_ONCE),
             )
-        results = [result for row in rows for result in derive_results(self._store, *row[1:])]
+        batch = ReplayBatch(self._store, (row[1:3] for row in rows))
+        results = [result for row in rows for result in derive_results(batch, *row[1:])]
         with self.changing() as db:
             tables.store_results(db, results)
             db.execute("UPDATE meta SET value = ? WHERE name = ?", rows[-1][0].hex() if rows else "", _BACKFILL)

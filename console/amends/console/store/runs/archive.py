@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
@@ -14,6 +15,7 @@ from amends.kafka.errors import KafkaFault, RecordGone
 from amends.kafka.records import Record
 
 FETCHED_AT_ONCE = 200  # a PostgreSQL transaction must not stay idle for long
+PREFETCHED_MAX_BYTES = 16 * 2**20
 _NOT_KEPT = "The console keeps only a summary of a closed workflow, and reads its events from Kafka"
 EXPIRED = f"{_NOT_KEPT}. They are older than the ledger's retention, so Kafka has deleted some or all of them."
 
@@ -36,6 +38,32 @@ class LedgerSource(Protocol):
         """Return the records at these offsets, in order."""
 
 
+class PrefetchedSource:
+    """A `LedgerSource` that reads the records of many runs in one pass, for a caller that replays them one by one.
+
+    Kafka answers each read with whole record batches, which are far larger than a run. Records that exceed the memory
+    limit, or whose read fails, are read on demand, so an error reaches only the run that it concerns.
+    """
+
+    def __init__(self, source: LedgerSource, runs: Iterable[ArchivedRun]) -> None:
+        self._source = source
+        self._records: dict[tuple[int, int], Record] = {}
+        size = 0
+        with contextlib.suppress(PayloadsUnavailableError):
+            for record, _, _ in Archive(source).fetch_records(runs):
+                if (size := size + len(record.value or b"")) > PREFETCHED_MAX_BYTES:
+                    break
+                self._records[record.partition, record.offset] = record
+
+    def oldest(self, partition: int) -> int:
+        return self._source.oldest(partition)
+
+    def read(self, partition: int, offsets: Sequence[int]) -> list[Record]:
+        if all((partition, offset) in self._records for offset in offsets):
+            return [self._records[partition, offset] for offset in offsets]
+        return self._source.read(partition, offsets)
+
+
 class Archive:
     """The archived runs as one query or transaction sees them. All methods raise PayloadsUnavailableError."""
 
@@ -49,6 +77,10 @@ class Archive:
 
     def fetch(self, runs: Iterable[ArchivedRun]) -> Iterator[EventRow]:
         """Yield those records of the runs that Kafka still has, in the order of each partition."""
+        return (_build_row(*each) for each in self.fetch_records(runs))
+
+    def fetch_records(self, runs: Iterable[ArchivedRun]) -> Iterator[tuple[Record, ArchivedRun, str | None]]:
+        """Yield the records of `fetch` undecoded, each with its run and its context."""
         wanted: defaultdict[int, dict[int, tuple[ArchivedRun, str | None]]] = defaultdict(dict)
         for run in runs:
             oldest = self._find_oldest(run.partition)
@@ -57,7 +89,7 @@ class Archive:
             offsets = sorted(owners)
             for first in range(0, len(offsets), FETCHED_AT_ONCE):
                 for record in self._read(partition, offsets[first : first + FETCHED_AT_ONCE]):
-                    yield _build_row(record, *owners[record.offset])
+                    yield record, *owners[record.offset]
 
     def _find_oldest(self, partition: int) -> int:
         if partition not in self._oldest:

@@ -44,7 +44,11 @@ def select_steps_at_risk(runs: str) -> str:
     Args:
         runs: A query for the `workflow_id` and the `run` of rows of the table `runs`.
     """
+    return f"({select_families(runs)}) AS members CROSS JOIN steps s USING (workflow_id, run) WHERE +s.at_risk"
+
+
+def select_families(runs: str) -> str:
+    """Extend a query for the `workflow_id` and the `run` of some runs to their descendants."""
     children = f"CROSS JOIN terms p ON {_NAMES_PARENT} CROSS JOIN runs r ON r.sort = p.sort"
     descendants = f"SELECT r.workflow_id, r.run FROM family f {children}"
-    family = f"WITH RECURSIVE family(workflow_id, run) AS ({runs} UNION {descendants}) SELECT * FROM family"
-    return f"({family}) AS members CROSS JOIN steps s USING (workflow_id, run) WHERE +s.at_risk"
+    return f"WITH RECURSIVE family(workflow_id, run) AS ({runs} UNION {descendants}) SELECT * FROM family"

@@ -9,6 +9,7 @@ from operator import itemgetter
 from amends.console.store.database import Reader
 from amends.console.store.events import EventRow, Visitor, apply_rows, parse_row, read_rows, start_replay
 from amends.console.store.runs.archive import EXPIRED, Archive, PayloadsUnavailableError
+from amends.console.store.runs.family import select_families
 from amends.console.store.runs.summaries import ArchivedRun, list_archived
 from amends.console.views.replay import StoredRecord, WorkflowReplay
 from amends.processors.model.config import PartitionConfig
@@ -43,9 +44,23 @@ def replay_run(
         return apply_rows(start_replay(db, workflow_id, config), read_rows(db, workflow_id), visit)
     if not archive.is_whole(archived[index]):
         raise PayloadsUnavailableError(EXPIRED)
-    near = [each for each in archived[max(0, index - NEIGHBOURS) : index + 2] if archive.is_whole(each)]
+    near = [each for each in _list_near(archived, index) if archive.is_whole(each)]
     replay = start_replay(db, workflow_id, config, starts={each.run for each in near})
     return apply_rows(replay, _merge(db, archive, workflow_id, near), visit)
+
+
+def find_archived_family(db: Reader, workflow_id: str, run: int) -> Iterator[ArchivedRun]:
+    """Yield the archived runs that `replay_run` fetches for a run and for its descendants."""
+    family = select_families("SELECT workflow_id, run FROM runs WHERE workflow_id = ? AND run = ?")
+    for member_id, member_run in db.all(family, workflow_id, run):
+        archived = list_archived(db, member_id)
+        for index, each in enumerate(archived):
+            if each.run == member_run:
+                yield from _list_near(archived, index)
+
+
+def _list_near(archived: list[ArchivedRun], index: int) -> list[ArchivedRun]:
+    return archived[max(0, index - NEIGHBOURS) : index + 2]
 
 
 def _merge(db: Reader, archive: Archive, workflow_id: str, runs: list[ArchivedRun]) -> Iterator[EventRow]:
