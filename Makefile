@@ -59,7 +59,7 @@ test-docker: $(STAMP)
 check: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/mypy schemas tools kafka producers processors compensators console integrations local testing & mypy=$$!; \
+	$(BIN)/mypy schemas common tools kafka producers processors compensators console integrations inspection local testing & mypy=$$!; \
 	  $(BIN)/pyright && $(BIN)/lint-imports; others=$$?; wait $$mypy && exit $$others
 
 # ENGINE=faust selects the Faust engine, here and for `make chaos`; see docs/operations/faust.md.

@@ -7,9 +7,9 @@ import gc
 import time
 from dataclasses import dataclass
 
+from amends.common.monitoring.gc_tuning import tune_garbage_collector
 from amends.compensators.core.idempotency_registry import ClaimRequest
 from amends.compensators.redis.registry import RedisRegistry, connect
-from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import Headers
 from amends.processors.state_machine.partition import Partition

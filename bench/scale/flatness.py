@@ -9,7 +9,7 @@ from __future__ import annotations
 import gc
 import statistics
 
-from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
+from amends.common.monitoring.gc_tuning import tune_garbage_collector
 from bench.peers.ratios import spread
 from bench.report import Figures
 from bench.scale.in_process import IN_FLIGHT, InProcessAgent, InProcessProcessor, Records, in_own_process

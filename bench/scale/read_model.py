@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from amends.common.monitoring.gc_tuning import tune_garbage_collector
 from amends.console.store import Store
-from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
 from amends.kafka.records import Record
 from amends.local.servers.postgres import start_postgres
 from amends.processors.model.config import PartitionConfig

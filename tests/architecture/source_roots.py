@@ -8,6 +8,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 PARTS = (
     "schemas",
+    "common",
     "tools",
     "kafka",
     "producers",
@@ -15,6 +16,7 @@ PARTS = (
     "compensators",
     "console",
     "integrations",
+    "inspection",
     "local",
     "testing",
 )

@@ -22,11 +22,11 @@ from tests.compatibility.isolation import replaced
 from tests.compatibility.json_output import key_paths
 from tests.support.console_metrics import sample_metrics
 
+from amends.common.monitoring.health_server import Health
 from amends.compensators.service.metrics import Metrics
 from amends.compensators.service.worker import Worker
 from amends.console.notifier.health import check_notifier_health, render_notifier_metrics
 from amends.kafka.monitoring.broker_check import BrokerHealthServer, BrokerMonitor
-from amends.kafka.monitoring.health_server import Health
 from amends.kafka.schema_registry.lifecycle import (
     close_schema_registry,
     open_schema_registry,

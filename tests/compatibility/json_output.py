@@ -65,7 +65,7 @@ INVOCATIONS = {
     "amends dead-letters show": ["default:0:0"],
     "amends discover mcp": [],  # this and `openapi` print the same record as `python`
     "amends discover openapi": [],
-    "amends discover python": ["tests.unit.integrations.discover.travel_tools"],
+    "amends discover python": ["tests.unit.inspection.discover.travel_tools"],
     "amends doctor": ["--no-canary"],
     "amends incidents accept-loss": ONE_AND_ALL,
     "amends incidents acknowledge": ONE_AND_ALL,

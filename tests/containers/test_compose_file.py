@@ -14,10 +14,10 @@ import pytest
 from tests.architecture.source_roots import ROOT
 from tests.containers.compose_file import FILE, compose, is_ours, runs_on, services
 
+from amends.common.config.loader import load_settings
 from amends.compensators.settings import CompensatorSettings
 from amends.console.commands.config import sections
 from amends.console.settings import ConsoleSettings
-from amends.kafka.config.loader import load_settings
 from amends.kafka.settings import KafkaSettings
 from amends.local.scenarios.services import PAYMENTS, SHIPPING, WAREHOUSE
 from amends.local.servers.kafka import KafkaServer

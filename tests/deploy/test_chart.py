@@ -19,10 +19,10 @@ import yaml
 from tests.deploy import helm as helm_binary
 from tests.deploy.rendered import CHART, Helm, Object, Objects, environment
 
+from amends.common.config.secret_files import is_secret
 from amends.compensators.settings import CompensatorSettings
 from amends.console.notifier.settings import NotifierSettings
 from amends.kafka import KafkaSettings, load_settings
-from amends.kafka.config.secret_files import is_secret
 from amends.kafka.schema_registry.settings import SchemaRegistrySettings
 from amends.processors.settings import ProcessorSettings
 

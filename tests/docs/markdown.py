@@ -71,6 +71,8 @@ def from_docstring(text: str | None, *, without: str = "") -> list[str]:
     for title, lines in _parts(text):
         if title == "code":
             blocks.append(code_block("\n".join(lines)))
+        elif title == "text" and all(line.startswith("|") for line in lines):
+            blocks.append("\n".join(map(escaped, lines)))
         elif title == "text":
             blocks += _prose(lines)
         elif title != without:

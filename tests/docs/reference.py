@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from importlib import import_module
 from pathlib import Path
 
 from tests.compatibility.isolation import isolated, without_kafka_clients
@@ -20,21 +21,17 @@ COMMAND = "python -m tests.docs.reference"
 PAGES = ROOT / "docs" / "reference"
 
 
-def render() -> dict[str, str]:
-    """Return the text of each page by its file name."""
+def render(only: Sequence[str] = ()) -> dict[str, str]:
+    """Return the text of each page, or of `only` some, by its file name."""
+    modules = {name: f"tests.docs.{name}_page" for name in ("api", "cli", "settings", "metrics")}
+    for path in sorted(Path(__file__).parent.glob("topics/[a-z]*.py")):
+        modules[path.stem.replace("_", "-")] = f"tests.docs.topics.{path.stem}"
     with isolated():
         collect_importable_modules(())  # the exit codes of the processor are spread over its modules
-
         # Imported here because importing amends may read settings, which `isolated` hides.
-        from tests.docs import api_page, cli_page, metrics_page, settings_page
-
+        generators = {name: import_module(modules[name]) for name in only or modules}
         with without_kafka_clients():
-            return {
-                "api.md": api_page.render(),
-                "cli.md": cli_page.render(),
-                "settings.md": settings_page.render(),
-                "metrics.md": metrics_page.render(),
-            }
+            return {f"{name}.md": generator.render() for name, generator in generators.items()}
 
 
 def check(pages: Mapping[str, str], directory: Path) -> str | None:
@@ -50,10 +47,12 @@ def check(pages: Mapping[str, str], directory: Path) -> str | None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog=COMMAND, description="Generate the reference pages.")
     parser.add_argument("--check", action="store_true", help="write nothing; exit with 1 if a page is out of date")
-    if parser.parse_args().check:
-        sys.exit(check(render(), PAGES))
+    parser.add_argument("pages", nargs="*", help="only these pages, such as `api`")
+    options = parser.parse_args()
+    if options.check:
+        sys.exit(check(render(options.pages), PAGES))
     PAGES.mkdir(exist_ok=True)
-    for name, text in render().items():
+    for name, text in render(options.pages).items():
         (PAGES / name).write_text(text, "utf-8", newline="\n")
         print(f"wrote docs/reference/{name}")
 

@@ -22,9 +22,9 @@ from tests.docs import state_tables
 from tests.security.certificates import Authority
 from tests.support.key_pairs import key_pair
 
+from amends.common.config.loader import load_settings
 from amends.console.cli import plugins
 from amends.console.commands.config import sections
-from amends.kafka.config.loader import load_settings
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.rules.incident_decisions import ACKNOWLEDGED, DECISIONS, decision_names
 

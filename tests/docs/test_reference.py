@@ -57,6 +57,10 @@ def test_a_docstring_becomes_markdown() -> None:
     ]
 
 
+def test_a_table_in_a_docstring_keeps_its_rows() -> None:
+    assert from_docstring("Limits.\n\n| Name |\n|---|\n| <a> |") == ["Limits.", "| Name |\n|---|\n| \\<a> |"]
+
+
 def test_one_attribute_entry_can_describe_several_fields() -> None:
     docstring = "Settings.\n\nAttributes:\n    user, password: The login."
     assert documented_attributes(docstring) == {"user": "The login.", "password": "The login."}

@@ -12,8 +12,8 @@ from tests.frameworks.driver import Blueprint, Script, selected_frameworks
 from tests.frameworks.trips import PROMPT, THREAD, call, caused_by, hotel
 from typer.testing import CliRunner
 
+from amends.inspection.check.command import app
 from amends.integrations import NotProtected
-from amends.integrations.check.command import app
 from amends.tools import contract, irreversible
 
 DECLARED = [travel.book_flight, travel.book_hotel]

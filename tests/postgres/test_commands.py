@@ -8,8 +8,8 @@ import psycopg
 import pytest
 from typer.testing import CliRunner
 
-from amends.integrations.doctor.findings import Status
-from amends.integrations.doctor.local_checks import check_postgres
+from amends.inspection.doctor.findings import Status
+from amends.inspection.doctor.local_checks import check_postgres
 from amends.integrations.postgres.command import app
 
 SHOP = """

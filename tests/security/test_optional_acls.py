@@ -21,8 +21,8 @@ from amends.console.client.kafka_backend import KafkaBackend
 from amends.console.operations.read_topics import read_topics, read_workflow_status
 from amends.console.store.follower import Follower
 from amends.console.store.store import Store
-from amends.integrations.doctor.cluster_checks import check_topics
-from amends.integrations.doctor.findings import Status
+from amends.inspection.doctor.cluster_checks import check_topics
+from amends.inspection.doctor.findings import Status
 from amends.integrations.gate import lanes
 from amends.integrations.gate.outages import ConsoleOutages
 from amends.integrations.gate.parallel import CheckFailed

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from amends.common.monitoring.health_server import Health
 from amends.console.notifier.backoff import DeliveryResult, DeliveryVerdict, classify_http_status
 from amends.console.notifier.health import check_notifier_health
 from amends.console.notifier.page import Page, PagePolicy, decode_page, encode_page
 from amends.console.notifier.sender import PageSender
-from amends.kafka.monitoring.health_server import Health
 from amends.kafka.records import Record
 from amends.schemas.commands import Incident
 from amends.schemas.serialization.codec import encode

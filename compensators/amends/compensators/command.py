@@ -12,6 +12,9 @@ from typing import Annotated
 
 import typer
 
+from amends.common.errors import SettingsWrong
+from amends.common.monitoring.gc_tuning import tune_garbage_collector
+from amends.common.monitoring.logs import configure_logging
 from amends.compensators.execution.process_pool import ModulesBroken
 from amends.compensators.redis.registry import RegistryUnusable
 from amends.compensators.service.backlog_check import HandlersMissing
@@ -19,9 +22,7 @@ from amends.compensators.service.worker import Worker
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.access.default_broker import load_kafka_settings
 from amends.kafka.access.reachability import why_unreachable
-from amends.kafka.errors import KafkaFault, ReadTimedOut, SettingsWrong
-from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
-from amends.kafka.monitoring.logs import configure_logging
+from amends.kafka.errors import KafkaFault, ReadTimedOut
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.schemas.text import escape_lines

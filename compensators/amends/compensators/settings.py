@@ -6,9 +6,9 @@ from typing import Any, Literal
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator
 
+from amends.common.config.section import Section
 from amends.compensators.declarative.connections import Connection, with_default_urls
 from amends.compensators.execution.decryption import Decrypter
-from amends.kafka.config.section import Section
 from amends.tools.overrides.request_spec import CONNECTION_NAME
 
 

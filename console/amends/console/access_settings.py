@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
 
-from amends.kafka.config.section import Section
-from amends.kafka.errors import SettingsMisfit
+from amends.common.config.section import Section
+from amends.common.errors import SettingsMisfit
 from amends.schemas.inputs.hosts import is_loopback
 
 _HOST = r"([\w.-]+|\[[0-9a-fA-F:]+\])"

@@ -66,7 +66,7 @@ __all__ = [
     "require_topics",
 ]
 
-# Agents import `monitoring.tracing` from this package long before they need the Kafka client or pydantic.
+# Agents import `errors` from this package long before they need the Kafka client or pydantic.
 install_lazy_exports(
     __name__,
     {

@@ -9,6 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from amends.common.errors import SettingsMisfit as SettingsMisfit
+from amends.common.errors import SettingsWrong as SettingsWrong
+
 
 class KafkaFault(Exception):
     """The base class of Kafka failures that the caller must handle."""
@@ -42,20 +45,6 @@ class NotWritten(WriteError):
 
 class MaybeWritten(WriteError):
     """The outcome of the write is unknown: the record may be on the topic, or may still arrive."""
-
-
-class SettingsMisfit(ValueError):
-    """A validation error that is not about a single field: conflicting settings, or an invalid client option.
-
-    Attributes:
-        about: The settings or options concerned. The loader adds where they were set; the message does not.
-        near: The field that the user probably meant, or "".
-    """
-
-    def __init__(self, message: str, *about: str, near: str = "") -> None:
-        super().__init__(message)
-        self.about = about
-        self.near = near
 
 
 class CheckpointAborted(KafkaFault):
@@ -109,7 +98,3 @@ class TopicsWrong(KafkaFault):
     def __init__(self, problems: Sequence[str]) -> None:
         self.problems = list(problems)
         super().__init__("topics are missing or misconfigured:\n" + "\n".join(f"- {p}" for p in self.problems))
-
-
-class SettingsWrong(ValueError):
-    """A setting is unknown, is invalid, or would break a guarantee. The message names it and says what to change."""

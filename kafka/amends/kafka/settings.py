@@ -8,12 +8,12 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import ConfigDict, Field, PositiveInt, field_validator, model_validator
 
+from amends.common.config.loader import load_settings
+from amends.common.config.secret_files import is_secret
+from amends.common.config.section import Section, milliseconds
+from amends.common.errors import SettingsMisfit
+from amends.kafka.client.brokers import normalise_brokers, protocols_named
 from amends.kafka.client.options import check_options
-from amends.kafka.config.brokers import normalise_brokers, protocols_named
-from amends.kafka.config.loader import load_settings
-from amends.kafka.config.secret_files import is_secret
-from amends.kafka.config.section import Section, milliseconds
-from amends.kafka.errors import SettingsMisfit
 from amends.schemas.rules.status_shards import SHARDS_MAX
 from amends.schemas.serialization.released_schemas import released_versions
 from amends.schemas.topics import AUDIT_RETENTION_MS, DAY_MS, HOUR_MS, Topics

@@ -13,10 +13,10 @@ from typing import Annotated
 
 import typer
 
+from amends.common.errors import SettingsWrong
 from amends.compensators.declarative.connections import require_tokens
 from amends.compensators.service.upkeep import prepare_upkeep
 from amends.compensators.settings import CompensatorSettings
-from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.local.errors import ServerUnavailable
 from amends.local.servers.provision import servers

@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
+from amends.common.errors import SettingsWrong
+from amends.common.monitoring.logs import configure_logging
 from amends.kafka.access.default_broker import load_kafka_settings
 from amends.kafka.access.reachability import why_unreachable
-from amends.kafka.errors import SettingsWrong
-from amends.kafka.monitoring.logs import configure_logging
 from amends.kafka.settings import load_settings
 from amends.processors.runtime.interfaces import EngineError
 from amends.processors.service.run import EXIT_SETTINGS, run

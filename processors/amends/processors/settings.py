@@ -6,8 +6,8 @@ from typing import Literal, Self
 
 from pydantic import ConfigDict, Field, model_validator
 
-from amends.kafka.config.section import Section
-from amends.kafka.errors import SettingsMisfit
+from amends.common.config.section import Section
+from amends.common.errors import SettingsMisfit
 
 
 class ProcessorSettings(Section):

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator
 
-from amends.kafka.config.section import Section
+from amends.common.config.section import Section
 from amends.producers.encryption import Encrypter
 from amends.producers.model.outcome import Limits
 from amends.schemas.payload.codec import RESULT_BYTES_MAX

@@ -12,8 +12,8 @@ from typing import Any, Literal, Self
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
 
-from amends.kafka.config.section import Section
-from amends.kafka.errors import SettingsWrong
+from amends.common.config.section import Section
+from amends.common.errors import SettingsWrong
 from amends.tools.contracts.ready_made import PACKAGE, find_ready_made, ready_made_among
 from amends.tools.errors import NoHandler
 from amends.tools.overrides.request_spec import parse_handler_name

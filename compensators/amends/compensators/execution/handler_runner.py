@@ -15,6 +15,7 @@ from typing import Any, Protocol, cast
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from amends.common.monitoring.tracing import current_traceparent
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.effects import (
     AskProbe,
@@ -39,7 +40,6 @@ from amends.compensators.execution.invocation import decode_undo_arguments, invo
 from amends.compensators.execution.process_pool import ProcessPool
 from amends.compensators.execution.thread_tracking import TrackingExecutor, tracking_context, wait_for_threads
 from amends.compensators.execution.watchdog import LoopWatchdog
-from amends.kafka.monitoring.tracing import current_traceparent
 from amends.schemas.contract import PYTHON, Contract
 from amends.schemas.facts import Failure, Resolution, StepEvent
 from amends.schemas.keys import forward_key

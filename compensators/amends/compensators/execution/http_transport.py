@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from urllib.parse import urlsplit
 
+from amends.common.http_requests import FinalResponse
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.declarative.connections import Connection
 from amends.compensators.declarative.responses import Exchange, NoReply, NotSent, Reply
@@ -23,7 +24,6 @@ from amends.compensators.execution.transport import (
     parse_response_body,
     seconds_until,
 )
-from amends.kafka.client.http_requests import FinalResponse
 from amends.tools.definition.retry_after import header_delay_ms
 
 _HEADERS = {"accept": "application/json", "user-agent": "amends"}

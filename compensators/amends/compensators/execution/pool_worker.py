@@ -41,7 +41,7 @@ def main(arguments: list[str]) -> None:
     logs_json = os.environ.get("AMENDS_TELEMETRY__LOG_FORMAT") == "json"  # set by the compensator
     try:
         if logs_json:
-            from amends.kafka.monitoring.logs import configure_json_logging
+            from amends.common.monitoring.logs import configure_json_logging
 
             configure_json_logging()
         tools.load(arguments[2:])
@@ -65,7 +65,7 @@ def _trace_continuation(*, is_wanted: bool) -> Callable[[str | None], contextlib
     """Import the tracing module only if it has a use, because it loads the Kafka client and slows the start."""
     if not is_wanted:
         return contextlib.nullcontext
-    from amends.kafka.monitoring.tracing import continued_trace
+    from amends.common.monitoring.tracing import continued_trace
 
     return continued_trace
 

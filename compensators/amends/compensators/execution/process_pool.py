@@ -19,12 +19,12 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from amends.common.monitoring.logs import is_logging_json
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.handler_inventory import HandlerName
 from amends.compensators.core.handler_results import Answer, not_begun, uncertain
 from amends.compensators.execution.handler_input import Invocation, Job
 from amends.compensators.execution.pool_worker import LENGTH
-from amends.kafka.monitoring.logs import is_logging_json
 from amends.schemas.facts import Failure
 
 log = logging.getLogger(__name__)

@@ -15,8 +15,8 @@ from redis.asyncio.retry import Retry
 from redis.asyncio.sentinel import Sentinel, SentinelManagedConnection, SentinelManagedSSLConnection
 from redis.backoff import NoBackoff
 
+from amends.common.errors import SettingsWrong
 from amends.compensators.redis.config import PREFIX, Credentials, RedisAddress, Tls
-from amends.kafka.errors import SettingsWrong
 
 TIMEOUT_MS = 1_000
 CONNECTIONS_MAX = 4

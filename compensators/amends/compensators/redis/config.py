@@ -10,8 +10,8 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from pydantic import SecretStr
 
+from amends.common.errors import SettingsWrong
 from amends.compensators.settings import CompensatorSettings
-from amends.kafka.errors import SettingsWrong
 
 log = logging.getLogger(__name__)
 

@@ -7,6 +7,7 @@ import logging
 import os
 from dataclasses import dataclass
 
+from amends.common.monitoring.tracing import continued_trace
 from amends.compensators.core.execute_command import decide
 from amends.compensators.core.idempotency_registry import Registry
 from amends.compensators.execution.handler_runner import Handlers
@@ -18,7 +19,6 @@ from amends.compensators.service.lane_reports import report_unreadable
 from amends.compensators.service.ledger_reader import WorkflowReader
 from amends.compensators.service.metrics import Metrics
 from amends.kafka.ledger_cache.follower import LedgerFollower
-from amends.kafka.monitoring.tracing import continued_trace
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.keyring import Keyring

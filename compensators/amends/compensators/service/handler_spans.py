@@ -11,10 +11,10 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from amends.common.monitoring.tracing import Span, start_span
 from amends.compensators.core import effects
 from amends.compensators.core.effects import AskProbe, AskVerify, CallForward, CallUndo, Compare, Effect
 from amends.compensators.service.ledger_reader import WorkflowReader
-from amends.kafka.monitoring.tracing import Span, start_span
 
 PENDING_MAX = 1_000
 """The most spans that wait for their link. Further ones end without it."""

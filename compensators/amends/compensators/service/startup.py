@@ -12,6 +12,7 @@ import os
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+from amends.common.errors import SettingsWrong
 from amends.compensators.core.handler_inventory import find_sync_handlers
 from amends.compensators.core.idempotency_registry import NoRegistry, Registry
 from amends.compensators.declarative.allowed_requests import SETTING as ALLOWED_SETTING
@@ -23,7 +24,6 @@ from amends.compensators.redis.client import close_client, create_redis_client
 from amends.compensators.redis.config import parse_redis_address
 from amends.compensators.redis.registry import TTL_MS, RedisRegistry
 from amends.compensators.settings import CompensatorSettings
-from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.contract import MCP, lane_of
 from amends.schemas.payload.encrypted import encrypted_parameters

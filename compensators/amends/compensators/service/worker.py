@@ -14,6 +14,8 @@ import os
 import socket
 from collections.abc import Callable, Iterator
 
+from amends.common.monitoring.health_server import Health
+from amends.common.monitoring.span_export import exported_spans
 from amends.compensators.checks.checker import Checker
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.canary import build_canary
@@ -45,8 +47,6 @@ from amends.kafka.client.auth_failures import auth_failure_tracker
 from amends.kafka.errors import KafkaFault
 from amends.kafka.ledger_cache.follower import LedgerFollower
 from amends.kafka.monitoring.broker_check import BrokerHealthServer, create_broker_monitor
-from amends.kafka.monitoring.health_server import Health
-from amends.kafka.monitoring.span_export import exported_spans
 from amends.kafka.produce.dead_letters import dead_letter_settings
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.schema_registry.lifecycle import with_schema_registry, with_schema_registry_metrics

@@ -7,6 +7,7 @@ import uuid
 from collections.abc import Mapping, Sequence
 from functools import partial
 
+from amends.common.errors import SettingsWrong
 from amends.console.actions.interfaces import DECIDING_PARTITION, Delivery, OperatorEvent
 from amends.console.actions.kafka_state import count_partitions
 from amends.console.cli.output import show_note
@@ -14,7 +15,7 @@ from amends.console.decisions.model import Position
 from amends.kafka.access.acls import decision_acl
 from amends.kafka.admin.topics import connect_with_acls
 from amends.kafka.consume.offset_check import OffsetGuard
-from amends.kafka.errors import LedgerReplaced, MaybeWritten, SettingsWrong, WriteError
+from amends.kafka.errors import LedgerReplaced, MaybeWritten, WriteError
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Ack
 from amends.kafka.schema_registry.lifecycle import open_schema_registry

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
 
+from amends.common.errors import SettingsWrong
 from amends.console.actions.bulk import RESUMED_WITHIN_MS, BulkStore, Lease, Run
 from amends.console.actions.interfaces import Delivery, Ledger, OperatorEvent, State
 from amends.console.actions.leases import UnknownBulk
@@ -39,7 +40,7 @@ from amends.console.decisions.planning.plan import NEEDS_SECOND_MESSAGE, Conflic
 from amends.console.decisions.planning.retry_risk import KEY_MARGIN_MS
 from amends.console.store.database import Database, StoreError
 from amends.console.store.database.memory import MemoryDatabase
-from amends.kafka.errors import KafkaFault, MaybeWritten, SettingsWrong
+from amends.kafka.errors import KafkaFault, MaybeWritten
 from amends.schemas.facts import WorkflowEvent
 from amends.schemas.rules.operator_actions import BULK_ID, EARLIER_WRITERS
 

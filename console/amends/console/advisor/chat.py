@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from amends.kafka.client.http_requests import NoResponseError, send_request
+from amends.common.http_requests import NoResponseError, send_request
 
 
 class ChatError(Exception):

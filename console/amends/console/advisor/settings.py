@@ -7,9 +7,9 @@ from typing import Self
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
 
+from amends.common.config.section import Section
+from amends.common.errors import SettingsMisfit
 from amends.console.access_settings import check_url
-from amends.kafka.config.section import Section
-from amends.kafka.errors import SettingsMisfit
 
 
 class AdvisorSettings(Section):

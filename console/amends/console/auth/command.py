@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from amends.common.config.loader import load_settings
 from amends.console.access_settings import Role
 from amends.console.auth.tokens import (
     LOGIN_NAME,
@@ -23,7 +24,6 @@ from amends.console.cli.exit_codes import NOT_FOUND, USAGE, Stop
 from amends.console.cli.options import AsJson
 from amends.console.cli.output import format_timestamp, show_json, show_note, show_table
 from amends.console.settings import ConsoleSettings
-from amends.kafka.config.loader import load_settings
 from amends.schemas.inputs.durations import parse_duration
 
 LIFETIME_MAX_MS = 3_650 * 86_400_000

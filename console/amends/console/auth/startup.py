@@ -5,9 +5,9 @@ from __future__ import annotations
 from ipaddress import ip_address, ip_network
 from urllib.parse import urlsplit
 
+from amends.common.errors import SettingsWrong
 from amends.console.access_settings import AccessSettings
 from amends.console.auth.tokens import read_tokens
-from amends.kafka.errors import SettingsWrong
 from amends.schemas.inputs.hosts import is_loopback
 
 _WAYS = """Set up one of these (docs/operations/console-login.md):

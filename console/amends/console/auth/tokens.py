@@ -13,9 +13,9 @@ from pathlib import Path
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
+from amends.common.errors import SettingsWrong
 from amends.console.access_settings import Role
 from amends.console.auth.identity import TOKEN_PREFIX, Identity
-from amends.kafka.errors import SettingsWrong
 from amends.schemas.inputs.text_files import UnreadableFileError, decode_text
 
 log = logging.getLogger(__name__)

@@ -10,9 +10,10 @@ from typing import Annotated
 
 import typer
 
+from amends.common.errors import SettingsWrong
 from amends.console.cli.exit_codes import FAILED, INTERRUPTED, OK, USAGE, Stop
 from amends.console.cli.plugins import LazyCommandGroup
-from amends.kafka.errors import KafkaFault, ReadTimedOut, SettingsWrong
+from amends.kafka.errors import KafkaFault, ReadTimedOut
 from amends.schemas.text import escape_lines
 
 app = typer.Typer(

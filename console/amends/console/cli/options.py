@@ -10,9 +10,9 @@ from typing import Annotated
 
 import typer
 
+from amends.common.errors import SettingsWrong
 from amends.console.cli.exit_codes import USAGE, Stop
 from amends.console.views.lists.period import InvalidFilterError, Period
-from amends.kafka.errors import SettingsWrong
 from amends.schemas.inputs.durations import parse_duration
 from amends.schemas.inputs.settings_file import file_setting
 from amends.schemas.inputs.text_files import UnreadableFileError

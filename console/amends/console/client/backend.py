@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from amends.common.config.loader import load_settings
 from amends.console.client.api_backend import ApiBackend
 from amends.console.client.http import ApiConnection
 from amends.console.client.interface import Backend
@@ -11,7 +12,6 @@ from amends.console.client.kafka_backend import KafkaBackend
 from amends.console.operations.cluster import connect
 from amends.console.operations.read_topics import kafka_settings
 from amends.console.settings import SECTION, ConsoleSettings
-from amends.kafka.config.loader import load_settings
 from amends.kafka.consume.offset_check import OffsetGuard
 from amends.kafka.errors import LedgerReplaced
 

@@ -11,9 +11,9 @@ from urllib.parse import urlencode
 
 from pydantic import BaseModel, SecretStr, ValidationError
 
+from amends.common.http_requests import NoResponseError, send_request
 from amends.console.cli.exit_codes import FAILED, NEEDS_ATTENTION, NOT_FOUND, USAGE, Stop
 from amends.console.client.messages import PREFIX, Error
-from amends.kafka.client.http_requests import NoResponseError, send_request
 from amends.tools.definition.retry_after import header_delay_ms
 
 TIMEOUT_S = 120

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+from amends.common.config.loader import load_settings
 from amends.console.actions.kafka_ledger import KafkaLedger
 from amends.console.cli.exit_codes import Stop
 from amends.console.cli.output import show_note
@@ -19,7 +20,6 @@ from amends.console.rewind.model import Rewind, RewindStatus
 from amends.console.rewind.service import RewindService
 from amends.console.settings import SECTION, ConsoleSettings
 from amends.console.store import Follower, Store, StoreError
-from amends.kafka.config.loader import load_settings
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.keyring import load_keyring
 from amends.schemas.keys import digest

@@ -9,12 +9,12 @@ from typing import Annotated
 import typer
 from pydantic import BaseModel
 
+from amends.common.config.loader import load_settings
 from amends.console.cli.exit_codes import USAGE, Stop
 from amends.console.cli.options import AsJson, EngineName, Kafka
 from amends.console.cli.output import show_json
 from amends.console.commands.config import sections
 from amends.kafka.access.acls import Acl, AclRole, engine_change_acls, required_acls
-from amends.kafka.config.loader import load_settings
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.topics import TRANSACTIONS
 

@@ -16,15 +16,15 @@ from typing import Annotated, Any
 import typer
 from pydantic import BaseModel, SecretBytes, SecretStr
 
+from amends.common.config.loader import FILE_VARIABLE, PREFIX, from_environment, from_file, load_settings
+from amends.common.config.secret_files import ENDING, is_secret, is_secret_file_setting
+from amends.common.monitoring.telemetry_settings import TelemetrySettings
 from amends.console.advisor.settings import AdvisorSettings
 from amends.console.cli.exit_codes import USAGE, Stop
 from amends.console.cli.options import AsJson
 from amends.console.cli.output import show_json, show_table
 from amends.console.notifier.settings import NotifierSettings
 from amends.console.settings import ConsoleSettings
-from amends.kafka.config.loader import FILE_VARIABLE, PREFIX, from_environment, from_file, load_settings
-from amends.kafka.config.secret_files import ENDING, is_secret, is_secret_file_setting
-from amends.kafka.monitoring.telemetry_settings import TelemetrySettings
 from amends.kafka.schema_registry.settings import SECTION as SCHEMA_REGISTRY
 from amends.kafka.schema_registry.settings import SchemaRegistrySettings
 from amends.kafka.settings import KafkaSettings

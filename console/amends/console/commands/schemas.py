@@ -8,10 +8,10 @@ from typing import Annotated
 
 import typer
 
+from amends.common.config.loader import load_settings
 from amends.console.cli.exit_codes import FAILED, NEEDS_ATTENTION, NOT_FOUND, USAGE, Stop
 from amends.console.cli.options import AsJson
 from amends.console.cli.output import show_json, show_table
-from amends.kafka.config.loader import load_settings
 from amends.kafka.schema_registry.client import SchemaRegistryClient
 from amends.kafka.schema_registry.responses import SchemaRegistryAway, SchemaRegistryFault
 from amends.kafka.schema_registry.settings import SECTION, SchemaRegistrySettings

@@ -11,6 +11,7 @@ from typing import Annotated
 
 import typer
 
+from amends.common.monitoring.logs import configure_logging
 from amends.console.cli.exit_codes import FAILED, NO_ANSWER, USAGE, Stop
 from amends.console.cli.options import Kafka
 from amends.console.notifier.backoff import DeliveryVerdict
@@ -25,7 +26,6 @@ from amends.console.settings import ConsoleSettings
 from amends.kafka.access.default_broker import load_kafka_settings
 from amends.kafka.access.reachability import why_unreachable
 from amends.kafka.errors import ReadTimedOut
-from amends.kafka.monitoring.logs import configure_logging
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings, load_settings
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+from amends.common.monitoring.health_server import Health
 from amends.console.notifier.sender import PageSender
-from amends.kafka.monitoring.health_server import Health
 
 
 class SinkStatus(Protocol):

@@ -6,10 +6,10 @@ import http.client
 import time
 from datetime import UTC, datetime
 
+from amends.common.http_requests import NoResponseError, open_request
 from amends.console.notifier.backoff import DeliveryResult, DeliveryVerdict, classify_http_status, response_reason
 from amends.console.notifier.page import Page
 from amends.console.notifier.sinks import Sink, sink_secrets
-from amends.kafka.client.http_requests import NoResponseError, open_request
 from amends.tools.definition.retry_after import header_delay_ms
 
 ERROR_BYTES_MAX = 16_384

@@ -8,10 +8,10 @@ from typing import Self
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
 
+from amends.common.config.section import Section
+from amends.common.errors import SettingsMisfit
 from amends.console.notifier.page import Audience, PagePolicy
 from amends.console.notifier.sinks import PagerDuty, Sink, Slack, Webhook
-from amends.kafka.config.section import Section
-from amends.kafka.errors import SettingsMisfit
 from amends.tools.signing.standard_webhooks import signing_key
 
 _URL = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:\d{1,5})?([/?][!-~]*)?", re.ASCII)

@@ -6,10 +6,10 @@ import os
 
 from pydantic import Field, ValidationError
 
+from amends.common.config.loader import FILE_VARIABLE, from_environment, from_file
+from amends.common.config.section import Section
+from amends.common.errors import SettingsWrong
 from amends.console.views.replay import DEFAULT_CONFIG
-from amends.kafka.config.loader import FILE_VARIABLE, from_environment, from_file
-from amends.kafka.config.section import Section
-from amends.kafka.errors import SettingsWrong
 
 PROCESSOR_GROUP = "amends-processor"
 

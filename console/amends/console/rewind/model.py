@@ -45,6 +45,9 @@ class MemberStatus(StrEnum):
     NEEDS_CHECK = "needs-check"  # Its rollback has ended, but another workflow has interfered. See `conflict`.
 
 
+ENDED = (MemberStatus.UNDONE, MemberStatus.PARTLY_UNDONE, MemberStatus.NEEDS_CHECK)
+
+
 class SkipCause(StrEnum):
     """Why a workflow that matches the selection is not rolled back."""
 

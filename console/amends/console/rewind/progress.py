@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from amends.console.rewind.model import Member, MemberStatus, Rewind, RewindStatus, SkipCause, is_included
+from amends.console.rewind.model import ENDED, Member, MemberStatus, Rewind, RewindStatus, SkipCause, is_included
 from amends.console.rewind.preview import list_skipped, take_fingerprint
 from amends.console.views.effects.footprint import Family, has_no_undo_left, list_unsettled, sum_calls
 from amends.console.views.effects.impact import FATE_TEXTS, GONE, Fate, add_totals, group_by_tool, total_with_fate
@@ -16,7 +16,6 @@ from amends.schemas.text import format_count
 
 INCIDENTS_MAX = 5
 IN_PROGRESS = (MemberStatus.ROLLING_BACK, MemberStatus.STUCK)
-ENDED = (MemberStatus.UNDONE, MemberStatus.PARTLY_UNDONE, MemberStatus.NEEDS_CHECK)
 BEGUN = (*IN_PROGRESS, *ENDED)
 _ELSEWHERE = "Its rollback was requested outside this rewind."
 _REMAINING = frozenset(Fate) - GONE

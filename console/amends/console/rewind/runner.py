@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
+from amends.common.errors import SettingsWrong
 from amends.console.actions.bulk import RESUMED_WITHIN_MS
 from amends.console.actions.interfaces import Ledger
 from amends.console.actions.leases import LEASE_MS, Lease, Run
@@ -25,7 +26,7 @@ from amends.console.rewind.storage import RewindStore
 from amends.console.rewind.watch import UseWatch
 from amends.console.store import Store
 from amends.console.views.effects.footprint import Family
-from amends.kafka.errors import KafkaFault, SettingsWrong
+from amends.kafka.errors import KafkaFault
 from amends.schemas.rules.operator_actions import BULK_ID, CONFIRMED_BY, EARLIER_WRITERS, STARTED_BY
 
 IN_FLIGHT_MIN, IN_FLIGHT_MAX, QUEUE_MS = 16, 1_000, 3_000

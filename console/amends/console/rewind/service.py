@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import chain
 
+from amends.common.errors import SettingsWrong
 from amends.console.actions.interfaces import Ledger
 from amends.console.actions.leases import LEASE_MS, Run, UnknownBulk
 from amends.console.actions.service import wall_ms
@@ -39,7 +40,6 @@ from amends.console.store import Page, Store, StoreError
 from amends.console.views.effects.footprint import Call, RunId, list_uses
 from amends.console.views.effects.order import share_overwritten
 from amends.console.views.lists.csv_file import Cell, format_csv
-from amends.kafka.errors import SettingsWrong
 
 log = logging.getLogger(__name__)
 

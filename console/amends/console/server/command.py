@@ -6,11 +6,11 @@ from typing import Annotated
 
 import typer
 
+from amends.common.config.loader import load_settings
+from amends.common.monitoring.logs import configure_logging
 from amends.console.cli.exit_codes import Stop
 from amends.console.cli.options import Kafka
 from amends.console.settings import SECTION, ConsoleSettings
-from amends.kafka.config.loader import load_settings
-from amends.kafka.monitoring.logs import configure_logging
 from amends.kafka.settings import KafkaSettings
 
 app = typer.Typer()

@@ -10,6 +10,9 @@ from pathlib import Path
 
 import uvicorn
 
+from amends.common.config.loader import load_settings
+from amends.common.errors import SettingsWrong
+from amends.common.monitoring.gc_tuning import tune_garbage_collector
 from amends.console.actions.kafka_ledger import KafkaLedger
 from amends.console.actions.service import ActionService
 from amends.console.actions.stored import StoredState
@@ -25,9 +28,6 @@ from amends.console.settings import ConsoleSettings
 from amends.console.store import Follower, Store, StoreError
 from amends.console.store.audit.keeper import AuditKeeper
 from amends.kafka.client.options import logger as client_logger
-from amends.kafka.config.loader import load_settings
-from amends.kafka.errors import SettingsWrong
-from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.keyring import Keyring, load_keyring

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from amends.common.config.loader import load_settings
 from amends.console.cli.exit_codes import NOT_FOUND, Stop
 from amends.console.client.http import ApiConnection
 from amends.console.client.messages import Response, State
 from amends.console.settings import SECTION, ConsoleSettings
 from amends.integrations.gate.parallel import CheckFailed
-from amends.kafka.config.loader import load_settings
 
 
 class _Reply(Response):

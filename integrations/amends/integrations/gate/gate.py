@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self
 
+from amends.common.errors import SettingsWrong
 from amends.compensators.checks.rules import connection_name
 from amends.integrations.gate.budget import why_over_limits
 from amends.integrations.gate.declarations import load_function, load_tools, name_functions
@@ -21,7 +22,6 @@ from amends.integrations.gate.services import (
     build_service_checks,
     parse_connections,
 )
-from amends.kafka.errors import SettingsWrong
 from amends.producers.extension import GateRequest, HostedRuntime
 from amends.producers.extension.kafka import find_kafka_settings
 from amends.schemas.contract import lane_of

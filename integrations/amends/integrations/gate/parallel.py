@@ -16,8 +16,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
+from amends.common.errors import SettingsWrong
 from amends.compensators.checks.rules import describe_exception, why_answer_fails
-from amends.kafka.errors import KafkaFault, SettingsWrong
+from amends.kafka.errors import KafkaFault
 from amends.tools.calling.exemption import exempt
 
 CACHED_MAX = 1_000

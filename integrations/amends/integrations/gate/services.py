@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from pydantic import SecretStr, ValidationError
 
+from amends.common.config.loader import load_settings
 from amends.compensators.checks.rules import connection_name, judges_input, reads_input, why_response_fails
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.declarative.connections import Connection, with_default_urls
@@ -23,7 +24,6 @@ from amends.compensators.settings import CompensatorSettings
 from amends.integrations.gate.budget import why_over_quota
 from amends.integrations.gate.parallel import Check, CheckFailed
 from amends.integrations.gate.plan import GatedTool, PlannedCall
-from amends.kafka.config.loader import load_settings
 from amends.producers.settings import ProducerSettings
 from amends.schemas.contract import HTTP
 from amends.tools.calling.caller import Caller

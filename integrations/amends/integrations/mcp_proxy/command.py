@@ -11,8 +11,8 @@ from typing import Annotated, NoReturn
 
 import typer
 
+from amends.common.errors import SettingsWrong
 from amends.integrations._unclassified import Unclassified
-from amends.kafka.errors import SettingsWrong
 from amends.schemas.inputs.durations import parse_duration
 from amends.schemas.text import escape_lines
 from amends.tools.errors import ContractError

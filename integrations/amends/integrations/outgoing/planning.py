@@ -34,11 +34,12 @@ logger = logging.getLogger(__name__)
 READS = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "QUERY"})
 _LIBRARIES = ("aiohttp", "http.client", "httpx", "requests", "urllib", "amends.integrations.outgoing")
 _OWN_CALLERS = (
+    "amends.common.",
     "amends.compensators.",
     "amends.console.",
     "amends.kafka.",
-    "amends.integrations.discover.",
-    "amends.integrations.doctor.",
+    "amends.inspection.discover.",
+    "amends.inspection.doctor.",
     "opentelemetry.exporter.",
 )
 _WARNED_MAX = 100

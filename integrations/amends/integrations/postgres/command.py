@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
+from amends.common.errors import SettingsWrong
 from amends.console.cli.exit_codes import NEEDS_ATTENTION
 from amends.console.cli.options import AsJson
 from amends.console.cli.output import show_json
-from amends.kafka.errors import SettingsWrong
 from amends.schemas.inputs.durations import parse_duration
 from amends.schemas.text import escape_line
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pydantic import ConfigDict, SecretStr
 
-from amends.kafka.config.section import Section
-from amends.kafka.errors import SettingsWrong
+from amends.common.config.section import Section
+from amends.common.errors import SettingsWrong
 from amends.kafka.settings import load_settings
 
 URL = "AMENDS_POSTGRES__URL"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from amends.common.errors import SettingsWrong
 from amends.compensators.checks.schedule import Outcome
 from amends.integrations.postgres.settings import URL, load_urls
-from amends.kafka.errors import SettingsWrong
 
 logger = logging.getLogger(__name__)
 

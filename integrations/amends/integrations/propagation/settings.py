@@ -7,7 +7,7 @@ from typing import Annotated
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator
 
-from amends.kafka.config.section import Section
+from amends.common.config.section import Section
 from amends.kafka.settings import load_settings
 from amends.tools.errors import ContractError
 from amends.tools.runner import mode

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-from amends.kafka.monitoring.tracing import continued_trace, current_traceparent
+from amends.common.monitoring.tracing import continued_trace, current_traceparent
 
 TRACE_HEADERS = ("traceparent", "tracestate")
 STATE_CHARACTERS_MAX = 512

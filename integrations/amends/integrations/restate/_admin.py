@@ -9,8 +9,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import quote, urlsplit
 
+from amends.common.http_requests import send_request
 from amends.integrations.durable import Callers, Execution, State
-from amends.kafka.client.http_requests import send_request
 
 TIMEOUT_S = 10
 ORIGIN = "amends"

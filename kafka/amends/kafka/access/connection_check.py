@@ -14,12 +14,12 @@ from urllib.parse import urlsplit
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin._metadata import TopicMetadata
 
+from amends.common.config.secret_files import is_secret
 from amends.kafka.access.listener_probe import ListenerReport, probe_listener, probe_token_endpoint
 from amends.kafka.client.auth_failures import AUTH_ERRORS
 from amends.kafka.client.fork_safety import AdminClient
 from amends.kafka.client.green_threads import cooperative
 from amends.kafka.client.options import TOKEN_ENDPOINT, common_options, logger
-from amends.kafka.config.secret_files import is_secret
 from amends.kafka.errors import AccessRefused, ReadTimedOut
 from amends.kafka.settings import KafkaSettings
 

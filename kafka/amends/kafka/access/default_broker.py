@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from collections.abc import Mapping
 
-from amends.kafka.config.loader import load_settings
-from amends.kafka.errors import SettingsWrong
+from amends.common.config.loader import load_settings
+from amends.common.errors import SettingsWrong
 from amends.kafka.settings import KafkaSettings
 
 CONNECT_S = 1.0

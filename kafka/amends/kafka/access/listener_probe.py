@@ -150,7 +150,7 @@ def _receive_exactly(connection: socket.socket, size: int) -> bytes:
 def probe_token_endpoint(url: str) -> str:
     """Return why the token endpoint at `url` is unavailable to all clients, or "" if it responds or TLS fails."""
     # Imported here to keep urllib out of an agent's normal startup.
-    from amends.kafka.client.http_requests import NoResponseError, open_request
+    from amends.common.http_requests import NoResponseError, open_request
 
     tls = _context({}, verifying=False)
     try:

@@ -6,12 +6,13 @@ from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin._config import AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.admin._resource import ResourceType
 
+from amends.common.errors import SettingsWrong
 from amends.kafka.access.acl_check import ACL_ERRORS, missing_acl_error
 from amends.kafka.access.connection_check import ConnectionCheck
 from amends.kafka.admin.topic_config import TOMBSTONES
 from amends.kafka.admin.topics import REQUEST_S, collect_topic_configs, describe_ledger_retention_ms, expected_topics
 from amends.kafka.consume.base import TRANSIENT_ERRORS
-from amends.kafka.errors import KafkaFault, ReadTimedOut, SettingsWrong, TopicsWrong
+from amends.kafka.errors import KafkaFault, ReadTimedOut, TopicsWrong
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.topics import TRANSACTIONS, TopicSpecification
 

@@ -11,12 +11,12 @@ from typing import Any, Protocol
 
 from confluent_kafka import KafkaException
 
+from amends.common.config.secret_files import is_secret
+from amends.common.errors import SettingsMisfit
 from amends.kafka.client.auth_failures import auth_failure_tracker
 from amends.kafka.client.fork_safety import Producer
 from amends.kafka.client.overridden_options import warn_about_overridden
 from amends.kafka.client.token_callback import CALLBACK, check_callback_option, token_callback
-from amends.kafka.config.secret_files import is_secret
-from amends.kafka.errors import SettingsMisfit
 
 Options = dict[str, Any]
 

@@ -13,8 +13,9 @@ from dataclasses import dataclass, field
 
 from confluent_kafka import KafkaError
 
+from amends.common.errors import SettingsMisfit
 from amends.kafka.client.auth_failures import auth_failure_tracker
-from amends.kafka.errors import AccessRefused, ReadTimedOut, SettingsMisfit
+from amends.kafka.errors import AccessRefused, ReadTimedOut
 
 CALLBACK = "sasl.oauthbearer.callback"
 """An option of amends. librdkafka receives the function as `oauth_cb` instead."""

@@ -1,1 +1,5 @@
-"""The health and metrics endpoint, and process tuning for long-running services. Does I/O."""
+"""The health check of a process's connection to the brokers."""
+
+from amends.schemas._aliases import install_aliases
+
+install_aliases(__name__)

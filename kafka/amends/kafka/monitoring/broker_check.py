@@ -14,10 +14,10 @@ from typing import Self
 
 from confluent_kafka import KafkaException
 
+from amends.common.monitoring.health_server import Health, HealthServer
 from amends.kafka.client.fork_safety import Producer
 from amends.kafka.client.options import common_options, logger
 from amends.kafka.errors import KafkaFault
-from amends.kafka.monitoring.health_server import Health, HealthServer
 from amends.kafka.settings import KafkaSettings
 
 ASK_EVERY_S = 5.0

@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Self
 
-from amends.kafka.errors import SettingsWrong
+from amends.common.errors import SettingsWrong
 from amends.kafka.schema_registry.client import SchemaRegistryClient
 from amends.kafka.schema_registry.responses import (
     NoSchemaRegistry,

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, Self
 from urllib.parse import quote, urlsplit
 
-from amends.kafka.errors import SettingsWrong
+from amends.common.errors import SettingsWrong
 from amends.kafka.schema_registry.responses import (
     NO_REGISTRY,
     NOT_FOUND,

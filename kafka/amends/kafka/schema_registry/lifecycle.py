@@ -7,8 +7,8 @@ import threading
 from collections.abc import Callable
 from dataclasses import replace
 
-from amends.kafka.config.loader import load_settings
-from amends.kafka.monitoring.health_server import Health
+from amends.common.config.loader import load_settings
+from amends.common.monitoring.health_server import Health
 from amends.kafka.schema_registry.cache import LOOKUP_TIMEOUT_MS, SchemaRegistry
 from amends.kafka.schema_registry.settings import SECTION, SchemaRegistrySettings
 from amends.schemas.serialization.codec import use_framing

@@ -7,8 +7,8 @@ from urllib.parse import SplitResult, urlsplit
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
 
-from amends.kafka.config.section import Section
-from amends.kafka.errors import SettingsMisfit
+from amends.common.config.section import Section
+from amends.common.errors import SettingsMisfit
 
 SECTION = "schema_registry"
 

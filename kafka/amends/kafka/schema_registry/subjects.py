@@ -11,7 +11,7 @@ import json
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from amends.kafka.errors import SettingsWrong
+from amends.common.errors import SettingsWrong
 from amends.kafka.schema_registry.client import SchemaRegistryClient
 from amends.kafka.schema_registry.responses import SchemaRegistryAnswered
 from amends.schemas.serialization.codec import ON_TOPICS, Record, schema_of

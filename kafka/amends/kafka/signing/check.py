@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from amends.common.errors import SettingsWrong
 from amends.kafka.access.connection_check import ConnectionCheck
 from amends.kafka.consume.base import REQUEST_MS, request_with_retries
 from amends.kafka.consume.partition_reader import PartitionReader
-from amends.kafka.errors import SettingsWrong
 from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.keyring import Keyring, load_keyring

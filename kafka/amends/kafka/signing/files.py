@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from pydantic import TypeAdapter, ValidationError
 
-from amends.kafka.errors import SettingsWrong
+from amends.common.errors import SettingsWrong
 from amends.kafka.signing.settings import KEY_FILE, TRUST_FILE
 from amends.schemas.inputs.text_files import UnreadableFileError, read_text
 from amends.schemas.signing.trust import Trust

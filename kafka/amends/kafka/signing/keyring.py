@@ -9,8 +9,8 @@ import time
 from collections.abc import Iterable
 from typing import cast
 
-from amends.kafka.config.loader import load_settings
-from amends.kafka.errors import SettingsWrong
+from amends.common.config.loader import load_settings
+from amends.common.errors import SettingsWrong
 from amends.kafka.records import Record
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.files import parse_private_key, read_trust, require_cryptography

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import ConfigDict, SecretStr
 
-from amends.kafka.config.section import Section
+from amends.common.config.section import Section
 
 TRUST_FILE = "AMENDS_SIGNING__TRUST_FILE"
 KEY_FILE = "AMENDS_SIGNING__KEY_FILE"

@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import fields
 from typing import TYPE_CHECKING
 
+from amends.common.errors import SettingsWrong
+from amends.common.monitoring.health_server import Health, HealthServer
 from amends.kafka.client.auth_failures import auth_failure_tracker
-from amends.kafka.errors import SettingsWrong
 from amends.kafka.monitoring.broker_check import BrokerHealthServer, create_broker_monitor
-from amends.kafka.monitoring.health_server import Health, HealthServer
 from amends.kafka.schema_registry.lifecycle import with_schema_registry, with_schema_registry_metrics
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.ignored import ignored_decisions

@@ -13,12 +13,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from amends.common.errors import SettingsWrong
+from amends.common.monitoring.gc_tuning import tune_garbage_collector
+from amends.common.monitoring.logs import faust_log_options
 from amends.kafka.access.default_broker import load_kafka_settings
 from amends.kafka.admin.retention import read_ledger_retention_ms
 from amends.kafka.admin.status_shards import WritableShards
-from amends.kafka.errors import KafkaFault, SettingsWrong
-from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
-from amends.kafka.monitoring.logs import faust_log_options
+from amends.kafka.errors import KafkaFault
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.kafka.signing.ignored import ignored_decisions
 from amends.kafka.signing.keyring import load_keyring

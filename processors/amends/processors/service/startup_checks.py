@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from amends.common.errors import SettingsWrong
 from amends.kafka.access.acls import AclRole, required_acls
 from amends.kafka.admin.topics import require_topics
-from amends.kafka.errors import AccessRefused, KafkaFault, ReadTimedOut, SettingsWrong, TopicsWrong
+from amends.kafka.errors import AccessRefused, KafkaFault, ReadTimedOut, TopicsWrong
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.check import require_same_cluster

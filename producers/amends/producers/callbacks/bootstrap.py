@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from amends.kafka.errors import SettingsWrong
+from amends.common.errors import SettingsWrong
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.producers.callbacks.app import CallbackDoor, Reading, SignatureCheck, TokenFinder, read_own

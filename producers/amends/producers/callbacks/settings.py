@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator
 
-from amends.kafka.config.section import Section
+from amends.common.config.section import Section
 from amends.tools.errors import ContractError
 from amends.tools.signing import standard_webhooks
 from amends.tools.signing.callback_tokens import check_secrets

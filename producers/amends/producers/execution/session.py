@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Literal
 
-from amends.kafka.monitoring.tracing import Span, find_tracer, start_span
+from amends.common.monitoring.tracing import Span, find_tracer, start_span
 from amends.producers.execution import clock
 from amends.producers.execution.default_runtime import default_runtime
 from amends.producers.execution.drivers import drive

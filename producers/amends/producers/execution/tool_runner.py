@@ -12,7 +12,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 
-from amends.kafka.monitoring.tracing import Span
+from amends.common.monitoring.tracing import Span
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.execution import clock
 from amends.producers.execution.drivers import drive, drive_async, unwrap_result

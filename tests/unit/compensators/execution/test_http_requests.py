@@ -16,6 +16,7 @@ from tests.security.certificates import Authority
 from tests.support.pipeline import MemoryPipeline
 from tests.support.remote_services import TOKEN, Remote, dead_remote, http_remote, reply
 
+from amends.common.config.loader import load_settings
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.handler_inventory import missing_handlers
 from amends.compensators.declarative.connections import Connection
@@ -26,7 +27,6 @@ from amends.compensators.execution.transport import REPLY_BYTES_MAX
 from amends.compensators.service.startup import started_processes
 from amends.compensators.settings import CompensatorSettings
 from amends.console.commands.config import effective_settings
-from amends.kafka.config.loader import load_settings
 from amends.kafka.errors import SettingsWrong
 from amends.producers import default_runtime, recorder
 from amends.schemas.commands import UndoCommand, UndoEntry

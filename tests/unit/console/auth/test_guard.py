@@ -5,13 +5,13 @@ import pytest
 from fastapi import APIRouter, FastAPI
 from tests.support.guarded_app import guarded, serving
 
+from amends.common.config.loader import load_settings
 from amends.console.access_settings import AccessSettings
 from amends.console.auth.identity import AccessDenied, Permission
 from amends.console.auth.install import protect
 from amends.console.auth.limits import RateLimiter
 from amends.console.auth.origins import safe_return_path
 from amends.console.auth.rules import requires
-from amends.kafka.config.loader import load_settings
 
 PROXY = {"proxy_user_header": "X-User", "proxy_addresses": ["127.0.0.1"], "default_role": "admin"}
 

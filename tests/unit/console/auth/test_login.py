@@ -6,12 +6,12 @@ import httpx
 import pytest
 from tests.support.guarded_app import guarded, serving
 
+from amends.common.config.loader import load_settings
 from amends.console.access_settings import AccessSettings
 from amends.console.auth.identity import AccessDenied, Identity, build_person_from_claims
 from amends.console.auth.sessions import SESSIONS_PER_USER_MAX, Session, Sessions
 from amends.console.cli.app import run
 from amends.console.store.database.memory import MemoryDatabase
-from amends.kafka.config.loader import load_settings
 from amends.kafka.errors import SettingsWrong
 
 PROXY = {"proxy_user_header": "X-User", "proxy_roles_header": "X-Groups", "proxy_addresses": ["192.0.2.0/24"]}

@@ -71,7 +71,7 @@ def test_the_console_imports_no_part_by_name() -> None:
     for path in folder.rglob("*.py"):
         # The import contracts in pyproject.toml limit these imports to the processor's pure rules.
         text = path.read_text("utf-8").replace("\nfrom amends.processors.", "")
-        for part in ("producers", "processors", "compensators", "integrations", "local", "testing"):
+        for part in ("producers", "processors", "compensators", "integrations", "inspection", "local", "testing"):
             assert f"amends.{part}" not in text, path.name
 
 

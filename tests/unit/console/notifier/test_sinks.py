@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from tests.support.pager import HANG_UP, ROUTING_KEY, WEBHOOK_SECRET, Service, closed, opened, serving, variables_of
 
+from amends.common.config.loader import load_settings
 from amends.console.cli.app import run
 from amends.console.cli.exit_codes import FAILED, OK, USAGE
 from amends.console.notifier.backoff import (
@@ -26,7 +27,6 @@ from amends.console.notifier.page import Page, PageStage
 from amends.console.notifier.settings import NotifierSettings
 from amends.console.notifier.sinks import Slack
 from amends.console.notifier.templates import page_text, page_title
-from amends.kafka.config.loader import load_settings
 from amends.schemas.rules.retries import RETRY_AFTER_MAX_MS
 from amends.tools.signing.standard_webhooks import verify
 

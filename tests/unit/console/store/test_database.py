@@ -8,9 +8,9 @@ import psycopg
 import pytest
 from tests.support.console_databases import emptied_postgres_url
 
+from amends.common.config.loader import load_settings
 from amends.console.settings import ConsoleSettings
 from amends.console.store import Store, StoreError
-from amends.kafka.config.loader import load_settings
 from amends.kafka.errors import SettingsWrong
 from amends.local.supervision.child_process import free_port
 from amends.schemas.topics import Topics

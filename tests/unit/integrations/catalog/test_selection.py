@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from amends.compensators.declarative.connections import require_tokens
 from amends.compensators.service.startup import load_allowed_requests, loaded_tools
 from amends.compensators.settings import CompensatorSettings
-from amends.integrations.check.command import app as check
+from amends.inspection.check.command import app as check
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import load_settings
 from amends.local.up import app as up

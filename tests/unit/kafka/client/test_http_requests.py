@@ -7,7 +7,7 @@ import pytest
 from tests.support.remote_services import dead_remote, http_remote, reply
 from tests.support.scripted_model import running_model
 
-from amends.kafka.client.http_requests import NoResponseError, send_request
+from amends.common.http_requests import NoResponseError, send_request
 
 
 @pytest.mark.parametrize("status", [200, 302, 307, 404, 503])

@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
+from amends.common.monitoring.health_server import Health
 from amends.kafka.monitoring.broker_check import SILENT_MAX_MS, BrokerMonitor
-from amends.kafka.monitoring.health_server import Health
 
 WELL = Health(True, "", {"open": 3})
 

@@ -8,8 +8,8 @@ import pytest
 from tests.contract.schema_registry_server import FakeSchemaRegistry
 from tests.support.record_samples import full
 
+from amends.common.monitoring.health_server import Health
 from amends.kafka.errors import SettingsWrong
-from amends.kafka.monitoring.health_server import Health
 from amends.kafka.schema_registry.lifecycle import (
     close_schema_registry,
     open_schema_registry,

@@ -11,7 +11,7 @@ import pytest
 from tests.contract.schema_registry_server import FakeSchemaRegistry
 from tests.security.certificates import Authority, Identity
 
-from amends.kafka.config.loader import load_settings
+from amends.common.config.loader import load_settings
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.schema_registry.cache import SchemaRegistry
 from amends.kafka.schema_registry.client import SchemaRegistryClient

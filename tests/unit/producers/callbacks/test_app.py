@@ -25,7 +25,7 @@ from tests.support.callback_requests import (
 )
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.kafka.config.loader import load_settings
+from amends.common.config.loader import load_settings
 from amends.producers.callbacks.app import CallbackDoor, read_own
 from amends.producers.callbacks.events import AnswerUnfit
 from amends.producers.callbacks.settings import CallbackSettings

@@ -14,7 +14,7 @@ import pytest
 import yaml
 from tests.architecture.source_roots import ROOT
 
-from amends.kafka.config.loader import load_settings
+from amends.common.config.loader import load_settings
 from amends.producers import ProducerSettings, recorder, workflow
 from amends.producers.testing import Memory, memory_runtime
 from amends.schemas.contract import ALLOW, DECLARED, RESULT, STRICT, Contract, Effect, Idempotency

@@ -13,6 +13,7 @@ import threading
 import time
 import uuid
 
+from amends.common.errors import SettingsWrong
 from amends.console.store.audit import tables
 from amends.console.store.audit.topic import AuditTopic
 from amends.console.store.audit.trail import Trail
@@ -21,7 +22,7 @@ from amends.console.store.database import StoreError
 from amends.console.store.store import Store
 from amends.console.store.writer import StoreResetError
 from amends.kafka.admin.audit_topic import COVERAGE_EVERY_MS, explain_unkept_audit
-from amends.kafka.errors import KafkaFault, SettingsWrong
+from amends.kafka.errors import KafkaFault
 from amends.kafka.settings import KafkaSettings
 
 logger = logging.getLogger(__name__)

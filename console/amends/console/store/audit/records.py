@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from msgspec import MsgspecError, json
 
+from amends.common.errors import SettingsWrong
 from amends.console.store.audit.entries import CoverageEntry, Entry
-from amends.kafka.errors import SettingsWrong
 from amends.kafka.records import Headers, Record
 from amends.kafka.signing.keyring import Keyring
 from amends.schemas.signing.screen import FRESH_MS, is_signature_of

@@ -7,6 +7,7 @@ from amends.console.rewind.labels import has_started as has_started
 from amends.console.rewind.labels import label_status as label_status
 from amends.console.rewind.model import (
     CANNOT_UNDO,
+    ENDED,
     FATE_TEXTS,
     GONE,
     Fate,
@@ -15,7 +16,6 @@ from amends.console.rewind.model import (
     RewindStatus,
     Selection,
 )
-from amends.console.rewind.progress import ENDED
 from amends.console.views.times import format_timestamp
 from amends.console.web.display.text import capitalize, shorten
 from amends.console.web.display.times import format_count

@@ -10,9 +10,9 @@ from pathlib import Path
 import faust
 from faust.types.auth import CredentialsT
 
+from amends.common.config.secret_files import is_secret
 from amends.kafka.client.overridden_options import IGNORED_OPTIONS
 from amends.kafka.client.token_callback import CALLBACK, CONFIG, VARIABLE, token_callback
-from amends.kafka.config.secret_files import is_secret
 from amends.processors.engines.faust.oauth import CallbackTokenProvider, ClientCredentials, TokenProvider
 from amends.processors.runtime.interfaces import EngineError
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from aiokafka.abc import AbstractTokenProvider
 
-from amends.kafka.client.http_requests import HttpResponse, send_request
+from amends.common.http_requests import HttpResponse, send_request
 from amends.kafka.client.token_callback import TokenCallback
 from amends.kafka.errors import KafkaFault
 

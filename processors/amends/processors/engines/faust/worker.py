@@ -23,8 +23,8 @@ from aiokafka.errors import (
 from faust.types import EventT, ProducerT, StreamT
 from mode.types.signals import BaseSignalT
 
-from amends.kafka.monitoring.gc_tuning import tune_garbage_collector
-from amends.kafka.monitoring.health_server import HealthServer
+from amends.common.monitoring.gc_tuning import tune_garbage_collector
+from amends.common.monitoring.health_server import HealthServer
 from amends.kafka.settings import KafkaSettings
 from amends.processors.engines.faust.app_options import app_options
 from amends.processors.engines.faust.engine import BrokerFaultError, FaustEngine

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
-from amends.kafka.monitoring.tracing import Span
+from amends.common.monitoring.tracing import Span
 from amends.producers.execution import clock
 from amends.producers.execution.drivers import LATER
 from amends.producers.execution.scope.events import EventTracker, Process

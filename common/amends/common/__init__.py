@@ -1,0 +1,1 @@
+"""What every process of amends needs: the settings loader, logging, tracing, health endpoints and HTTP requests."""

@@ -1,0 +1,1 @@
+"""Logs, traces, health endpoints and garbage collector settings."""

@@ -1,0 +1,1 @@
+"""The commands that examine a user's tools or installation: `check`, `discover` and `doctor`."""

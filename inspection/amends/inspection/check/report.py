@@ -1,0 +1,123 @@
+"""Decide what `amends check` says about each tool."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from amends.inspection.check.protected_agents import CheckedAgent, find_protected_agents, inspect_protection
+from amends.integrations.agents import Protection
+from amends.integrations.agents.delegation import is_from_framework
+from amends.integrations.agents.subagents.tools import is_stand_in
+from amends.integrations.agents.toolbox import KnownTool, Route
+from amends.schemas.contract import COMPARE, NO_RESEND, Effect, Idempotency, lane_of
+from amends.tools.contracts.catalog import Catalog, ToolEntry
+from amends.tools.contracts.patterns import is_pattern
+from amends.tools.contracts.ready_made import ready_made_among
+from amends.tools.definition.tool import Tool
+
+
+@dataclass(frozen=True, slots=True)
+class ToolReport:
+    """One row of the report. Its fields are the keys of the JSON output."""
+
+    name: str
+    effect: str
+    undo: bool = False
+    probe: bool = False
+    verify: bool = False  # also true if the undo compares before it restores
+    lane: str | None = None
+    declared_at: str | None = None
+    needs_operator: tuple[str, ...] = ()
+    tested_against: str | None = None  # for a ready-made contract: an emulator's name, or "mock" for one of our own
+    docs: str | None = None  # for a ready-made contract: the vendor's page
+
+
+@dataclass(frozen=True, slots=True)
+class Stopped:
+    """A tool or an agent that `protect` would not let run. Its fields are keys of the JSON output."""
+
+    name: str
+    reason: str
+
+
+def report_on_agent(agent: CheckedAgent, seen: set[Protection]) -> Iterator[ToolReport | Stopped]:
+    """Yield the findings for an agent, and for its sub-agents that are not in `seen`. Raises ContractError."""
+    seen.add(agent.protection)
+    sub_agents = list(agent.protection.sub_agents)
+    for tool in agent.tools:
+        known = agent.resolve(tool)
+        if known.route is Route.BLOCKED and not tool.is_opaque:
+            yield Stopped(tool.name, 'it has no contract, and unclassified="block"')
+        if known.route in (Route.DELEGATING, Route.WRAPPING):
+            sub_agents += find_protected_agents(tool)
+            called = [each for each in known.tools if each is not known.entry.tool]
+            yield from (_row(agent.catalog.resolve(each.name, None, each.wrapper)) for each in called)
+        if tool.is_opaque and known.entry.effect is not Effect.NONE:
+            why = (
+                f"{tool.name} runs at the provider or lists its tools only at run time, so it cannot be checked: if it "
+                "changes nothing, declare it read_only"
+            )
+            yield ToolReport(tool.name, Effect.UNCLASSIFIED.value, needs_operator=(why,))
+        elif _has_own_row(known):
+            yield _row(known.entry)
+    for name in agent.list_refused_callers():
+        yield Stopped(name, 'it calls an unprotected agent. Protect that agent, or declare the tool with effect="none"')
+    for protection in sub_agents:
+        if protection not in seen:
+            yield from report_on_agent(inspect_protection(protection), seen)
+
+
+def _has_own_row(known: KnownTool) -> bool:
+    """Return false for a framework's control tool, and for a tool that is known to do nothing but delegate."""
+    if is_stand_in(known.function):
+        return known.entry.effect is not Effect.NONE
+    return known.route is not Route.DELEGATING or not (known.entry.has_contract or is_from_framework(known.function))
+
+
+def report_on_declarations(catalog: Catalog, decorated: Sequence[Tool]) -> list[ToolReport]:
+    """Return a row for each decorated tool, and for each other name and pattern. Raises ContractError."""
+    rows = [
+        _row(catalog.resolve(tool.qualname.rpartition(".")[2], None, tool.wrapper), tool.name) for tool in decorated
+    ]
+    names = [*catalog.unused(), *catalog.requests, *filter(is_pattern, catalog.locations)]
+    return [*rows, *_rows_by_name(catalog, names)]
+
+
+def report_on_requests(catalog: Catalog) -> list[ToolReport]:
+    """Return a row for each contract that describes outgoing calls, and so matches none of an agent's tools."""
+    shipped = [name for each in ready_made_among(catalog.sources) for name in each.tools]
+    return _rows_by_name(catalog, dict.fromkeys((*shipped, *catalog.requests)))
+
+
+def _rows_by_name(catalog: Catalog, names: Iterable[str]) -> list[ToolReport]:
+    shipped = {name: entry for each in ready_made_among(catalog.sources) for name, entry in each.tools.items()}
+    rows = []
+    for name in names:
+        row, entry = _row(catalog.resolve(name, through_proxy=True)), shipped.get(name)
+        rows.append(row if entry is None else replace(row, tested_against=entry["tested_against"], docs=entry["docs"]))
+    return rows
+
+
+def _row(entry: ToolEntry, name: str | None = None) -> ToolReport:
+    contract, compares = entry.contract, entry.contract.restores == COMPARE
+    if not entry.has_contract:
+        why = f"{entry.name} has no contract: an operator must decide if its workflow is rolled back"
+        return ToolReport(entry.name, Effect.UNCLASSIFIED.value, needs_operator=(why,))
+    problems = entry.tool.problems()
+    relies_on_resend = contract.call.idempotency is not Idempotency.NEITHER and contract.probe is None and not compares
+    if contract.undo is not None and relies_on_resend and NO_RESEND in contract.attributes:
+        problems.append(
+            f"{entry.tool.name} has no probe and a compensator cannot re-send it: a call with an unknown outcome may "
+            "need an operator"
+        )
+    return ToolReport(
+        name=name or entry.name,
+        effect=contract.effect.value,
+        undo=contract.undo is not None,
+        probe=contract.probe is not None,
+        verify=contract.verify is not None or compares,
+        lane=lane_of(contract) if contract.undo is not None or contract.probe is not None else None,
+        declared_at=entry.tool.location,
+        needs_operator=tuple(problems),
+    )

@@ -1,0 +1,128 @@
+"""Write a file of proposals, and copy accepted ones into a contract file.
+
+Proposals stand under the key `proposals`. Everything that loads contracts rejects that key, so they cannot take effect
+by mistake.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from amends.inspection.discover.model import DiscoveryError, Findings
+from amends.inspection.discover.schemas import mapping
+from amends.schemas.inputs.text_files import UnreadableFileError, read_text
+from amends.tools.contracts.catalog import Catalog
+from amends.tools.errors import ContractError
+from amends.tools.overrides.contract_file import read_contract_file
+from amends.tools.overrides.file_limits import FILE_BYTES_MAX
+
+PROPOSALS = "proposals"
+
+_HEADER = """\
+# These are guesses, and have no effect. Check each one against the service, correct it here, and then run:
+#   amends discover accept THIS_FILE NAME... --into contracts.yaml
+"""
+_PLAIN = re.compile(r"(?!(?i:yes|no|on|off|true|false|null)$)[A-Za-z_][A-Za-z0-9_.]*")
+
+
+def render(findings: Findings) -> str:
+    """Return the YAML text of the proposals, with their reasons as comments."""
+    lines = [f"{PROPOSALS}:" if findings.proposals else f"{PROPOSALS}: {{}}"]
+    for proposal in findings.proposals:
+        lines.append(f"  {_comment(f'By {proposal.by}: {proposal.reason}')}")
+        lines += [f"  {_comment(f'Check: {note}')}" for note in proposal.to_check]
+        lines += _yaml({proposal.name: proposal.contract}, "  ")
+    lines += [_comment(f"No proposal for {name}: {why}") for name, why in findings.without_proposal.items()]
+    return _HEADER + "\n".join(lines) + "\n"
+
+
+def _comment(text: str) -> str:
+    """Return a comment that cannot end early. Its text may come from a server or an LLM."""
+    return "# " + "".join(character if character.isprintable() else " " for character in text)
+
+
+def _yaml(value: Mapping[str, Any], indent: str) -> Iterator[str]:
+    for key, each in value.items():
+        if isinstance(each, Mapping) and each:
+            yield f"{indent}{_scalar(key)}:"
+            yield from _yaml(each, f"{indent}  ")
+        else:
+            yield f"{indent}{_scalar(key)}: {_scalar(each)}"
+
+
+def _scalar(value: object) -> str:
+    if isinstance(value, str) and _PLAIN.fullmatch(value):
+        return value
+    text = json.dumps(value, ensure_ascii=False)
+    return text if text.isprintable() else json.dumps(value)
+
+
+def accept(source: Path, names: Sequence[str] | None, target: Path) -> list[str]:
+    """Add the named proposals, or with None all of them, to a contract file, and return their names.
+
+    The file keeps its comments, and stays as it is if anything is wrong.
+
+    Raises:
+        DiscoveryError, ContractError.
+    """
+    document = mapping(read_contract_file(source, "the file of proposals").value)
+    if PROPOSALS not in document:
+        raise DiscoveryError(f"{source} has no `{PROPOSALS}`; name a file that `amends discover` wrote")
+    proposals = mapping(document[PROPOSALS])
+    if unknown := [name for name in names or () if name not in proposals]:
+        raise DiscoveryError(f"{source} has no proposal {unknown[0]!r}; it has: {', '.join(proposals) or 'none'}")
+    chosen = {name: proposals[name] for name in (proposals if names is None else names)}
+    try:
+        Catalog({"tools": chosen})  # a person may have edited them
+    except ContractError as error:
+        raise DiscoveryError(error.message.replace("contracts[0]", str(source))) from None
+    existing = read_contract_file(target).value if target.exists() else {}
+    if not isinstance(existing, Mapping) or existing.keys() - {"tools"}:
+        raise DiscoveryError(f"{target} is not a contract file, which has only `tools` at the top level")
+    before = mapping(existing.get("tools"))
+    if taken := [name for name in chosen if name in before and before[name] != chosen[name]]:
+        raise DiscoveryError(f"{target} already has another contract for {taken[0]}; remove it there, or leave it out")
+    if added := {name: contract for name, contract in chosen.items() if name not in before}:
+        _add(target.resolve(), before, added)
+    return list(chosen)
+
+
+def _add(target: Path, before: Mapping[str, Any], added: Mapping[str, Any]) -> None:
+    wanted = {"tools": {**before, **added}}
+    draft = target.with_name(f".draft-{target.name}")
+    try:
+        if target.suffix.lower() == ".json":
+            text = json.dumps(wanted, indent=2) + "\n"
+        else:
+            text = _appended(read_text(target, FILE_BYTES_MAX) if target.exists() else "", added)
+        draft.write_text(text, encoding="utf-8")
+        if not _holds(draft, wanted):
+            raise DiscoveryError(f"cannot append to the layout of {target}; copy the proposals under `tools` by hand")
+        if target.exists():
+            shutil.copymode(target, draft)
+        draft.replace(target)
+    except (OSError, UnreadableFileError) as error:
+        raise DiscoveryError(f"cannot write {target}: {getattr(error, 'strerror', None) or error}") from None
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+def _appended(text: str, added: Mapping[str, Any]) -> str:
+    text = re.sub(r"(?m)^tools: *\{\}", "tools:", text)
+    text += "\n" if text and not text.endswith("\n") else ""
+    text += "" if re.search(r"(?m)^tools:", text) else "tools:\n"
+    first_entry = re.search(r"(?m)^( +)[^\s#]", text)
+    return text + textwrap.indent("\n".join(_yaml(added, "")), first_entry[1] if first_entry else "  ") + "\n"
+
+
+def _holds(path: Path, wanted: object) -> bool:
+    try:
+        return read_contract_file(path).value == wanted
+    except ContractError:
+        return False

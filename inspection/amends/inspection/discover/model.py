@@ -1,0 +1,95 @@
+"""What discovery knows about a tool, and what it proposes for it. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from amends.inspection.discover.schemas import Schema
+
+READ_ONLY, REVERSIBLE, COMPENSABLE, IRREVERSIBLE = "read_only", "reversible", "compensable", "irreversible"
+UNDOABLE = (REVERSIBLE, COMPENSABLE)
+EFFECTS = (READ_ONLY, *UNDOABLE, IRREVERSIBLE)
+
+KEY = "key"
+"""In place of an expression: the undo's own idempotency key."""
+
+
+class DiscoveryError(Exception):
+    """A source or a file is unusable. The message says what to change."""
+
+
+@dataclass(frozen=True, slots=True)
+class PythonFunction:
+    """`reference` is "module:function", or "" if a compensator cannot import the function."""
+
+    reference: str
+
+
+@dataclass(frozen=True, slots=True)
+class McpTool:
+    connection: str
+
+
+@dataclass(frozen=True, slots=True)
+class HttpOperation:
+    """An operation of an OpenAPI document.
+
+    `places` says where each argument goes: `path`, `query`, `headers`, `json` or `form`. `statuses` are those of the
+    documented responses.
+    """
+
+    connection: str
+    method: str
+    path: str
+    places: Mapping[str, str]
+    statuses: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class FoundTool:
+    """A tool of any source."""
+
+    name: str
+    target: PythonFunction | McpTool | HttpOperation
+    input: Schema
+    output: Schema = field(default_factory=Schema)
+    description: str = ""
+    read_only_hint: bool | None = None
+    skip: str = ""  # why it gets no proposal
+
+    @property
+    def parameters(self) -> Mapping[str, Schema]:
+        return self.input.properties or {}
+
+
+@dataclass(frozen=True, slots=True)
+class Suggestion:
+    """A guess that has not been validated. It can name only tools and their fields, never a URL or a function."""
+
+    tool: str
+    effect: str
+    reason: str
+    undo: str | None = None
+    arguments: Mapping[str, str] = field(default_factory=dict)  # the undo's parameter -> expression
+
+
+@dataclass(frozen=True, slots=True)
+class Proposal:
+    """A valid contract, in the format of a contract file, that no person has accepted yet."""
+
+    name: str
+    contract: Mapping[str, Any]
+    by: str
+    reason: str
+    to_check: tuple[str, ...] = ()
+
+
+@dataclass(slots=True)
+class Findings:
+    """The result of a discovery. `without_proposal` gives the reason by tool name."""
+
+    proposals: list[Proposal] = field(default_factory=list)
+    without_proposal: dict[str, str] = field(default_factory=dict)
+    dropped: list[str] = field(default_factory=list)  # the LLM's invalid output

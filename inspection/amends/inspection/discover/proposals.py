@@ -1,0 +1,153 @@
+"""Validate suggestions, turn them into contracts, and choose one for each tool. It calls no tool."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from amends.inspection.discover import hazards, names
+from amends.inspection.discover.arguments import InvalidSuggestion, check_arguments, map_arguments
+from amends.inspection.discover.model import (
+    EFFECTS,
+    IRREVERSIBLE,
+    READ_ONLY,
+    UNDOABLE,
+    Findings,
+    FoundTool,
+    HttpOperation,
+    McpTool,
+    Proposal,
+    PythonFunction,
+    Suggestion,
+)
+from amends.tools.contracts.catalog import Catalog
+from amends.tools.contracts.patterns import is_pattern
+from amends.tools.errors import ContractError
+
+BY_NAMES, BY_LLM = "names", "llm"
+_SEVERAL = "any of"
+
+
+def propose(tools: Sequence[FoundTool], from_llm: Sequence[Suggestion] = ()) -> Findings:
+    """Return at most one proposal for each tool. A valid suggestion of the LLM replaces the one from names.
+
+    Both kinds pass `hazards`, so the LLM can neither remove a note nor bring back a rejected undo.
+    """
+    findings, known = Findings(), {tool.name: tool for tool in tools}
+    chosen = {tool.name: tool.skip or _from_names(tool, known) for tool in tools}
+    counts = Counter(each.tool for each in from_llm)
+    for suggestion in from_llm:
+        try:
+            if counts[suggestion.tool] > 1:
+                raise InvalidSuggestion("there are several suggestions for this tool")
+            chosen[suggestion.tool] = _over(_validated(suggestion, known, BY_LLM), chosen[suggestion.tool])
+        except InvalidSuggestion as invalid:
+            findings.dropped.append(f"{suggestion.tool}: {invalid}")
+    for name, result in chosen.items():
+        if isinstance(result, Proposal):
+            findings.proposals.append(result)
+        else:
+            findings.without_proposal[name] = result
+    return findings
+
+
+def _from_names(tool: FoundTool, known: Mapping[str, FoundTool]) -> Proposal | str:
+    best = _best_by_names(tool, known)
+    is_a_write = isinstance(tool.target, HttpOperation) and tool.target.method == "POST"
+    if isinstance(best, Proposal) or not (is_a_write or names.find_verb(tool)) or is_pattern(tool.name):
+        return best
+    effect = hazards.find_outside_effect(tool)
+    if not effect or best.startswith(_SEVERAL):
+        return best
+    reason = best if effect in best else f"it seems to {effect}, and {best}"
+    return _validated(Suggestion(tool.name, IRREVERSIBLE, reason), known, BY_NAMES)
+
+
+def _best_by_names(tool: FoundTool, known: Mapping[str, FoundTool]) -> Proposal | str:
+    groups = names.suggest(tool, list(known.values()))
+    if isinstance(groups, str):
+        return groups
+    problems = []
+    for group in groups:
+        valid = {}
+        for suggestion in group:
+            arguments = {} if suggestion.undo is None else map_arguments(tool, known[suggestion.undo])
+            try:
+                valid[suggestion.undo] = _validated(replace(suggestion, arguments=arguments), known, BY_NAMES)
+            except InvalidSuggestion as invalid:
+                problems.append(str(invalid))
+        if len(valid) > 1:
+            return f"{_SEVERAL} {', '.join(map(str, valid))} could be its undo"
+        if valid:
+            return next(iter(valid.values()))
+    return problems[0]
+
+
+def _over(proposal: Proposal, from_names: Proposal | str) -> Proposal:
+    if not isinstance(from_names, Proposal) or from_names.contract == proposal.contract:
+        return proposal
+    effect = from_names.contract["effect"]
+    if proposal.contract["effect"] == READ_ONLY:  # the one mistake that would hide calls from amends
+        raise InvalidSuggestion(f"read_only contradicts the names, which suggest {effect}: {from_names.reason}")
+    note = f"The names suggest another contract ({effect}), because {from_names.reason}."
+    return replace(proposal, to_check=(*proposal.to_check, note))
+
+
+def _validated(suggestion: Suggestion, known: Mapping[str, FoundTool], by: str) -> Proposal:
+    """Return the proposal for a suggestion. Raises InvalidSuggestion."""
+    tool = known.get(suggestion.tool)
+    if tool is None or tool.skip:
+        raise InvalidSuggestion("there is no such tool" if tool is None else tool.skip)
+    if is_pattern(tool.name):
+        raise InvalidSuggestion("a contract file would read its name as a pattern")
+    if suggestion.effect not in EFFECTS:
+        raise InvalidSuggestion(f"the effect {suggestion.effect!r} is not one of {', '.join(EFFECTS)}")
+    if (suggestion.effect in UNDOABLE) != (suggestion.undo is not None):
+        needs = "needs an" if suggestion.undo is None else "takes no"
+        raise InvalidSuggestion(f"a tool that is {suggestion.effect} {needs} undo")
+    contract: dict[str, Any] = {"effect": suggestion.effect}
+    notes = ["Calls of a read-only tool are not recorded."] if suggestion.effect == READ_ONLY and by == BY_LLM else []
+    if suggestion.effect == READ_ONLY:
+        if by == BY_LLM and (undos := names.likely_undos(tool, list(known.values()))):
+            raise InvalidSuggestion(f"read_only contradicts the names, which pair it with {undos[0]}")
+        notes += hazards.check_read_only(tool)
+    elif suggestion.effect == IRREVERSIBLE and hazards.find_outside_effect(tool):
+        notes.append(
+            "If it deletes nothing, add `destroys_data: false`, so that it holds up no undo that deletes data."
+        )
+    if suggestion.undo is not None:
+        undo = known.get(suggestion.undo)
+        if undo is None or undo is tool:
+            raise InvalidSuggestion(f"the undo {suggestion.undo!r} is not another tool of this source")
+        notes += hazards.check_undo(tool, undo, suggestion.arguments)
+        notes += check_arguments(tool, undo, suggestion.arguments)
+        if condition := hazards.find_existed_when(tool):
+            contract["existed_when"] = condition
+        contract |= _handlers(undo, suggestion.arguments)
+        if hazards.deletes_data(tool, undo):
+            contract["undo"]["deletes_data"] = True
+    try:
+        Catalog({"tools": {tool.name: contract}}).resolve(tool.name, tool.input.as_json())
+    except ContractError as error:
+        raise InvalidSuggestion(error.message.replace("contracts[0]: ", "")) from None
+    return Proposal(tool.name, contract, by, suggestion.reason, tuple(notes))
+
+
+def _handlers(undo: FoundTool, arguments: Mapping[str, str]) -> dict[str, Any]:
+    target = undo.target
+    if isinstance(target, PythonFunction):
+        if not target.reference:
+            raise InvalidSuggestion(f"{undo.name} could undo it, but is not a plain function that can be imported")
+        return {"undo": {"python": target.reference, "arguments": dict(arguments)}}
+    filled = {name: f"{{{text}}}" for name, text in arguments.items()}
+    if isinstance(target, McpTool):
+        return {"undo": {"mcp": {"tool": undo.name, "arguments": filled}, "credentials": target.connection}}
+    url = "{base}" + re.sub(r"\{([^}]*)\}", lambda found: filled.get(found[1], found[0]), target.path)
+    request: dict[str, Any] = {"method": target.method, "url": url}
+    for name, value in filled.items():
+        if target.places[name] != "path":
+            request.setdefault(target.places[name], {})[name] = value
+    return {"undo": {"http": request, "credentials": target.connection}}

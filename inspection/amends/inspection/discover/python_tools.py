@@ -1,0 +1,124 @@
+"""Read tools from Python modules. Modules are imported, but no tool is called."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import importlib
+import inspect
+import textwrap
+import typing
+from collections.abc import Sequence
+from types import ModuleType
+from typing import Any
+
+from pydantic import TypeAdapter
+
+from amends.inspection.check.framework_tools import FrameworkTool, find_tools
+from amends.inspection.discover.model import DiscoveryError, FoundTool, PythonFunction
+from amends.inspection.discover.schemas import Schema, read_schema
+from amends.tools.contracts.catalog import decorated_tool
+from amends.tools.contracts.parameters import parameters_of
+from amends.tools.definition.signature import AnyCallable
+
+_OBJECT = frozenset({"object"})
+
+
+def read_python_tools(sources: Sequence[str]) -> list[FoundTool]:
+    """Return the tools of modules, and of agents or lists that are given as `module:attribute`."""
+    found: dict[str, FrameworkTool] = {}
+    for source in sources:
+        for tool in _tools_of(source):
+            if found.setdefault(tool.name, tool).function is not tool.function:
+                raise DiscoveryError(f"two tools are called {tool.name!r}; discover their modules separately")
+    return [_described(tool) for tool in found.values()]
+
+
+def _tools_of(source: str) -> list[FrameworkTool]:
+    name, _, attribute = source.partition(":")
+    try:
+        module = importlib.import_module(name)
+    except Exception as error:
+        raise DiscoveryError(
+            f"the module {name} cannot be imported: {type(error).__name__}: {error}. A module is a dotted name, such "
+            "as travel.tools, that Python can import from the current directory or PYTHONPATH"
+        ) from error
+    if attribute:
+        if (value := _attribute(module, attribute)) is None:
+            raise DiscoveryError(f"{name} has no attribute {attribute!r}; name an agent or a list of tools")
+        return find_tools(value)
+    public = [value for key, value in vars(module).items() if not key.startswith("_")]
+    functions = [each for each in public if inspect.isfunction(each) and each.__module__ == module.__name__]
+    objects = [each for each in public if not isinstance(each, type | ModuleType | list | tuple | dict | set)]
+    wrapped = [tool for each in objects if not inspect.isroutine(each) for tool in find_tools(each)]
+    taken = [tool.function for tool in wrapped]
+    return [*find_tools([each for each in functions if each not in taken]), *wrapped]
+
+
+def _attribute(owner: object, path: str) -> Any:
+    return functools.reduce(lambda value, name: getattr(value, name, None), path.split("."), owner)
+
+
+def _described(tool: FrameworkTool) -> FoundTool:
+    function, is_declared = tool.function, decorated_tool(tool.function) is not None
+    skip = "its decorator declares it" if is_declared else "it is not a local tool" if tool.is_opaque else ""
+    hints = _type_hints(function)
+    return FoundTool(
+        tool.name,
+        PythonFunction("" if function is None or is_declared else _reference(function)),
+        _signature(function, hints) if tool.schema is None else read_schema(tool.schema),
+        _result(function, hints),
+        (function and inspect.getdoc(function)) or str((tool.schema or {}).get("description", "")),
+        skip=skip,
+    )
+
+
+def _reference(function: AnyCallable) -> str:
+    """Return where a compensator finds the function. A framework's decorator may have put its own object there."""
+    module, name = inspect.getmodule(function), getattr(function, "__qualname__", "")
+    for path in (name, *(f"{name}.{inner}" for inner in ("func", "coroutine", "function", "__wrapped__"))):
+        if module is not None and _attribute(module, path) is function:
+            return f"{module.__name__}:{path}"
+    return ""
+
+
+def _type_hints(function: AnyCallable | None) -> dict[str, Any]:
+    try:
+        return {} if function is None else typing.get_type_hints(function)
+    except Exception:  # an annotation may name something that exists only for type checkers
+        return {}
+
+
+def _of_type(hint: Any) -> Schema:
+    try:
+        return read_schema(TypeAdapter(hint).json_schema(by_alias=False))
+    except Exception:  # the type has no JSON schema, but may still name its fields
+        fields = _type_hints(hint) if isinstance(hint, type) else {}
+        return Schema(_OBJECT, dict.fromkeys(fields, Schema())) if fields else Schema()
+
+
+def _signature(function: AnyCallable | None, hints: dict[str, Any]) -> Schema:
+    names = parameters_of(None, function).names
+    if function is None or not names:
+        return Schema(_OBJECT)
+    parameters = inspect.signature(function).parameters
+    required = (name for name in names if name in parameters and parameters[name].default is inspect.Parameter.empty)
+    return Schema(_OBJECT, {name: _of_type(hints.get(name, Any)) for name in names}, frozenset(required))
+
+
+def _result(function: AnyCallable | None, hints: dict[str, Any]) -> Schema:
+    schema = _of_type(hints.get("return", Any))
+    keys = _returned_keys(function) if function is not None and schema.may_have_any_field else []
+    return Schema(_OBJECT, dict.fromkeys(keys, Schema())) if keys else schema
+
+
+def _returned_keys(function: AnyCallable) -> list[str]:
+    """Return the keys of a function whose every result is a dict literal with constant keys, or else nothing."""
+    try:
+        tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
+    except (OSError, TypeError, SyntaxError):
+        return []
+    results = [node.value for node in ast.walk(tree) if isinstance(node, ast.Return)]
+    keys = [key for each in results for key in (each.keys if isinstance(each, ast.Dict) else [None])]
+    names = [key.value for key in keys if isinstance(key, ast.Constant) and isinstance(key.value, str)]
+    return names if len(names) == len(keys) else []
