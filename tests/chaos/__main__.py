@@ -4,6 +4,11 @@ It runs thirty agents, two processors, three compensators, Redis, and one or thr
 determines the faults and the behaviour of agents and external services, but not their exact interleaving. After the
 faults stop, the services' records and the ledger are checked against the guarantees. On a violation, the program saves
 the evidence in a folder and exits with 1. It leaves nothing running.
+
+About every 3.5 seconds, `schedule.py` kills or pauses a process, stops brokers, fills a disk, flushes Redis or breaks
+connections. A run also fails if a process exits unexpectedly, memory grows without explanation, or nothing was undone.
+Failovers hide slow memory leaks, so use `--no-faults` as a soak test for those. Some workflows end in an incident,
+because some test tools are irreversible or cannot be queried.
 """
 
 from __future__ import annotations

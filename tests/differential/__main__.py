@@ -1,4 +1,19 @@
-"""Runs generated programs on one core, and prints each one that breaks a rule."""
+"""Runs generated programs on one core, and prints each one that breaks a rule.
+
+Programs move data, reuse idempotency keys and catch some errors. Requests and responses get lost, SDKs and programs
+retry, and the agent is killed. A second actor works on the same objects before the workflow, during it and between its
+undos, and sometimes makes the very same calls. `oracle.py` lists the exceptions to these rules:
+
+- After a success, the state equals that of the same program without amends, apart from duplicates that amends
+  prevented.
+- After a rollback, what the second actor wrote or built on is intact, and no data has lost its last copy. Any other
+  difference from "the workflow never ran" comes from a call that has an incident, waits behind one, or declares that
+  residue.
+- Without faults or a second actor, only a call that cannot be undone opens an incident, or one whose undo that call
+  makes unsafe.
+
+`make differential SEED=42 ARGS="--programs 1 --show"` prints one program and what each line changed.
+"""
 
 import argparse
 import collections

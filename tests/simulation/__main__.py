@@ -2,6 +2,17 @@
 
 `--runs N` runs N seeds from SEED on all cores and prints the first failures. With `--log FILE`, an interrupted campaign
 resumes where it stopped.
+
+A process can be killed or paused between any two I/O operations, and can wake up beside its replacement. Events are
+lost, duplicated and delayed, Redis is flushed, partitions move and clocks drift. Each seed also selects features to
+combine, such as savepoints, child workflows, approvals, callbacks, status shards and eviction.
+
+`invariants.py` works out independently what should have been undone. Keep a failing seed as a regression test in
+`test_promises.py`. `test_kills.py` kills a small workflow at every possible point, and `test_mutations.py` disables one
+protocol rule at a time and requires the checker to notice.
+
+The simulation assumes that a processor's clock leads the brokers' by less than the margin in a tool's `settles_in`. It
+also assumes that a service that answers 202 and takes no key is declared with `done_within`, or reports pending work.
 """
 
 from __future__ import annotations
