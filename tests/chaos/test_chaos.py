@@ -16,6 +16,7 @@ from amends.local.servers.redis import why_no_redis_server
 SECONDS = 45.0
 
 
+@pytest.mark.failure_case("C40")
 @pytest.mark.kafka
 @pytest.mark.redis
 @pytest.mark.slow

@@ -22,6 +22,7 @@ def test_a_seed_is_a_schedule() -> None:
     assert schedule(7, 300) != schedule(8, 300)
 
 
+@pytest.mark.failure_case("C41")
 def test_ten_minutes_meet_every_kind_of_fault() -> None:
     assert {fault.kind for fault in schedule(1, 600)} == set(Kind)
 

@@ -103,6 +103,7 @@ def test_two_processes_share_the_partitions_and_a_killed_one_is_taken_over(world
     assert world.state() == ledger.expected
 
 
+@pytest.mark.failure_case("C40")
 def test_a_frozen_process_that_wakes_after_a_takeover_is_refused(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a", fault="freeze", at=BEFORE_CHECKPOINT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.contract.tally import Count, Tally, decode
@@ -85,6 +86,7 @@ def test_what_a_checkpoint_covers_was_emitted_before_it(done: list[Action]) -> N
             assert any(k == key and e.count >= count.count for k, e in emitted)
 
 
+@pytest.mark.failure_case("C40")
 @given(actions)
 def test_whoever_owns_the_partition_last_ends_in_the_ledgers_state(done: list[Action]) -> None:
     schedule = Schedule()

@@ -174,6 +174,7 @@ async def test_a_run_is_claimed_in_order_and_stops_at_the_first_that_does_not_go
     await rig.go("k3", 1, "c")
 
 
+@pytest.mark.failure_case("C27")
 async def test_a_flush_costs_a_claim_and_never_lets_an_old_fence_settle(rig: RegistryRig) -> None:
     old = await rig.go("k", 1, "a")
     await rig.flush()

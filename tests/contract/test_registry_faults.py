@@ -114,6 +114,7 @@ class Played:
             return cast("Report", stop.value)
 
 
+@pytest.mark.failure_case("C27")
 @pytest.mark.parametrize("hurt", HURTS, ids=lambda hurt: hurt.__name__.strip("_"))
 async def test_a_redis_hurt_at_any_point_of_an_undo_costs_work_and_never_an_effect(
     own_redis: RedisServer, hurt: Hurt
@@ -163,6 +164,7 @@ async def test_of_a_connection_that_the_server_closed_while_nobody_used_it_nobod
         await registry.close()
 
 
+@pytest.mark.failure_case("C27")
 async def test_no_key_without_a_ttl_is_ever_left_by_any_verb(own_redis: RedisServer) -> None:
     client = connect(own_redis.url)
     registry = RedisRegistry(client, ttl_ms=60_000)

@@ -258,17 +258,6 @@ def test_every_guarantee_names_its_modules_its_tests_and_its_limit() -> None:
         assert number == "8" or "**Limit**" in section, number
 
 
-def test_every_failure_case_names_tests_that_exist() -> None:
-    rows = re.findall(r"^\| C(\d+) \| (.+?) \| (.+) \|$", prose(INTERNALS / "failure-cases.md"), re.MULTILINE)
-    assert [int(number) for number, _, _ in rows] == list(range(1, 43))
-    for number, _, tests in rows:
-        named = re.findall(r"`(tests/[\w/]+\.py)::(test_\w+)`", tests)
-        assert named, f"C{number} names no test"
-        assert tests.count("`") == 2 * len(named), f"C{number}: {tests}"
-        for path, name in named:
-            assert name in defined_functions(ROOT / path), f"C{number}: {path} has no {name}"
-
-
 def test_the_state_tables_are_those_of_the_code() -> None:
     stale = "regenerate the page: .venv/bin/python -m tests.docs.state_tables"
     assert state_tables.PAGE.read_text("utf-8") == state_tables.page(), stale

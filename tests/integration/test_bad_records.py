@@ -69,6 +69,7 @@ def running(kafka: KafkaSettings) -> set[str]:
     return {e.workflow_id for e in echoes if isinstance(e, WorkflowEcho) and e.phase is Phase.RUNNING}
 
 
+@pytest.mark.failure_case("C37")
 def test_a_record_nobody_can_read_is_dead_lettered_byte_for_byte_and_the_partition_goes_on(
     settings: KafkaSettings, log: Path
 ) -> None:

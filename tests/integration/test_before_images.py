@@ -88,6 +88,7 @@ async def test_a_file_that_was_not_there_is_gone_again(rig: CompensatorRig, file
     assert (outcome.status.value, content(str(file))) == ("UNDONE", None)
 
 
+@pytest.mark.failure_case("C29")
 @pytest.mark.parametrize("tool", TOOLS)
 @pytest.mark.parametrize("now", ["somebody else's", None])
 async def test_a_newer_value_is_not_lost(rig: CompensatorRig, file: Path, tool: str, now: str | None) -> None:

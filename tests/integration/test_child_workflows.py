@@ -61,6 +61,7 @@ def tick_of(workflow_id: str, runtime: Runtime) -> bool:
         return True
 
 
+@pytest.mark.failure_case("C15")
 @pytest.mark.redis
 def test_a_killed_parent_has_its_finished_and_forgotten_child_undone_in_order_across_processors(
     settings: KafkaSettings, redis_url: str, tmp_path: Path

@@ -85,6 +85,7 @@ def test_a_decision_is_asked_for_written_once_and_taken_by_the_fold(
     assert len(rulings(processor)) == 1
 
 
+@pytest.mark.failure_case("C31")
 def test_retry_has_the_undo_commanded_again(processor: ManualProcessor, amends: Amends) -> None:
     incident = failed_undo(processor)
     code, out, err = amends(

@@ -66,6 +66,7 @@ def tellings(kafka: KafkaServer, redis_url: str) -> Iterator[Mapping[str, Future
         yield {name: pool.submit(play, ["--scene", name, *given]) for name in SCENES_HERE}
 
 
+@pytest.mark.failure_case("C4")
 @pytest.mark.kafka
 @pytest.mark.redis
 @pytest.mark.slow
@@ -90,6 +91,7 @@ def test_nothing_is_undone_where_nothing_went_wrong(tellings: Tellings) -> None:
     assert "starts to undo" not in told
 
 
+@pytest.mark.failure_case("C24")
 @pytest.mark.kafka
 @pytest.mark.redis
 @pytest.mark.slow

@@ -113,6 +113,7 @@ def amends(capsys: pytest.CaptureFixture[str]) -> Amends:
     return call
 
 
+@pytest.mark.failure_case("C2")
 @pytest.mark.usefixtures("processor")
 def test_a_task_that_is_planned_again_in_another_process_has_each_effect_once(
     settings: KafkaSettings, tmp_path: Path

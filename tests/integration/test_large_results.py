@@ -17,6 +17,7 @@ from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.commands import Phase
 
 
+@pytest.mark.failure_case("C42")
 @pytest.mark.kafka
 @pytest.mark.redis
 def test_a_result_of_900_kb_is_handed_back_to_who_resumes_and_undone_by_what_it_says(

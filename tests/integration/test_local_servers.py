@@ -61,6 +61,7 @@ def is_gone(pid: int, deadline_s: float = 10) -> bool:
     return False
 
 
+@pytest.mark.failure_case("C41")
 @pytest.mark.kafka
 def test_apache_kafka_keeps_acknowledged_records_over_a_kill_and_a_restart(own_kafka: KafkaServer) -> None:
     address = own_kafka.bootstrap_servers

@@ -46,6 +46,7 @@ async def test_a_start_without_a_handler_that_waiting_commands_name_is_refused_w
     assert waiting_in(rig.kafka) == ["w1", "w2", "w3"], "a look takes nothing"
 
 
+@pytest.mark.failure_case("C22")
 @pytest.mark.redis
 async def test_told_to_start_all_the_same_what_is_missing_fails_and_the_others_go_on(
     rig: CompensatorRig, caplog: pytest.LogCaptureFixture

@@ -96,6 +96,7 @@ def place(kafka: KafkaServer, topic_prefix: str, tmp_path: Path) -> Iterator[Pla
         yield Place(with_topics(kafka, topic_prefix, partitions=1), pagerduty, webhook, slack, tmp_path / "log")
 
 
+@pytest.mark.failure_case("C36")
 def test_what_is_open_is_paged_once_and_resolved_over_a_restart_and_history_pages_nobody(place: Place) -> None:
     old, a, b, last = opened("old"), opened("a"), opened("b"), opened("last")
     place.write(old, closed(old), a)
@@ -111,6 +112,7 @@ def test_what_is_open_is_paged_once_and_resolved_over_a_restart_and_history_page
     assert place.messages() == [a.summary, b.summary, f"Closed: {a.summary}", last.summary]
 
 
+@pytest.mark.failure_case("C36")
 def test_a_sink_that_is_down_holds_up_no_other_and_has_its_page_when_it_is_back(place: Place) -> None:
     place.pagerduty.status = 503
     place.write(opened("a"))

@@ -79,6 +79,7 @@ def test_sigterm_stops_the_command_after_a_last_checkpoint(settings: KafkaSettin
         process.wait()
 
 
+@pytest.mark.failure_case("C17")
 def test_a_silent_agent_is_found_and_its_step_is_commanded_to_be_undone(
     settings: KafkaSettings, tmp_path: Path
 ) -> None:

@@ -130,6 +130,7 @@ def test_a_ledger_that_cannot_be_reached_opens_no_scope() -> None:
     runtime.close()
 
 
+@pytest.mark.failure_case("C42")
 def test_an_outcome_of_five_megabytes_is_written_as_its_beginning_and_a_digest(
     runtime: Runtime, processor: Answerer
 ) -> None:
@@ -234,6 +235,7 @@ async def test_a_step_costs_about_what_two_confirmed_writes_cost(runtime: Runtim
     assert each_ms < 50  # the bench judges the real figure: this one only finds a wait that should not be there
 
 
+@pytest.mark.failure_case("C41")
 @pytest.mark.kafka
 def test_a_broker_that_goes_away_and_comes_back_loses_nothing(own_kafka: KafkaServer, topic_prefix: str) -> None:
     WORLD.clear()

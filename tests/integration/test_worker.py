@@ -109,6 +109,7 @@ async def test_a_step_that_started_after_the_plan_releases_the_undo(served: Serv
     assert rig.done(workflow) == 0
 
 
+@pytest.mark.failure_case("C22")
 async def test_a_tool_that_is_not_deployed_fails_with_that_reason_and_may_be_tried_again(
     served: Served, workflow: str
 ) -> None:
@@ -186,6 +187,7 @@ async def test_a_compensator_with_a_backlog_reports_to_every_partition(rig: Comp
         await rig.until(lambda: reported() == set(range(rig.kafka.partitions)))
 
 
+@pytest.mark.failure_case("C37")
 async def test_what_is_no_command_goes_to_the_dead_letters_byte_for_byte_and_the_lane_goes_on(
     rig: CompensatorRig,
 ) -> None:
@@ -228,6 +230,7 @@ async def test_what_is_no_command_goes_to_the_dead_letters_byte_for_byte_and_the
 # --- the registry ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C27")
 @pytest.mark.parametrize("trouble", ["none at all", "out of reach", "flushed"])
 async def test_without_its_registry_the_read_back_still_lets_one_delivery_through(
     rig: CompensatorRig, own_redis: RedisServer, trouble: str
@@ -251,6 +254,7 @@ async def test_without_its_registry_the_read_back_still_lets_one_delivery_throug
 # --- several workers ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C40")
 async def test_partitions_that_move_while_undos_run_lose_none_and_repeat_none(rig: CompensatorRig) -> None:
     names = [f"w{number}" for number in range(40)]
     commands = [rig.undo(name, "files.coroutine" if number % 2 else "files.plain") for number, name in enumerate(names)]
@@ -265,6 +269,7 @@ async def test_partitions_that_move_while_undos_run_lose_none_and_repeat_none(ri
     assert {name: rig.done(name) for name in names} == dict.fromkeys(names, 1)
 
 
+@pytest.mark.failure_case("C26")
 async def test_a_worker_that_was_killed_in_an_undo_leaves_it_spent_and_nobody_runs_it_again(
     rig: CompensatorRig, tmp_path: Path
 ) -> None:
@@ -310,6 +315,7 @@ async def test_a_worker_told_to_stop_ends_what_it_began_and_commits_it(rig: Comp
         process.wait()
 
 
+@pytest.mark.failure_case("C26")
 async def test_a_worker_frozen_for_longer_than_half_its_lease_does_not_use_what_it_claimed(
     rig: CompensatorRig, tmp_path: Path
 ) -> None:

@@ -144,6 +144,7 @@ class Play:
         return found
 
 
+@pytest.mark.failure_case("C15")
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_a_root_that_fails_has_its_whole_family_undone_in_order_and_nobody_else(seed: int) -> None:
     play = Play(seed)

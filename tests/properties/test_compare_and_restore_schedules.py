@@ -197,6 +197,7 @@ def _played(schedule: Schedule) -> Play:
     return play
 
 
+@pytest.mark.failure_case("C29")
 @pytest.mark.parametrize("known", ["after-image", "writes", "nothing"])
 def test_in_every_schedule_nobody_s_newer_value_is_lost_and_nothing_hangs(known: str) -> None:
     played = 0

@@ -67,6 +67,7 @@ class Agent:
             self.result, self._next = refusal, End(None)
 
 
+@pytest.mark.failure_case("C1")
 @pytest.mark.parametrize("kind", [Idempotency.NEITHER, Idempotency.KEY])
 @pytest.mark.parametrize("fence", ["echo", STRICT])
 def test_in_every_order_two_processes_make_an_equal_call_once(kind: Idempotency, fence: str) -> None:

@@ -71,6 +71,7 @@ def all_that_is_kept(pipeline: MemoryPipeline) -> bytes:
     return b"".join([*map(encode, pipeline.all_facts()), *map(encode, pipeline.incidents.values()), *states])
 
 
+@pytest.mark.failure_case("C10")
 @pytest.mark.usefixtures("keys")
 def test_an_undo_gets_its_secret_and_nothing_else_does(pipeline: MemoryPipeline) -> None:
     seen: list[str] = []

@@ -9,6 +9,7 @@ from tests.simulation.external_services import KINDS
 SHARES = 150
 
 
+@pytest.mark.failure_case("C4")
 @pytest.mark.parametrize("kinds", list(orders()))
 def test_a_kill_between_any_two_effects_breaks_no_promise(kinds: tuple[int, ...]) -> None:
     for faults in single_kills(kinds):

@@ -176,6 +176,7 @@ MENDED = {
 """Seeds beyond those below that broke a promise once."""
 
 
+@pytest.mark.failure_case("C40")
 @pytest.mark.parametrize("first", range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS, BATCH))
 def test_every_promise_is_kept_whatever_happens(first: int) -> None:
     for seed in range(first, first + BATCH):

@@ -68,6 +68,7 @@ async def in_a_gather(call: Break, landed: asyncio.Event) -> None:
         await both
 
 
+@pytest.mark.failure_case("C3")
 @pytest.mark.parametrize("struck", ITEMS)
 @pytest.mark.parametrize("ends", [in_a_task_group, under_a_timeout, in_a_gather])
 async def test_a_cancelled_call_whose_effect_landed_is_unknown_and_no_clean_end_is_reported(
@@ -92,6 +93,7 @@ async def test_a_cancelled_call_whose_effect_landed_is_unknown_and_no_clean_end_
     assert processed.ledger.phase("w") is Phase.FINISHING
 
 
+@pytest.mark.failure_case("C3")
 @pytest.mark.parametrize("struck", ITEMS)
 @pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError, SystemExit, ConnectionResetError])
 def test_a_plain_call_that_is_broken_off_behind_its_effect_is_unknown_whatever_the_agent_does_with_the_error(
@@ -113,6 +115,7 @@ def test_a_plain_call_that_is_broken_off_behind_its_effect_is_unknown_whatever_t
 # --- C5: the ledger is down -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C5")
 @pytest.mark.parametrize("struck", ITEMS)
 def test_a_call_that_finds_the_ledger_down_has_no_effect_and_an_agent_that_swallows_the_error_claims_no_more(
     processed: ProcessedRuntime, struck: str
@@ -136,6 +139,7 @@ def test_a_call_that_finds_the_ledger_down_has_no_effect_and_an_agent_that_swall
     assert processed.ledger.undone == []
 
 
+@pytest.mark.failure_case("C5")
 @pytest.mark.parametrize("struck", ITEMS)
 @pytest.mark.parametrize("comes_back", [True, False])
 async def test_of_a_call_behind_whose_effect_the_ledger_goes_down_the_outcome_is_kept_or_the_step_stays_open(
@@ -188,6 +192,7 @@ MOMENTS = [
 ]
 
 
+@pytest.mark.failure_case("C19")
 @pytest.mark.parametrize("moment", MOMENTS)
 def test_a_workflow_that_a_person_cancels_at_any_point_of_a_call_is_undone_wholly(
     processed: ProcessedRuntime, moment: str
@@ -201,6 +206,7 @@ def test_a_workflow_that_a_person_cancels_at_any_point_of_a_call_is_undone_wholl
     assert processed.ledger.phase("w") is Phase.COMPENSATED
 
 
+@pytest.mark.failure_case("C19")
 @pytest.mark.parametrize("moment", MOMENTS)
 async def test_a_task_that_a_person_cancels_at_any_point_of_a_call_is_undone_wholly(
     processed: ProcessedRuntime, moment: str
@@ -231,6 +237,7 @@ def join(account: str, password: Annotated[str, Secret], *, idempotency_key: str
 def leave(account: str, *, idempotency_key: str = KEY) -> None: ...
 
 
+@pytest.mark.failure_case("C10")
 @pytest.mark.parametrize("account", ["ada", "broken"])
 def test_a_secret_is_in_nothing_that_the_ledger_or_the_fold_says_and_its_call_is_undone(
     processed: ProcessedRuntime, account: str

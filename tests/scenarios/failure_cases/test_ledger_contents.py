@@ -22,6 +22,7 @@ from amends.schemas.serialization.codec import Record, encode, fingerprint_of
 # --- C28: a loop ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C28")
 @pytest.mark.parametrize("count", [1, 3, 30])
 def test_a_loop_that_booked_so_often_is_undone_so_often_the_last_first(count: int) -> None:
     ledger = Ledger()
@@ -42,6 +43,7 @@ def test_a_loop_that_booked_so_often_is_undone_so_often_the_last_first(count: in
 # --- C38: a poison workflow -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C38")
 @pytest.mark.parametrize("poisoned", ["first", "middle", "last"])
 def test_a_workflow_whose_fold_raises_is_an_incident_and_the_partition_goes_on(
     poisoned: str, monkeypatch: pytest.MonkeyPatch
@@ -99,6 +101,7 @@ def as_of_release(version: str) -> Callable[[Record], bytes]:
     return written
 
 
+@pytest.mark.failure_case("C39")
 @pytest.mark.parametrize("version", released_schemas.released_versions())
 @pytest.mark.parametrize("end", [UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO])
 def test_what_an_agent_and_a_compensator_of_any_release_wrote_is_folded_and_undone(
@@ -160,6 +163,7 @@ def fact_of_each_kind(ledger: Ledger, steps: int, contract: Contract) -> list[Ca
     ]
 
 
+@pytest.mark.failure_case("C42")
 def test_a_fact_costs_the_same_in_a_workflow_of_twenty_steps_and_of_two_thousand() -> None:
     contract = contract_of("x")
 
@@ -185,6 +189,7 @@ def test_a_fact_costs_the_same_beside_ten_open_calls_and_beside_two_thousand() -
     assert all(large <= small * 1.25 + 20 for small, large in zip(few, many, strict=True)), (few, many)
 
 
+@pytest.mark.failure_case("C42")
 def test_a_fact_costs_the_same_beside_ten_workflows_and_beside_two_thousand() -> None:
     contract = contract_of("x")
 
@@ -202,6 +207,7 @@ def test_a_fact_costs_the_same_beside_ten_workflows_and_beside_two_thousand() ->
     assert many <= few * 1.25 + 20, (few, many)
 
 
+@pytest.mark.failure_case("C42")
 def test_what_is_kept_of_a_step_does_not_grow_with_its_results() -> None:
     """A result of 900 kB stays on the ledger; state keeps where it stands."""
     kept = []

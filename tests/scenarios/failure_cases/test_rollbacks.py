@@ -25,6 +25,7 @@ HOUR_MS = 3_600_000
 # --- C13: fifty at once -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C13")
 async def test_fifty_tasks_that_fail_at_the_same_instant_are_one_turn_and_each_step_is_undone_once(
     processed: ProcessedRuntime,
 ) -> None:
@@ -44,6 +45,7 @@ async def test_fifty_tasks_that_fail_at_the_same_instant_are_one_turn_and_each_s
     assert processed.ledger.partition.workflow("w").header.epoch == 1  # type: ignore[union-attr]
 
 
+@pytest.mark.failure_case("C13")
 def test_fifty_threads_that_fail_at_the_same_instant_are_one_turn_and_each_step_is_undone_once(
     processed: ProcessedRuntime,
 ) -> None:
@@ -71,6 +73,7 @@ def test_fifty_threads_that_fail_at_the_same_instant_are_one_turn_and_each_step_
 # --- C14: two tries ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C14")
 @pytest.mark.parametrize("tries", [1, 2, 5])
 def test_each_effect_of_every_try_is_undone_once_when_the_last_fails_too(
     processed: ProcessedRuntime, tries: int
@@ -89,6 +92,7 @@ def test_each_effect_of_every_try_is_undone_once_when_the_last_fails_too(
     assert processed.ledger.phase("w") is Phase.COMPENSATED
 
 
+@pytest.mark.failure_case("C14")
 async def test_each_effect_of_two_tries_of_a_task_is_undone_once(processed: ProcessedRuntime) -> None:
     with pytest.raises(ValueError):  # noqa: PT012
         async with workflow("w") as wf:
@@ -104,6 +108,7 @@ async def test_each_effect_of_two_tries_of_a_task_is_undone_once(processed: Proc
 # --- C16: two users ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C16")
 @pytest.mark.parametrize("failing", [1, 5])
 async def test_what_other_workflows_of_the_process_finished_stands_when_some_fail(
     processed: ProcessedRuntime, failing: int
@@ -126,6 +131,7 @@ async def test_what_other_workflows_of_the_process_finished_stands_when_some_fai
     assert {processed.ledger.phase(f"w{n}") for n in range(failing, count)} == {Phase.SUCCEEDED}
 
 
+@pytest.mark.failure_case("C16")
 def test_a_workflow_that_fails_inside_of_anothers_scope_leaves_that_one_its_work(processed: ProcessedRuntime) -> None:
     with workflow("outer", agent="a"):
         buy("kept")
@@ -142,6 +148,7 @@ def test_a_workflow_that_fails_inside_of_anothers_scope_leaves_that_one_its_work
 # --- C18: six hours ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C18")
 @pytest.mark.parametrize("restored", [True, False], ids=["from its checkpoint", "from the ledger alone"])
 @pytest.mark.parametrize("ledger_was_silent", [True, False])
 def test_nobody_is_failed_for_the_hours_in_which_the_processor_was_down(
@@ -190,6 +197,7 @@ def free(booking: str) -> None: ...
 def cancel(booking: str) -> None: ...
 
 
+@pytest.mark.failure_case("C7")
 @pytest.mark.parametrize("cleaned", [["first"], ["middle"], ["last"], ["last", "first"], ["first", "middle", "last"]])
 def test_what_the_agent_cleaned_up_itself_before_it_failed_is_not_undone_again(
     processed: ProcessedRuntime, cleaned: list[str]
@@ -209,6 +217,7 @@ def test_what_the_agent_cleaned_up_itself_before_it_failed_is_not_undone_again(
     assert found.list_open_incidents() == []
 
 
+@pytest.mark.failure_case("C7")
 @pytest.mark.parametrize("workflow_offset", [UNKNOWN_OFFSET, 0])
 def test_an_undo_that_meets_what_the_agent_is_cleaning_up_closes_with_no_error(workflow_offset: int) -> None:
     """The undo is commanded, and finds that the agent's own clean-up, which no tool told of, was there first."""

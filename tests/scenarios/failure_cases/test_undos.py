@@ -47,6 +47,7 @@ def undo_all(ledger: Ledger) -> list[str]:
 # --- C20 --------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C20")
 @pytest.mark.parametrize("lost", STEPS)
 @pytest.mark.parametrize("remote", ["has a probe", "takes the call's key", "can neither be asked nor told twice"])
 def test_an_undo_whose_arguments_the_lost_answer_carried_runs_with_those_that_were_found_or_not_at_all(
@@ -69,6 +70,7 @@ def test_an_undo_whose_arguments_the_lost_answer_carried_runs_with_those_that_we
 # --- C22 --------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C22")
 def test_a_workflow_whose_undo_has_no_handler_is_an_incident_with_that_reason_and_not_compensated() -> None:
     ledger = Ledger()
     ledger.start()
@@ -95,6 +97,7 @@ def is_due(ledger: Ledger, entry: UndoEntry) -> bool:
     return undo is not None and undo.state is UndoState.DUE and undo.attempt == entry.attempt
 
 
+@pytest.mark.failure_case("C24")
 @pytest.mark.parametrize("broken", STEPS)
 def test_an_undo_that_fails_for_ever_ends_with_one_letter_and_one_incident_and_the_others_are_done(broken: str) -> None:
     ledger = Ledger()
@@ -122,6 +125,7 @@ def test_an_undo_that_fails_for_ever_ends_with_one_letter_and_one_incident_and_t
 # --- C31 --------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C31")
 @pytest.mark.parametrize("again", ["at once", "while it runs", "when it was undone"])
 @pytest.mark.parametrize("people", [("ann",), ("ann", "bob"), ("ann",) * 20], ids=len)
 def test_however_often_and_by_whomever_a_retry_is_asked_for_it_is_one_undo(people: tuple[str, ...], again: str) -> None:
@@ -156,6 +160,7 @@ def test_however_often_and_by_whomever_a_retry_is_asked_for_it_is_one_undo(peopl
 # --- C33 --------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C33")
 @pytest.mark.parametrize("verify", [True, False])
 def test_a_letter_redriven_a_day_later_has_the_world_asked_first(verify: bool) -> None:
     """The remote has forgotten its keys: a second try under the old one would be a second effect."""

@@ -78,6 +78,7 @@ def test_an_exception_that_leaves_the_scope_fails_the_workflow_and_is_still_your
     assert ledger.phase("order-4711") is Phase.TURNED  # from here on it is being undone
 
 
+@pytest.mark.failure_case("C11")
 def test_a_failed_call_is_not_a_failed_workflow() -> None:
     with workflow("order-4711") as wf:
         try:

@@ -249,6 +249,7 @@ def accepted_undo(given: Contract) -> Ledger:
     return ledger
 
 
+@pytest.mark.failure_case("C23")
 def test_an_undo_that_was_taken_is_polled_by_verify_and_spends_nothing() -> None:
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER, verify=True))
     for attempt in range(1, 8):  # the budget is three
@@ -433,6 +434,7 @@ def test_a_person_may_rule_while_a_remote_is_still_at_it() -> None:
     assert ledger.phase == "CLOSED_WITH_LOSS"
 
 
+@pytest.mark.failure_case("C23")
 @pytest.mark.parametrize("first", [True, False])
 def test_while_a_remote_is_at_it_still_there_is_not_yet_and_the_handler_does_not_run(first: bool) -> None:
     given = entry("s1", verify="t", verify_first=first, polls=True)

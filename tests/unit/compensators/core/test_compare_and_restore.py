@@ -150,6 +150,7 @@ def test_after_a_doubt_the_before_image_means_that_the_undo_took() -> None:
     assert (harness.called(), outcome.status, outcome.verified) == ([], UndoStatus.UNDONE, True)
 
 
+@pytest.mark.failure_case("C29")
 def test_over_somebody_else_s_value_nothing_is_called_and_a_person_is_asked() -> None:
     harness, outcome = _played(OTHER)
     assert (harness.called(), outcome.status, outcome.retryable) == ([], UndoStatus.FAILED, False)

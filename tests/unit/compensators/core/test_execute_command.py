@@ -103,6 +103,7 @@ def test_an_undo_is_claimed_started_read_back_timed_done_recorded_settled_in_thi
     assert report.ends == (("tool.s1", "UNDONE"),)
 
 
+@pytest.mark.failure_case("C23")
 @pytest.mark.parametrize(("answer", "status"), _ANSWERS, ids=lambda value: str(value)[:24])
 def test_each_answer_of_a_handler_is_one_end_of_the_attempt(answer: CallAnswer, status: UndoStatus) -> None:
     harness = CompensatorHarness(calls=lambda step: answer)
@@ -169,6 +170,7 @@ def _prepare(harness: CompensatorHarness, registry: str) -> None:
         harness.registry.settle_now("undo-s1-0", attempt, go.fence, State.DONE, closing)
 
 
+@pytest.mark.failure_case("C27")
 def test_a_registry_that_remembers_another_ledger_costs_a_start_and_never_an_undo() -> None:
     """Found by a newcomer: a Redis kept while the ledger was made anew answered "done", and nothing was undone."""
     for registry in ("done", "ended"):
@@ -217,6 +219,7 @@ def test_nothing_to_undo_is_verified_too() -> None:
     assert (last_undo(harness).status, last_undo(harness).verified) == (UndoStatus.NOTHING_TO_UNDO, True)
 
 
+@pytest.mark.failure_case("C33")
 @pytest.mark.parametrize(
     ("first", "status", "called"),
     [
@@ -409,6 +412,7 @@ def test_an_unwritten_member_of_a_run_ends_it_and_what_was_started_after_it_is_r
 # --- cut off anywhere, delivered again ------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C26")
 @pytest.mark.parametrize(("at_once", "flush"), list(product((False, True), repeat=2)))
 def test_cut_off_after_any_effect_and_delivered_again_no_handler_runs_twice(at_once: bool, flush: bool) -> None:
     command = run_of(*RUN, at_once=at_once)
@@ -425,6 +429,7 @@ def test_cut_off_after_any_effect_and_delivered_again_no_handler_runs_twice(at_o
         assert len(harness.called()) == len(set(harness.called())), f"cut after {cut}"
 
 
+@pytest.mark.failure_case("C26", "C27")
 def test_two_deliveries_interleaved_in_every_way_run_the_handler_once_with_no_registry_at_all() -> None:
     command = run_of(entry())
     length = 8

@@ -143,6 +143,7 @@ async def test_an_undo_that_ran_to_its_end_succeeded(handlers: Handlers, tool: s
     assert answer.nothing == nothing
 
 
+@pytest.mark.failure_case("C23")
 @BOTH
 @pytest.mark.parametrize(
     ("how", "retryable", "key_refused"),
@@ -156,6 +157,7 @@ async def test_only_a_declared_refusal_says_that_nothing_happened(
     assert (answer.retryable, answer.key_refused) == (retryable, key_refused)
 
 
+@pytest.mark.failure_case("C21")
 @BOTH
 @pytest.mark.parametrize(
     "how",
@@ -172,10 +174,12 @@ async def test_every_other_end_is_nobody_knows_and_the_worker_lives(handlers: Ha
     assert isinstance(again, Succeeded)
 
 
+@pytest.mark.failure_case("C21")
 async def test_a_generator_is_no_undo_that_ran(handlers: Handlers) -> None:
     assert isinstance(await handlers.call_undo(undo_of("odd.generator", "none"), Source()), Uncertain)
 
 
+@pytest.mark.failure_case("C21")
 @BOTH
 async def test_a_huge_value_is_cut(handlers: Handlers, tool: str) -> None:
     answer = await handlers.call_undo(undo_of(tool, "huge"), Source())
@@ -194,6 +198,7 @@ async def test_an_undo_has_its_key_and_its_step_at_hand(handlers: Handlers, tool
     assert (said["process"] == os.getpid()) == (tool == "odd.coroutine"), "plain functions run elsewhere"
 
 
+@pytest.mark.failure_case("C21")
 @BOTH
 async def test_one_that_hangs_is_ended_at_its_lease_and_the_next_one_runs(handlers: Handlers, tool: str) -> None:
     await handlers.call_undo(undo_of(tool, "none"), Source())  # the process that another test ended is back
@@ -263,6 +268,7 @@ async def test_a_fork_that_a_handler_leaves_behind_answers_no_question(handlers:
         await asyncio.sleep(0.05)
 
 
+@pytest.mark.failure_case("C21")
 async def test_a_process_that_dies_is_an_answer_and_is_replaced(handlers: Handlers, pool: ProcessPool) -> None:
     before = pool.killed
     answer = await handlers.call_undo(undo_of("odd.plain", "die"), Source())
@@ -355,6 +361,7 @@ async def test_a_typed_error_that_answers_a_re_send_is_no_success() -> None:
 # --- what is not there ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C22")
 @pytest.mark.parametrize(
     "effect",
     [

@@ -108,6 +108,7 @@ def test_an_undo_past_its_window_is_left_to_an_individual_decision(bench):
     assert (states(retry_everything(bench)), bench.bank.refunds["a"]) == ({"a": "skipped"}, 0)
 
 
+@pytest.mark.failure_case("C32")
 def test_members_are_frozen_and_those_decided_since_are_listed(bench):
     charge, service = bench.bank.tool("shop.charge"), bench.service()
     first = bench.fail("a", charge)

@@ -111,6 +111,7 @@ def test_each_decision_an_incident_takes_closes_it(kind: str, decision: Decision
     assert ledger.phase == expected.get(decision, "COMPENSATED")
 
 
+@pytest.mark.failure_case("C31")
 @pytest.mark.parametrize("decision", [Decision.MARK_UNDONE, Decision.RETRY])
 def test_a_decision_on_an_older_version_changes_nothing(decision: Decision) -> None:
     ledger = led_to("undo_failed")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.console.decisions.retry import build_retry_event, find_retryable_incidents
@@ -41,6 +42,7 @@ def states(ledger: Ledger) -> dict[str, UndoState]:
     return {tool: undo.state for tool in TOOLS if (undo := ledger.step(tool).undo) is not None}
 
 
+@pytest.mark.failure_case("C32")
 def test_all_that_were_shown_are_tried_again_with_a_new_budget_under_keys_of_their_own() -> None:
     ledger = given_up(*TOOLS)
     assert [incident.tool_name for incident in shown(ledger)] == ["pay", "book", "ship"]
@@ -53,6 +55,7 @@ def test_all_that_were_shown_are_tried_again_with_a_new_budget_under_keys_of_the
     assert ledger.phase == "COMPENSATED"
 
 
+@pytest.mark.failure_case("C32")
 def test_what_was_given_up_on_since_is_left_alone() -> None:
     ledger = given_up("pay")
     seen = shown(ledger)
@@ -61,6 +64,7 @@ def test_what_was_given_up_on_since_is_left_alone() -> None:
     assert states(ledger) == {"pay": UndoState.DUE, "book": UndoState.DEAD, "ship": UndoState.DUE}
 
 
+@pytest.mark.failure_case("C32")
 def test_what_died_once_more_since_it_was_shown_is_left_alone_and_a_second_click_changes_nothing() -> None:
     ledger = given_up("pay", "book")
     fact = build_retry_event(shown(ledger), REQUEST, ledger.now_ms)

@@ -29,6 +29,7 @@ A, B = opened("a"), opened("b")
 # --- what the topic holds ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C24")
 def test_an_undo_that_is_given_up_on_is_one_page_that_says_what_to_type_and_is_resolved_by_the_decision() -> None:
     ledger = Ledger()
     ledger.start()
@@ -82,6 +83,7 @@ def test_a_page_that_waits_is_not_lost_where_compaction_has_left_a_stale_record_
 LIFE = (A, closed(A), opened("a", 30), closed(opened("a", 30), 40), opened("a", 50))
 
 
+@pytest.mark.failure_case("C36")
 @given(st.lists(st.sampled_from(["next", "next", "compact", "start", "work", "down", "up", 0, 1, 2, 3]), max_size=40))
 def test_whatever_is_repeated_compacted_or_restarted_pages_follow_one_another_and_end_as_the_incident_stands(
     happenings: list[str | int],
@@ -168,6 +170,7 @@ def test_a_breaker_whose_end_was_compacted_away_does_not_keep_its_page_open() ->
 # --- what the sink does -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C36")
 def test_while_a_sink_is_down_pages_wait_and_then_each_is_sent_once() -> None:
     notifier = Notifier(A, B)
     notifier.answers = lambda _: classify_http_status(503)
@@ -184,6 +187,7 @@ def test_while_a_sink_is_down_pages_wait_and_then_each_is_sent_once() -> None:
     assert notifier.work() == []
 
 
+@pytest.mark.failure_case("C36")
 @pytest.mark.parametrize(("meanwhile", "then"), [([], ["+a1"]), ([closed(A)], ["-a1"])])
 def test_a_page_that_was_under_way_at_a_kill_is_sent_again_as_the_same_or_resolved(
     meanwhile: list[Incident], then: list[str]
@@ -207,6 +211,7 @@ def test_a_notifier_that_had_to_wait_for_kafka_hears_whether_the_page_is_still_i
     assert notifier.work() == ["+a1"]
 
 
+@pytest.mark.failure_case("C36")
 @pytest.mark.parametrize("status", [400, 500])
 def test_a_page_that_a_sink_never_takes_holds_up_no_other_and_is_not_dropped(status: int) -> None:
     notifier = Notifier(A, B)

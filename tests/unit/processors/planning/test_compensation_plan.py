@@ -22,6 +22,7 @@ from amends.schemas.rules.data_flow import RULES, values_in
 # --- order ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C28")
 def test_what_has_nothing_to_do_with_one_another_is_commanded_side_by_side() -> None:
     on = ledger()
     on.start()
@@ -151,6 +152,7 @@ def test_the_order_is_the_same_after_a_restart() -> None:
 # --- what waits -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C24")
 def test_an_undo_that_waits_for_its_backoff_holds_only_what_it_was_built_on() -> None:
     on = ledger()
     on.start()
@@ -225,6 +227,7 @@ def with_window(tool: str, window_ms: int, **more: object) -> Contract:
     return dataclasses.replace(contract, undo=dataclasses.replace(contract.undo, window_ms=window_ms))
 
 
+@pytest.mark.failure_case("C30")
 def test_the_window_that_closes_first_goes_first_within_what_order_allows() -> None:
     on = ledger()
     on.start()
@@ -235,6 +238,7 @@ def test_the_window_that_closes_first_goes_first_within_what_order_allows() -> N
     assert commanded(on) == [["sooner"], ["soon"], ["never"]]
 
 
+@pytest.mark.failure_case("C30")
 def test_a_window_that_has_closed_is_an_incident_and_never_automatic() -> None:
     on = ledger()
     on.start(lease_ms=300_000)
@@ -250,6 +254,7 @@ def test_a_window_that_has_closed_is_an_incident_and_never_automatic() -> None:
     assert on.incidents() == {"window_closed": "CLOSED"}
 
 
+@pytest.mark.failure_case("C30")
 def test_a_person_knows_before_the_window_closes_and_the_undo_may_still_come() -> None:
     on = ledger()
     on.start()
@@ -699,6 +704,7 @@ def test_what_the_agent_undid_with_a_step_before_the_savepoint_is_not_undone_aga
     assert on.step("b1").undo is None
 
 
+@pytest.mark.failure_case("C7")
 def test_a_cancellation_of_unknown_end_is_found_out_about_first() -> None:
     on = ledger()
     on.start()
@@ -919,6 +925,7 @@ def test_one_cancellation_undoes_one_of_several_under_one_id() -> None:
     assert commanded(on) == [["b2", "b1"]]
 
 
+@pytest.mark.failure_case("C7")
 def test_a_booking_that_comes_to_light_after_its_cancellation_is_not_undone_again() -> None:
     on = ledger()
     on.start()
@@ -949,6 +956,7 @@ def random_graph(chance: random.Random, on: Ledger) -> dict[str, set[str]]:
     return bases
 
 
+@pytest.mark.failure_case("C28")
 @pytest.mark.parametrize("seed", range(60))
 def test_no_undo_is_commanded_before_all_that_was_built_on_it_is_closed_or_a_persons(seed: int) -> None:
     chance = random.Random(seed)
@@ -991,6 +999,7 @@ def test_no_undo_is_commanded_before_all_that_was_built_on_it_is_closed_or_a_per
     assert over == set(bases), seed
 
 
+@pytest.mark.failure_case("C42")
 @pytest.mark.parametrize("shape", ["chain", "apart", "hub"])
 def test_a_fact_of_the_plan_costs_the_same_among_two_thousand_steps(shape: str) -> None:
     def cost(size: int) -> float:

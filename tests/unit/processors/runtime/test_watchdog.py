@@ -19,6 +19,7 @@ def verdicts(*looks: tuple[int, Progress]) -> list[str | None]:
     return [watchdog.verdict(now_ms, seen) for now_ms, seen in looks]
 
 
+@pytest.mark.failure_case("C38")
 def test_facts_that_wait_while_none_is_folded_end_the_process() -> None:
     first, last = verdicts((0, Progress(1, folded=5, lag=3)), (10_000, Progress(2, folded=5, lag=3)))
     assert first is None

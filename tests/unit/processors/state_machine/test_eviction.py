@@ -325,6 +325,7 @@ def test_a_timeout_that_a_silence_refused_stays_refused_when_it_is_folded_again(
 # --- state of 0.1.0 ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C39")
 def test_state_that_0_1_0_kept_is_restored_and_dropped_in_its_time() -> None:
     ledger = succeeded()
     ledger.checkpoint()

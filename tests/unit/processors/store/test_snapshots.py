@@ -142,6 +142,7 @@ def test_a_long_workflow_is_carried_in_parts(monkeypatch: pytest.MonkeyPatch) ->
     assert content(anew.workflow) == content(ledger.workflow)
 
 
+@pytest.mark.failure_case("C42")
 def test_two_thousand_steps_with_their_arguments_fit_into_a_few_records() -> None:
     ledger = Ledger(TERMS)
     start = ledger.start(lease_ms=100 * HOUR_MS)
@@ -153,6 +154,7 @@ def test_two_thousand_steps_with_their_arguments_fit_into_a_few_records() -> Non
     assert max(sizes) < 600_000
 
 
+@pytest.mark.failure_case("C18")
 def test_a_silence_before_the_carry_still_counts_behind_it() -> None:
     ledger = Ledger(TERMS)
     ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED, lease_ms=100 * HOUR_MS))

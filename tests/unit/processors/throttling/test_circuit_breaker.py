@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from amends.processors.model.config import BreakerConfig
 from amends.processors.throttling.circuit_breaker import (
     CLOSED,
@@ -97,6 +99,7 @@ def test_nobody_is_told_of_one_that_closed_before_long() -> None:
     assert incident_due_ms(after_success(opened(), 2_000), TERMS) is None
 
 
+@pytest.mark.failure_case("C35")
 def test_all_partitions_speak_of_one_incident_of_a_tool() -> None:
     first = build_breaker_incident("pay.charge", "pay", opened(), 7, 0, 9_000)
     second = build_breaker_incident("pay.charge", "pay", opened(5_000), 9, 3, 9_000)

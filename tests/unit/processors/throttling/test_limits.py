@@ -113,6 +113,7 @@ def with_a_broken_tool(workflows: int) -> tuple[Ledger, Remote]:
     return ledger, remote
 
 
+@pytest.mark.failure_case("C35")
 def test_a_broken_tool_is_left_alone_after_a_few_one_incident_says_so_and_when_mended_all_are_undone() -> None:
     ledger, remote = with_a_broken_tool(500)
     for _ in range(60):
@@ -129,6 +130,7 @@ def test_a_broken_tool_is_left_alone_after_a_few_one_incident_says_so_and_when_m
     assert breaker_incidents(ledger)[-1].state.value == "CLOSED"
 
 
+@pytest.mark.failure_case("C35")
 def test_a_broken_tool_holds_up_no_other_of_its_lane() -> None:
     ledger = ledger_of()
     remote = Remote(ledger)
@@ -317,6 +319,7 @@ def test_the_first_of_two_people_who_have_an_undo_tried_again_says_nothing_of_it
     assert len(ledger.commanded()) == commanded + 1
 
 
+@pytest.mark.failure_case("C35")
 def test_a_person_who_says_that_a_tool_is_mended_has_it_tried_at_once_and_no_workflow_is_made_of_it() -> None:
     ledger, remote = with_a_broken_tool(50)
     for _ in range(20):
@@ -577,6 +580,7 @@ def test_a_run_that_is_commanded_again_and_shorter_keeps_the_places_that_its_fir
     assert ledger.commanded()[-1] == [("pay", 0, 0)]
 
 
+@pytest.mark.failure_case("C25")
 def test_the_budget_of_attempts_survives_restarts_and_forward_attempts_do_not_eat_it() -> None:
     keyed = contract_of("pay", call=Idempotency.KEY, attempts_max=3)
     ledger = ledger_of()
@@ -600,6 +604,7 @@ def test_the_budget_of_attempts_survives_restarts_and_forward_attempts_do_not_ea
     assert len(ledger.of(DeadLetter)) >= 1
 
 
+@pytest.mark.failure_case("C24")
 def test_an_undo_that_waits_costs_as_little_whether_one_waits_or_thousands() -> None:
     """C24: what a waiting workflow costs beside its state is an entry in a queue, however long it waits."""
 

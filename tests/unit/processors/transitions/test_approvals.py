@@ -122,6 +122,7 @@ REFUSED: dict[str, tuple[dict[str, object], int, str]] = {
 }
 
 
+@pytest.mark.failure_case("C34")
 @pytest.mark.parametrize("how", REFUSED)
 def test_an_approval_is_refused_with_its_reason(how: str) -> None:
     changes, later_ms, words = REFUSED[how]
@@ -136,6 +137,7 @@ def test_an_approval_is_refused_with_its_reason(how: str) -> None:
     assert incidents(ledger) == ["approval", "not_approved"]
 
 
+@pytest.mark.failure_case("C34")
 def test_an_approval_given_twice_counts_once() -> None:
     ledger = asked()
     ledger.append(ruling(ledger))
@@ -309,6 +311,7 @@ def test_a_start_written_again_behind_its_end_uses_no_grant() -> None:
     assert (state_of(ledger), incidents(ledger)) == ("granted", [])
 
 
+@pytest.mark.failure_case("C34")
 def test_a_grant_that_expired_before_the_call_does_not_hold() -> None:
     ledger = asked()
     ledger.append(ruling(ledger))
@@ -322,6 +325,7 @@ def test_a_grant_that_expired_before_the_call_does_not_hold() -> None:
     assert (state_of(ledger), incidents(ledger)) == ("requested", ["approval"])
 
 
+@pytest.mark.failure_case("C34")
 def test_other_arguments_than_were_approved_are_an_incident() -> None:
     ledger = asked()
     ledger.append(ruling(ledger))
@@ -519,6 +523,7 @@ def test_a_model_that_plans_it_again_meets_the_same_request(processed: Processed
     assert WORLD == ["wire acme 5"]
 
 
+@pytest.mark.failure_case("C34")
 def test_a_rejected_call_raised_again_with_the_same_arguments_stays_rejected(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         refused(wire.options(tool_call_id="1"), "acme", 5)
@@ -530,6 +535,7 @@ def test_a_rejected_call_raised_again_with_the_same_arguments_stays_rejected(pro
     assert not WORLD
 
 
+@pytest.mark.failure_case("C34")
 @pytest.mark.parametrize("by", ["ann", "payer"])
 def test_who_asks_cant_approve(processed: ProcessedRuntime, by: str) -> None:
     with workflow("w", agent="payer", requested_by="ann"):

@@ -18,6 +18,7 @@ from amends.schemas.serialization.codec import encode
 # --- a parent's failure -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C15")
 @pytest.mark.parametrize("child", ["d", "c"], ids=["across processors", "on one partition"])
 def test_a_finished_child_is_undone_for_its_parent_in_the_order_of_the_parent(child: str) -> None:
     made, _ = family(child)

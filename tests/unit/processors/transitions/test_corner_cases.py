@@ -106,6 +106,7 @@ def test_an_effect_that_shows_after_its_failed_undo_was_ruled_needless_is_an_inc
     assert (ledger.phase, open_kinds(ledger)) == ("TURNED", ["undo_failed"])
 
 
+@pytest.mark.failure_case("C6")
 def test_a_keyed_call_is_undone_though_an_idempotent_undo_ran_before_it_ever_arrived() -> None:
     ledger = Ledger()
     keyed = contract_of("x", call=Idempotency.KEY, undo=Idempotency.NATURAL)
@@ -236,6 +237,7 @@ def in_doubt(ledger: Ledger, *, verify: bool = False) -> None:
     ledger.wait(20_000, until=lambda: bool(open_kinds(ledger)))
 
 
+@pytest.mark.failure_case("C33")
 def test_an_undo_that_may_have_taken_is_not_commanded_once_its_key_is_forgotten() -> None:
     ledger = Ledger()
     in_doubt(ledger)
@@ -247,6 +249,7 @@ def test_an_undo_that_may_have_taken_is_not_commanded_once_its_key_is_forgotten(
     assert len(ledger.commanded()) == before
 
 
+@pytest.mark.failure_case("C33")
 def test_an_undo_that_may_have_taken_and_can_be_verified_outlives_its_key() -> None:
     ledger = Ledger()
     in_doubt(ledger, verify=True)
@@ -256,6 +259,7 @@ def test_an_undo_that_may_have_taken_and_can_be_verified_outlives_its_key() -> N
     assert last.entries[0].verify_first
 
 
+@pytest.mark.failure_case("C33")
 def test_a_person_may_retry_an_undo_whose_key_is_forgotten() -> None:
     ledger = Ledger()
     in_doubt(ledger)
@@ -269,6 +273,7 @@ def test_a_person_may_retry_an_undo_whose_key_is_forgotten() -> None:
 # --- time -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C18")
 def test_a_deadline_holds_after_a_restart_in_the_middle_of_a_long_silence() -> None:
     ledger = Ledger()
     start = WorkflowEvent("w", 0, WorkflowStatus.STARTED, agent_id="a", lease_ms=3 * 86_400_000, deadline_ms=600_000)
@@ -451,6 +456,7 @@ def test_an_outcome_that_came_before_its_intent_is_undone_once_the_contract_is_k
 # --- what cannot be read ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C37")
 @pytest.mark.parametrize("end", [UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO])
 def test_an_undo_whose_started_could_not_be_read_is_not_done_again(end: UndoStatus) -> None:
     ledger = Ledger()

@@ -36,6 +36,7 @@ def test_an_end_that_contradicts_a_success_is_no_new_effect() -> None:
     assert ledger.incidents() == {"contradiction": "OPEN"}
 
 
+@pytest.mark.failure_case("C6")
 def test_a_success_that_comes_to_light_after_nothing_was_found_is_undone() -> None:
     ledger = Ledger()
     ledger.start()

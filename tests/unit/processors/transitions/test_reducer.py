@@ -53,6 +53,7 @@ def test_a_failed_workflow_is_undone_last_step_first_in_one_run() -> None:
     assert ledger.echoes() == ["RUNNING", "TURNED", "COMPENSATED"]
 
 
+@pytest.mark.failure_case("C11")
 def test_a_failed_tool_call_is_not_a_failed_workflow() -> None:
     ledger = Ledger()
     order(ledger)
@@ -63,6 +64,7 @@ def test_a_failed_tool_call_is_not_a_failed_workflow() -> None:
     assert ledger.phase == "SUCCEEDED"
 
 
+@pytest.mark.failure_case("C17")
 def test_a_silent_agent_turns_its_workflow_within_two_leases_and_a_quarter() -> None:
     ledger = Ledger()
     order(ledger)
@@ -97,6 +99,7 @@ def test_an_agent_that_sends_heartbeats_is_never_failed() -> None:
     assert ledger.phase == "RUNNING"
 
 
+@pytest.mark.failure_case("C4")
 def test_a_call_open_when_the_agent_died_is_probed_before_anything_is_undone() -> None:
     ledger = Ledger()
     order(ledger)
@@ -124,6 +127,7 @@ def test_a_call_proven_absent_is_not_undone() -> None:
     assert ledger.phase == "COMPENSATED"
 
 
+@pytest.mark.failure_case("C6")
 def test_an_effect_that_lands_after_it_was_proven_absent_is_undone_in_the_end() -> None:
     ledger = Ledger()
     ledger.start()
@@ -182,6 +186,7 @@ def test_nothing_is_undone_while_an_attempt_of_its_call_is_open() -> None:
     assert ledger.commanded() == [[("label", 0, 0)]]
 
 
+@pytest.mark.failure_case("C20")
 def test_without_probe_a_keyed_call_is_sent_again_and_then_undone() -> None:
     keyed = contract_of("label", call=Idempotency.KEY)
     ledger = Ledger()
@@ -257,6 +262,7 @@ def test_what_no_machine_may_undo_is_an_incident_and_never_automatic(contract: o
     assert ledger.phase == "CLOSED_WITH_LOSS"
 
 
+@pytest.mark.failure_case("C22", "C24")
 def test_an_undo_that_fails_is_tried_again_until_its_budget_is_spent_and_then_dead_lettered() -> None:
     ledger = Ledger()
     ledger.start()
@@ -273,6 +279,7 @@ def test_an_undo_that_fails_is_tried_again_until_its_budget_is_spent_and_then_de
     assert len(ledger.commanded()) == 3
 
 
+@pytest.mark.failure_case("C31")
 def test_a_person_s_retry_grants_a_new_budget_once_and_only_on_the_version_decided_on() -> None:
     ledger = Ledger()
     ledger.start()
@@ -314,6 +321,7 @@ def test_an_undo_that_may_have_taken_is_asked_about_first_where_it_can_be() -> N
     assert [e.verify_first for c in ledger.of(UndoCommand) for e in c.entries] == [False, True]
 
 
+@pytest.mark.failure_case("C26")
 def test_an_undo_that_may_have_taken_is_never_repeated_at_a_remote_that_can_neither_be_asked_nor_told_twice() -> None:
     ledger = Ledger()
     ledger.start()
@@ -385,6 +393,7 @@ def test_a_command_is_repeated_until_somebody_starts_it() -> None:
     assert len(ledger.commanded()) == 4
 
 
+@pytest.mark.failure_case("C12")
 def test_a_claim_of_success_over_an_open_call_waits_for_its_outcome() -> None:
     ledger = Ledger()
     ledger.start()
@@ -395,6 +404,7 @@ def test_a_claim_of_success_over_an_open_call_waits_for_its_outcome() -> None:
     assert ledger.phase == "SUCCEEDED"
 
 
+@pytest.mark.failure_case("C12")
 def test_a_claim_over_a_call_that_proves_absent_is_false_and_turns() -> None:
     ledger = Ledger()
     ledger.start()
@@ -420,6 +430,7 @@ def test_a_claim_over_a_call_that_proves_absent_stands_if_the_tool_was_called_ag
     assert ledger.phase == "SUCCEEDED"
 
 
+@pytest.mark.failure_case("C12")
 def test_a_claim_over_a_call_nobody_can_find_out_about_is_an_incident_and_no_success() -> None:
     ledger = Ledger()
     ledger.start()
@@ -452,6 +463,7 @@ def test_success_is_undone_only_if_somebody_asks_for_it() -> None:
     assert ledger.commanded() == [[("stock", 0, 0), ("pay", 0, 0)]]
 
 
+@pytest.mark.failure_case("C17")
 def test_a_step_that_lands_after_the_turn_is_condemned_and_goes_first() -> None:
     ledger = Ledger()
     order(ledger)
@@ -461,6 +473,7 @@ def test_a_step_that_lands_after_the_turn_is_condemned_and_goes_first() -> None:
     assert ledger.commanded()[-1] == [("late", 0, 0), ("stock", 0, 0), ("pay", 0, 0)]
 
 
+@pytest.mark.failure_case("C13")
 def test_fifty_failures_at_once_are_one_turn() -> None:
     ledger = Ledger()
     order(ledger)
@@ -487,6 +500,7 @@ def test_a_ruling_on_an_open_attempt_waits_for_its_end_and_yields_to_undone() ->
     assert ledger.phase == "COMPENSATED"
 
 
+@pytest.mark.failure_case("C20")
 def test_an_undo_whose_arguments_were_never_seen_is_an_incident_and_never_guessed() -> None:
     ledger = Ledger()
     ledger.start()
@@ -541,6 +555,7 @@ def test_a_fact_of_a_workflow_never_started_is_a_stray_and_no_workflow() -> None
     assert ledger.commanded() == []
 
 
+@pytest.mark.failure_case("C37")
 @pytest.mark.parametrize("junk", [b"", b"junk", b"\xc3\x01" + bytes(40), None])
 def test_a_record_nobody_can_read_is_kept_and_its_workflow_stays_open_until_somebody_rules(junk: bytes | None) -> None:
     ledger = Ledger()

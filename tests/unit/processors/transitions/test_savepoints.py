@@ -166,6 +166,7 @@ def test_the_echo_names_what_stands_though_its_agent_cannot_place_one_of_its_int
     assert ledger.of(WorkflowEcho)[-1].spared == (ledger.step("charge").step_id,)
 
 
+@pytest.mark.failure_case("C14")
 def test_each_effect_of_two_tries_is_undone_once(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")

@@ -244,6 +244,7 @@ async def test_an_absent_that_contradicts_a_success_is_an_incident() -> None:
     assert ledger.fold.incidents()["contradiction"] == "OPEN"
 
 
+@pytest.mark.failure_case("C23")
 async def test_an_undo_that_the_remote_did_later_is_undone() -> None:
     ledger = taken_undo()
     post = Post(said(outcome="undone", evidence="refund re_1"), token=write_token(UNDO, TOKEN_SECRET))

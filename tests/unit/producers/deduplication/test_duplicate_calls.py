@@ -54,6 +54,7 @@ def lost(call: Callable[..., Any], *arguments: Any) -> None:
 SPELLINGS = [100, 100.0, Decimal("100"), Decimal("100.00"), 1e2]
 
 
+@pytest.mark.failure_case("C1")
 @pytest.mark.parametrize("amount", SPELLINGS)
 def test_a_charge_whose_answer_was_lost_and_that_is_planned_again_is_charged_once(
     processed: ProcessedRuntime, amount: object
@@ -66,6 +67,7 @@ def test_a_charge_whose_answer_was_lost_and_that_is_planned_again_is_charged_onc
     assert WORLD == ["charge cus_1"]
 
 
+@pytest.mark.failure_case("C1")
 def test_text_in_another_unicode_form_is_the_same_text(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         first = order.options(tool_call_id="1")(unicodedata.normalize("NFC", "café"))
@@ -138,6 +140,7 @@ def test_a_tool_that_wants_to_hear_of_it_is_told_and_has_the_result_at_hand(proc
     assert WORLD == ["ship o-1", "ship o-2", "ship o-1", "ship o-1"]
 
 
+@pytest.mark.failure_case("C2")
 def test_two_orders_of_the_same_coffee_both_wanted_are_two(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         order("cup")
@@ -164,6 +167,7 @@ def test_one_id_for_two_calls_with_other_arguments_is_two_calls(processed: Proce
     assert WORLD == ["order cup", "order pot"]
 
 
+@pytest.mark.failure_case("C2")
 def test_a_framework_retries_a_whole_task_in_another_process_and_each_effect_happens_once(
     processed: ProcessedRuntime,
 ) -> None:

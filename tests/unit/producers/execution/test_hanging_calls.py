@@ -83,6 +83,7 @@ def test_a_call_that_was_given_more_time_does_not_hang_before_it(scope: Scope) -
     assert beats(scope, at_ms + 2 * CALL_MAX_MS + 1_000) == []
 
 
+@pytest.mark.failure_case("C4")
 def test_a_workflow_with_a_call_that_hangs_turns_and_the_call_is_unknown() -> None:
     ledger = Ledger()
     ledger.start()

@@ -157,6 +157,7 @@ def test_the_key_is_the_same_for_the_body_and_for_code_deep_inside(ledger: Memor
 # --- turns ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C17")
 def test_a_turned_workflow_stops_its_agent_before_the_effect(ledger: MemoryLedger) -> None:
     with pytest.raises(WorkflowTurned), workflow("w") as wf:  # noqa: PT012
         charge("cus_1", 1)
@@ -173,6 +174,7 @@ def test_a_success_that_does_not_stand_is_told(ledger: MemoryLedger) -> None:
         ledger.turn("w")
 
 
+@pytest.mark.failure_case("C12")
 def test_a_success_over_an_unknown_step_is_not_confirmed(
     ledger: MemoryLedger, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -270,6 +272,7 @@ def test_a_workflow_left_open_lives_by_the_lease_it_was_left_with(ledger: Memory
 # --- cancellation, timeouts, interruptions --------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C3")
 async def test_a_cancelled_task_group_leaves_its_open_calls_unknown(ledger: MemoryLedger) -> None:
     async def fail_after(other: asyncio.Task[str]) -> None:
         await asyncio.to_thread(wait_for, lambda: "reserve cup" in WORLD)
@@ -426,6 +429,7 @@ def test_scopes_that_generators_leave_in_any_order_end_no_other_and_bring_none_b
                     charge("cus_1", 2)
 
 
+@pytest.mark.failure_case("C16")
 def test_two_workflows_of_one_process_know_nothing_of_each_other(ledger: MemoryLedger) -> None:
     with workflow("good"):
         charge("cus_1", 1)
@@ -441,6 +445,7 @@ def test_two_workflows_of_one_process_know_nothing_of_each_other(ledger: MemoryL
 # --- the ledger is down ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.failure_case("C5")
 def test_while_the_ledger_is_down_no_tool_is_called(ledger: MemoryLedger) -> None:
     with workflow("w") as wf:
         ledger.down()
@@ -463,6 +468,7 @@ def test_a_scope_is_not_opened_on_a_ledger_that_is_down(ledger: MemoryLedger) ->
         pytest.fail("the block ran")
 
 
+@pytest.mark.failure_case("C5")
 def test_a_claim_never_overtakes_what_the_agent_was_told_was_not_done(ledger: MemoryLedger) -> None:
     def lose_the_intent(fact: StepEvent | WorkflowEvent) -> Write | None:
         return Uncertain("?") if isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED else None
@@ -476,6 +482,7 @@ def test_a_claim_never_overtakes_what_the_agent_was_told_was_not_done(ledger: Me
     assert not WORLD
 
 
+@pytest.mark.failure_case("C5")
 def test_an_outcome_that_cannot_be_written_is_owed_and_holds_up_further_calls(ledger: MemoryLedger) -> None:
     with workflow("w") as wf:
         charge("cus_1", 1)
@@ -670,6 +677,7 @@ async def test_observing_takes_neither_a_cancelled_nor_a_waiting_agent_for_one_t
 # --- secrets ---
 
 
+@pytest.mark.failure_case("C10")
 def test_a_secret_is_in_no_fact_wherever_its_error_comes_out(ledger: MemoryLedger) -> None:
     with pytest.raises(ValueError, match="sk_live_1"), workflow("w"):
         login_twice("sk_live_1")

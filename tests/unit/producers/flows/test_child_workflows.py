@@ -86,6 +86,7 @@ async def test_a_task_begins_a_child_too(processed: ProcessedRuntime) -> None:
     assert processed.ledger.phase("order") == processed.ledger.phase("shipping") == Phase.COMPENSATED
 
 
+@pytest.mark.failure_case("C15")
 def test_a_child_that_fails_is_undone_and_its_parent_decides_for_itself(processed: ProcessedRuntime) -> None:
     with workflow("order") as parent:
         charge("cus_1", 1)

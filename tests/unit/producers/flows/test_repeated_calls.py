@@ -128,6 +128,7 @@ def test_a_key_the_remote_has_forgotten_protects_nothing() -> None:
         world.drive(call_flow(call(KEY, call=forgetful), TERMS))
 
 
+@pytest.mark.failure_case("C2")
 def test_a_tool_declared_repeatable_runs_again() -> None:
     before = FlowDriver()
     history = lived(before, KEY, ["STARTED", "SUCCEEDED"])

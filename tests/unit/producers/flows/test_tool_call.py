@@ -102,6 +102,7 @@ def test_without_an_acknowledged_intent_the_tool_is_not_called(write: Write, err
     assert not world.invoked()
 
 
+@pytest.mark.failure_case("C5")
 @pytest.mark.parametrize("write", [DOWN, LOST])
 @pytest.mark.parametrize("body", [GOOD, Raised(ValueError("?")), Raised(PermissionError())])
 def test_a_result_is_handed_over_even_if_its_outcome_cannot_be_written(write: Write, body: Result) -> None:
@@ -130,6 +131,7 @@ def test_the_fence_stops_a_call_whose_workflow_no_longer_runs(echo: StatusView, 
     assert not world.invoked()
 
 
+@pytest.mark.failure_case("C17")
 @pytest.mark.parametrize(("took_ms", "called"), [(14_999, True), (15_000, False), (600_000, False)])
 def test_a_process_that_slept_for_half_a_lease_does_not_call(took_ms: int, called: bool) -> None:
     world = FlowDriver(clock_ms=[100, 100 + took_ms])
@@ -156,6 +158,7 @@ def test_without_a_processor_or_with_an_outcome_owed_no_call_is_made() -> None:
         assert not world.written()
 
 
+@pytest.mark.failure_case("C9")
 def test_arguments_too_large_for_the_ledger_are_refused_before_the_call() -> None:
     world = FlowDriver()
     large = call()
@@ -223,6 +226,7 @@ _LOOP: list[object] = []
 _LOOP.append(_LOOP)
 
 
+@pytest.mark.failure_case("C9")
 @pytest.mark.parametrize(
     "value",
     [[1], "", None, b"\x00\xff", float("nan"), "\ud800", "🙂", _LOOP, _Hostile(), {1: 2}, {"id": "\ud800"}, 10**5000],
@@ -242,6 +246,7 @@ class _Speechless(Exception):  # noqa: N818
         raise RuntimeError("no words")
 
 
+@pytest.mark.failure_case("C9")
 @pytest.mark.parametrize("error", [_Speechless(), ValueError("\ud800"), ValueError("x" * 10_000_000), OSError(_LOOP)])
 def test_whatever_a_tool_raises_something_is_recorded(error: Exception) -> None:
     world = FlowDriver(body=Raised(error))
@@ -296,6 +301,7 @@ def test_resource_ids_of_a_recorded_step_are_on_its_outcome() -> None:
 LENGTH = 10
 
 
+@pytest.mark.failure_case("C4")
 @pytest.mark.parametrize("point", range(LENGTH))
 @pytest.mark.parametrize("body", [GOOD, Raised(ValueError()), Raised(KeyboardInterrupt())])
 def test_a_process_killed_at_any_point_never_called_without_an_intent(point: int, body: Result) -> None:
@@ -313,6 +319,7 @@ def test_a_process_killed_at_any_point_never_called_without_an_intent(point: int
         assert any(isinstance(e, WriteEvent) and e.fact.status.value == "STARTED" for e in world.effects[:before])
 
 
+@pytest.mark.failure_case("C3")
 @pytest.mark.parametrize("point", range(LENGTH))
 @pytest.mark.parametrize("interruption", [KeyboardInterrupt(), asyncio.CancelledError(), SystemExit()])
 def test_an_interruption_at_any_point_passes_and_leaves_no_attempt_open(

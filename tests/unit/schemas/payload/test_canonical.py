@@ -29,6 +29,7 @@ def test_the_order_of_keys_does_not_matter(fields: dict[str, Any]) -> None:
     assert canonical(dict(reversed(list(fields.items())))) == canonical(fields)
 
 
+@pytest.mark.failure_case("C1")
 @given(st.integers(min_value=-(2**53), max_value=2**53))
 def test_a_whole_number_is_itself_in_every_type(number: int) -> None:
     assert (

@@ -262,6 +262,7 @@ def test_an_opaque_text_is_bounded_and_its_digest_is_of_the_whole() -> None:
     assert decode_payload(data).digest == sha256(repr(Long()).encode()).hexdigest()
 
 
+@pytest.mark.failure_case("C9")
 def test_an_object_that_refers_to_itself_is_recorded_up_to_there() -> None:
     found = decode_payload(encode_payload(_circle()))
     assert found["name"] == "c"
@@ -279,6 +280,7 @@ def test_an_object_nested_too_deep_is_recorded_up_to_there(levels: int) -> None:
     assert contains_not_kept(found)
 
 
+@pytest.mark.failure_case("C10")
 def test_a_masked_secret_of_pydantic_is_not_in_the_bytes() -> None:
     assert b"hunter2" not in encode_payload({"password": SecretStr("hunter2")})
 
@@ -310,6 +312,7 @@ def test_a_bounded_payload_is_whole_or_cut_with_the_digest_of_the_whole(value: A
         assert cut.payload_bytes == len(whole)
 
 
+@pytest.mark.failure_case("C9")
 @pytest.mark.parametrize("filler", ['"', "\\", "a", "é", "\x01", "\U0001f600", "\ud800"])
 def test_five_megabytes_of_anything_are_cut(filler: str) -> None:
     for limit in (256, 1_000, 100_000):

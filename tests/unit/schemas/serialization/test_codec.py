@@ -184,6 +184,7 @@ def test_what_is_wrong_with_bytes_is_said(data: bytes | None, said: str) -> None
         decode(data)
 
 
+@pytest.mark.failure_case("C37")
 @pytest.mark.parametrize(
     ("kind", "field"),
     [

@@ -59,6 +59,7 @@ def test_a_record_of_an_older_schema_gets_the_defaults_of_new_fields(
     assert found == dataclasses.replace(full(record), **{field: getattr(least(record), field)})
 
 
+@pytest.mark.failure_case("C39")
 def test_a_record_of_a_newer_schema_is_read_without_its_new_fields(registry: dict[int, Any]) -> None:
     newer = json.loads(json.dumps(schema_of(StepEvent)))
     newer["fields"].append({"name": "mood", "type": ["null", "string"], "default": None})
@@ -154,6 +155,7 @@ def test_the_gate_finds_a_record_that_is_gone(tmp_path: Path) -> None:
     assert "is gone" in next(against_releases(current, tmp_path / "released"))
 
 
+@pytest.mark.failure_case("C39")
 def test_bytes_of_every_release_are_read() -> None:
     for path in RELEASED.glob("*/*.avsc"):
         record = next(kind for kind in RECORDS if kind.__name__ == path.stem)

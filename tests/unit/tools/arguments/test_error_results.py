@@ -34,6 +34,7 @@ class Raising:
         raise RuntimeError("no")
 
 
+@pytest.mark.failure_case("C8")
 @pytest.mark.parametrize(
     "value",
     [
@@ -52,6 +53,7 @@ def test_a_typed_error_is_no_success(value: Any) -> None:
     assert reported_error(value) is not None
 
 
+@pytest.mark.failure_case("C8")
 @pytest.mark.parametrize(
     "value",
     [
@@ -78,6 +80,7 @@ def test_words_that_sound_like_an_error_are_none(value: Any) -> None:
     assert reported_error(value) is None
 
 
+@pytest.mark.failure_case("C8")
 @given(st.recursive(st.none() | st.text() | st.integers() | st.binary(), st.lists, max_leaves=10))
 def test_plain_values_are_never_errors(value: Any) -> None:
     assert reported_error(value) is None

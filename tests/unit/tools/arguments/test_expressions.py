@@ -70,6 +70,7 @@ def test_an_empty_value_is_a_value(value: Any) -> None:
     assert resolved(contract(a="output.a"), output={"a": value}) == {"a": value}
 
 
+@pytest.mark.failure_case("C20")
 @pytest.mark.parametrize("output", [None, {}, {"id": None}, [], "text", 3, b"id", object(), "\ud800", [[[1]]]])
 def test_what_is_missing_or_null_is_not_resolved(output: Any) -> None:
     assert "finds nothing" in reason(contract(a="output.id"), output=output)
@@ -194,6 +195,7 @@ def test_arguments_reach_the_handler_in_its_own_types() -> None:
     assert seen == [(Line("a"), Colour.RED, Decimal("1.50"), "n", "undo-key")]
 
 
+@pytest.mark.failure_case("C20")
 def test_arguments_of_the_wrong_type_never_reach_the_handler_and_are_not_told() -> None:
     @compensable("a.b")
     def call() -> None: ...

@@ -359,6 +359,7 @@ def test_static_and_class_methods_are_declared_below_their_own_decorator() -> No
         compensable("a")(dict)
 
 
+@pytest.mark.failure_case("C10")
 @pytest.mark.parametrize(
     "text",
     [
