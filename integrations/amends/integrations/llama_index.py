@@ -70,7 +70,7 @@ FRAGILE_NAMES = (
 # LlamaIndex passes a provider's response on as it is. These are its keys for the finish reason, and the way to them.
 _REASON_KEYS = ("finish_reason", "stop_reason", "stopReason", "done_reason", "reason")
 _OUTER_KEYS = ("choices", "candidates", "delta", "messageStop", "response", "incomplete_details")
-_invocation: ContextVar[_Invocation | None] = ContextVar("amends_llama_index_invocation", default=None)
+_invocation: ContextVar[_PausableRunCall | None] = ContextVar("amends_llama_index_invocation", default=None)
 _call_id: ContextVar[str | None] = ContextVar("amends_llama_index_call_id", default=None)
 
 
@@ -128,7 +128,7 @@ def _start(
 ) -> Any:
     ctx = next((each for each in (*args, kwargs.get("ctx")) if isinstance(each, Context)), None)
     is_new = ctx is None or not ctx.is_running
-    invocation = _Invocation(protection, is_new=is_new, has_context=ctx is not None, is_child=is_child)
+    invocation = _PausableRunCall(protection, is_new=is_new, has_context=ctx is not None, is_child=is_child)
     token = _invocation.set(invocation)  # The tasks that run the steps copy this context.
     try:
         return invocation.supervise(run(*args, **kwargs))
@@ -205,7 +205,7 @@ def _protected_class(base: Any) -> type:
 _child_class = functools.lru_cache(maxsize=64)(_protected_class)
 
 
-def _current() -> _Invocation:
+def _current() -> _PausableRunCall:
     if (invocation := _invocation.get()) is None:
         raise NotProtected("This agent is part of an AgentWorkflow, which runs its tools. Protect the AgentWorkflow.")
     return invocation
@@ -306,7 +306,7 @@ def _announce_approvals(ctx: Any, run: Run) -> None:
     ctx.write_event_to_stream(InputRequiredEvent(prefix=hint, amends=build_payload(run.workflow_id, run.approvals)))
 
 
-class _Invocation:
+class _PausableRunCall:
     """One call of `run`. It stays alive while a tool waits for an event, so it can pause and resume its workflow."""
 
     def __init__(self, protection: Protection, *, is_new: bool, has_context: bool, is_child: bool) -> None:

@@ -149,7 +149,7 @@ def _run(
     state: dict[str, Any] = session.state if session else {}
     if runs.is_automatic and find_parent(_Adapter) is not None:
         state = state.setdefault(_INNER, {})  # The session may be that of the outer agent.
-    invocation = _Invocation(new_run, state, run_agent, normalize_messages(messages), kwargs, options)
+    invocation = _AgentRunCall(new_run, state, run_agent, normalize_messages(messages), kwargs, options)
     if _in_place.is_outside_workflow():
         invocation.endings.on_hand_off = functools.partial(_in_place.warn_of_hand_off, agent.name)
     return invocation.stream() if stream else invocation.complete()
@@ -290,7 +290,7 @@ class _Adapter(Adapter):
         return result
 
 
-class _Invocation:
+class _AgentRunCall:
     """One call of `Agent.run`."""
 
     def __init__(

@@ -15,7 +15,7 @@ from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdic
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import Interrupted, NotRun, RolledBack
-from amends.integrations.agents.invocation import NO_RESULT, Invocation
+from amends.integrations.agents.invocation import NO_RESULT, ToolInvocation
 from amends.integrations.agents.journal import CALLED_AS, Journal
 from amends.integrations.agents.mcp_calls import client_hook
 from amends.integrations.agents.observer import error_for_control
@@ -43,7 +43,7 @@ from amends.tools.runner import NO_OPTIONS, CallOptions, Runner, active_runner, 
 
 Invoke = Callable[[dict[str, Any]], Any]
 
-position: ContextVar[tuple[Any, Invocation | None] | None] = ContextVar("amends_run", default=None)
+position: ContextVar[tuple[Any, ToolInvocation | None] | None] = ContextVar("amends_run", default=None)
 """The run that the code is in, and the tool call within it."""
 
 
@@ -96,7 +96,7 @@ class Calls:
         first = self._pass(call, invoke, self._adapter)
         if (flow := self._recovery(first, can_await=False)) is None:
             return _reply(first)
-        answer: Invocation | None = None
+        answer: ToolInvocation | None = None
         while True:
             try:
                 wanted = flow.send(answer)
@@ -121,7 +121,7 @@ class Calls:
         first = await self._pass_async(call, invoke, self._adapter)
         if (flow := self._recovery(first, can_await=True)) is None:
             return _reply(first)
-        answer: Invocation | None = None
+        answer: ToolInvocation | None = None
         while True:
             try:
                 wanted = flow.send(answer)
@@ -173,7 +173,7 @@ class Calls:
             others += [other for failed, other in self._replaced if (failed.name, failed.arguments) == asked]
         return next((other for other in others if self.journal.has_succeeded(other.id or "")), None)
 
-    def _recovery(self, first: Invocation, *, can_await: bool) -> RecoveryFlow | None:
+    def _recovery(self, first: ToolInvocation, *, can_await: bool) -> RecoveryFlow | None:
         if all(each.succeeded for each in first.records) or not find_failures(first):
             return None
         alternatives = self._toolbox.alternative_calls(first.call, can_await=can_await)
@@ -181,7 +181,7 @@ class Calls:
 
     # --- one pass through the framework -----------------------------------------------------------------------------
 
-    def _pass(self, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False) -> Invocation:
+    def _pass(self, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False) -> ToolInvocation:
         tool, route, passing = self._begin(call, adapter)
         if passing.is_repeat:
             return passing
@@ -231,7 +231,7 @@ class Calls:
 
     async def _pass_async(
         self, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False
-    ) -> Invocation:
+    ) -> ToolInvocation:
         tool, route, passing = self._begin(call, adapter)
         if passing.is_repeat:
             return passing
@@ -281,7 +281,7 @@ class Calls:
                 self.repeats.note_attempt(tool, passing.records)
         return self._end(tool, route, passing)
 
-    def _begin(self, call: ToolCall, adapter: Adapter) -> tuple[KnownTool, Route, Invocation]:
+    def _begin(self, call: ToolCall, adapter: Adapter) -> tuple[KnownTool, Route, ToolInvocation]:
         if self.stopped is not None:
             raise self.stopped
         try:
@@ -292,7 +292,7 @@ class Calls:
         route = tool.route
         if route is Route.BLOCKED:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
-        passing = Invocation(call, adapter, self.journal, self.stop, self.handle, tool, self._toolbox.rules_of)
+        passing = ToolInvocation(call, adapter, self.journal, self.stop, self.handle, tool, self._toolbox.rules_of)
         passing.paused_calls = self.paused_calls
         passing.may_wait = self.must_wait or not (call.can_pause or self.parent_pauses)
         if self.is_enforced and (done := self.repeats.find(tool, call)) is not None:
@@ -301,7 +301,7 @@ class Calls:
             client_hook.tool_began(passing)
         return tool, route, passing
 
-    def _runner_for(self, passing: Invocation) -> Runner:
+    def _runner_for(self, passing: ToolInvocation) -> Runner:
         """Return the runner for the steps of one pass."""
         return self.runner if self.handle is None else self.handle.runner(passing)
 
@@ -311,13 +311,13 @@ class Calls:
         digest = call_digest(canonical_call(tool.entry.tool.name, recorded))[:16]
         return CallOptions(call_id=self.journal.id_of_wrapper(call.id or uuid4().hex, digest, is_retry=is_retry))
 
-    def _output_of_wrapper(self, passing: Invocation) -> Any:
+    def _output_of_wrapper(self, passing: ToolInvocation) -> Any:
         """Return or raise what a wrapper's own step records. A pending approval interrupts it."""
         if isinstance(stopped := self.stopped, NotApproved) and not stopped.rejected:
             raise error_for_control(Verdict.CONTROL, passing.tool.rules, self.handle)
         return passing.output()
 
-    def _step_afterwards(self, tool: KnownTool, route: Route, passing: Invocation) -> RecordedStep | None:
+    def _step_afterwards(self, tool: KnownTool, route: Route, passing: ToolInvocation) -> RecordedStep | None:
         """Return the step by which a required tool still counts as completed after a resume, if it has no other."""
         has_step = route is Route.BY_NAME and not passing.is_withdrawn
         if not tool.is_required or has_step or route is Route.BLOCKED or self.stopped is not None:
@@ -334,7 +334,7 @@ class Calls:
         own_id = f"{passing.call.id}#done" if passing.call.id and records else passing.call.id or None
         return mark_as_run(recorder.step(name, {}, contract=contract, tool_call_id=own_id, reuse=True))
 
-    def _escaped(self, passing: Invocation, error: Exception) -> None:
+    def _escaped(self, passing: ToolInvocation, error: Exception) -> None:
         """Handle an exception from recording. If it only stands for the framework's own outcome, drop it."""
         if isinstance(error, NotRun | Interrupted) or (isinstance(error, NotApproved) and passing.pending is not None):
             return
@@ -348,7 +348,7 @@ class Calls:
         else:
             raise error
 
-    def _end(self, tool: KnownTool, route: Route, passing: Invocation) -> Invocation:
+    def _end(self, tool: KnownTool, route: Route, passing: ToolInvocation) -> ToolInvocation:
         if self.handle is not None and tool.entry.effect is Effect.NONE and not passing.children:
             warn_of_loaded_frameworks(self._adapter.name)
         if isinstance(passing.error, OutsideWorkflow):
@@ -387,7 +387,7 @@ def _options(call: ToolCall) -> CallOptions:
     return CallOptions(tool_call_id=call.id) if call.id else NO_OPTIONS
 
 
-def _reply(last: Invocation | Answer) -> Any:
+def _reply(last: ToolInvocation | Answer) -> Any:
     """Return or raise what the adapter gets."""
     if isinstance(last, Answer):
         return last
@@ -407,7 +407,7 @@ def _reply(last: Invocation | Answer) -> Any:
     return Answer(last.value) if is_unanswered else last.result
 
 
-def _repeat_replaced(call: ToolCall, other: Invocation) -> Any:
+def _repeat_replaced(call: ToolCall, other: ToolInvocation) -> Any:
     if other.verdict is Verdict.OK and other.refusal is None:
         return answer_of_alternative(f"{call.name} failed earlier", other)
     return Answer(note=f"{call.name} was not run, because {other.call.name} has taken its place.", is_error=True)

@@ -49,7 +49,7 @@ from amends.tools.runner import NO_OPTIONS, BoundCall, CallOptions
 NO_RESULT: Any = object()
 
 
-class Invocation(CallInterceptor):
+class ToolInvocation(CallInterceptor):
     """What happened during one pass of a tool call.
 
     Attributes:

@@ -20,7 +20,7 @@ from amends.tools.errors import AmendsError, NotApproved
 from amends.tools.runner import BoundCall
 
 if TYPE_CHECKING:
-    from amends.integrations.agents.invocation import Invocation
+    from amends.integrations.agents.invocation import ToolInvocation
 
 
 def error_in_text(value: object, rules: AgentRules) -> Refused | ErrorText | None:
@@ -56,7 +56,7 @@ def _needs_operator(contract: Contract) -> bool:
 
 
 def note_event(
-    invocation: Invocation, handle: WorkflowHandle, event: StepEvent, contract: Contract
+    invocation: ToolInvocation, handle: WorkflowHandle, event: StepEvent, contract: Contract
 ) -> CallRecord | None:
     """Apply an event of one of a tool call's steps. Return the attempt if the event is its outcome."""
     if event.status is StepStatus.STARTED:
@@ -80,7 +80,7 @@ class StepObserver:
         has_failed: Whether an equal call from the same tool's body is a retry of this step.
     """
 
-    def __init__(self, bound: BoundCall, invocation: Invocation, handle: WorkflowHandle, rules: AgentRules) -> None:
+    def __init__(self, bound: BoundCall, invocation: ToolInvocation, handle: WorkflowHandle, rules: AgentRules) -> None:
         self.bound, self._invocation, self._handle, self._rules = bound, invocation, handle, rules
         self.has_failed = False
         self._is_by_name = (

@@ -12,7 +12,7 @@ from typing import Any
 
 from amends.integrations.agents.adapter import Answer, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord, in_brackets
-from amends.integrations.agents.invocation import NO_RESULT, Invocation, is_already_done
+from amends.integrations.agents.invocation import NO_RESULT, ToolInvocation, is_already_done
 from amends.schemas.contract import Effect
 from amends.schemas.rules.retries import doubled_ms
 from amends.tools.errors import AlreadyDone, AlreadyRunning, AmendsError, NotApproved, OutcomeUnknown
@@ -22,7 +22,7 @@ _DELAY_MAX_MS = 30_000
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """Wait, then pass the call through the framework again. The answer is the new `Invocation`."""
+    """Wait, then pass the call through the framework again. The answer is the new `ToolInvocation`."""
 
     delay_ms: int
 
@@ -32,11 +32,11 @@ class Resolve:
     """Wait for unknown outcomes to be resolved."""
 
 
-RecoveryFlow = Generator[Retry | Resolve | ToolCall, Any, Invocation | Answer]
+RecoveryFlow = Generator[Retry | Resolve | ToolCall, Any, ToolInvocation | Answer]
 """Yields a `ToolCall` to have an alternative called. Returns the invocation whose result or error the model gets."""
 
 
-def find_failures(invocation: Invocation) -> list[CallRecord]:
+def find_failures(invocation: ToolInvocation) -> list[CallRecord]:
     """Return the failed attempts that recovery applies to."""
     if invocation.verdict not in (Verdict.OK, Verdict.ERROR):
         return []
@@ -45,7 +45,7 @@ def find_failures(invocation: Invocation) -> list[CallRecord]:
     return [each for each in failures if each._effect is not Effect.UNCLASSIFIED]
 
 
-def recovery_flow(first: Invocation, retries: int, delay_ms: int, alternatives: Iterable[ToolCall]) -> RecoveryFlow:
+def recovery_flow(first: ToolInvocation, retries: int, delay_ms: int, alternatives: Iterable[ToolCall]) -> RecoveryFlow:
     """Recover the call that `first` failed to make, as far as the policy allows."""
     name, last, failures, tries = first.call.name, first, find_failures(first), 1
     others = list(alternatives)
@@ -69,7 +69,7 @@ def recovery_flow(first: Invocation, retries: int, delay_ms: int, alternatives: 
     if others and any(each.took_effect is None for each in failures):
         yield Resolve()
         if any(each.took_effect for each in failures):
-            recorded: Invocation = yield Retry(0)  # it is answered from the record
+            recorded: ToolInvocation = yield Retry(0)  # it is answered from the record
             return recorded
     if last.refusal is not None and tries == 1:  # an alternative must not bypass a check
         return last
@@ -82,7 +82,7 @@ def recovery_flow(first: Invocation, retries: int, delay_ms: int, alternatives: 
 def _try_alternatives(what: str, calls: list[ToolCall]) -> RecoveryFlow:
     tried: list[str] = []
     for call in calls:
-        other: Invocation = yield call
+        other: ToolInvocation = yield call
         if other.verdict is Verdict.CONTROL:
             return other
         if other.verdict is Verdict.OK and other.refusal is None and not find_failures(other):
@@ -97,7 +97,7 @@ def _try_alternatives(what: str, calls: list[ToolCall]) -> RecoveryFlow:
     return Answer(note=f"{what}{also}, with no effect.", is_error=True)
 
 
-def answer_of_alternative(what: str, other: Invocation) -> Answer:
+def answer_of_alternative(what: str, other: ToolInvocation) -> Answer:
     """Return what the model is told about a successful alternative. `what` says which call failed."""
     value = other.value if other.result is NO_RESULT else other.result
     return Answer(value, f"{what}, so {other.call.name} was called instead and succeeded.")

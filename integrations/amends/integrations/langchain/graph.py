@@ -19,7 +19,7 @@ from amends.integrations.langchain.inner_graphs import AnyGraph, Unwatched, find
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
 from amends.integrations.langchain.progress import Layout, NodePath
 from amends.integrations.langchain.results import LangChainAdapter
-from amends.integrations.langchain.tasks import Invocation, with_note
+from amends.integrations.langchain.tasks import GraphInvocation, with_note
 from amends.integrations.langchain.tool_hook import function_of
 from amends.integrations.langchain.watcher import RunWatcher
 from amends.producers import Runtime
@@ -148,7 +148,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
         return self.protection.last_run
 
     def stream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> Iterator[Any]:
-        invocation = Invocation(self, input, config)
+        invocation = GraphInvocation(self, input, config)
         run = invocation.new_run(self.protection, self._runtime)
         unprotected: Any = super().stream
         if run is None:
@@ -171,7 +171,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
                 yield from item.replay() if isinstance(item, _End) else (item,)
 
     async def astream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> AsyncIterator[Any]:
-        invocation = Invocation(self, input, config)
+        invocation = GraphInvocation(self, input, config)
         run = await invocation.new_run_async(self.protection, self._runtime)
         unprotected: Any = super().astream
         if run is None:

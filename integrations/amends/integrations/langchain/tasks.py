@@ -25,7 +25,7 @@ from amends.tools.errors import LedgerUnavailable, WorkflowTurned
 TASK_KEY = "amends_task"
 
 
-class Invocation:
+class GraphInvocation:
     """One call of a graph's `stream` or `astream`."""
 
     def __init__(self, graph: Pregel[Any, Any, Any, Any], input: Any, config: RunnableConfig | None) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 from agents import ApplyPatchOperation, ApplyPatchResult, ApplyPatchTool, CustomTool, LocalShellTool, ShellTool, Tool
 
 from amends.integrations.agents import Answer, ToolCall
-from amends.integrations.openai_agents._tools import GUARDED, Invocation, current_scope
+from amends.integrations.openai_agents._tools import GUARDED, ToolExecution, current_scope
 
 
 def is_local(tool: Tool) -> bool:
@@ -62,9 +62,9 @@ class _Editor:
 
 
 async def _record(name: str, arguments: dict[str, Any], call_id: str | None, body: Callable[[], Any]) -> Any:
-    async def execute(_: dict[str, Any]) -> Invocation:
+    async def execute(_: dict[str, Any]) -> ToolExecution:
         value = body()
-        return Invocation(await value if inspect.isawaitable(value) else value)
+        return ToolExecution(await value if inspect.isawaitable(value) else value)
 
     scope = await current_scope()
     reply = await scope.run.call_async(ToolCall(name, arguments, call_id, turn=scope.turn), execute)

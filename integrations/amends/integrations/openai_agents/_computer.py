@@ -11,7 +11,7 @@ from typing import Any
 from agents import AsyncComputer, Computer, ComputerProvider, ComputerTool
 
 from amends.integrations.agents import Answer, ToolCall
-from amends.integrations.openai_agents._tools import GUARDED, Invocation, current_scope
+from amends.integrations.openai_agents._tools import GUARDED, ToolExecution, current_scope
 
 # The parameters of each action that can change something. Screenshots, scrolling, moving and waiting cannot.
 _ACTIONS = {
@@ -63,8 +63,8 @@ class _RecordingComputer:
     def _record(self, action: str, method: Callable[..., Any]) -> Callable[..., Awaitable[None]]:
         @functools.wraps(method)  # The SDK passes only the keywords that the signature has.
         async def record(*args: Any, **kwargs: Any) -> None:
-            async def execute(_: dict[str, Any]) -> Invocation:
-                return Invocation(await _awaited(method(*args, **kwargs)))
+            async def execute(_: dict[str, Any]) -> ToolExecution:
+                return ToolExecution(await _awaited(method(*args, **kwargs)))
 
             scope = await current_scope()
             arguments = {"type": action, **dict(zip(_ACTIONS[action], args, strict=False)), **kwargs}

@@ -19,7 +19,7 @@ from amends.integrations.openai_agents._agents import guard_of
 from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
 from amends.integrations.openai_agents._finish_reasons import watch_models
 from amends.integrations.openai_agents._session import find_open_task, mark_open_task
-from amends.integrations.openai_agents._tools import INVOCATION, SCOPE, Invocation, Scope
+from amends.integrations.openai_agents._tools import EXECUTION, SCOPE, Scope, ToolExecution
 
 # RunState has no field for extensions. Its map of used tools survives to_json(), and unknown keys are ignored.
 _STATE_KEY = "amends:workflow"
@@ -73,12 +73,12 @@ class _ProtectingRunner(AgentRunner):
 
 
 def _is_covered(agent: Agent[Any]) -> bool:
-    return guard_of(agent) is not None or INVOCATION.get() is not None
+    return guard_of(agent) is not None or EXECUTION.get() is not None
 
 
 class _Execution:
     def __init__(self, agent: Agent[Any], input: Any, options: dict[str, Any]) -> None:
-        self._caller: Invocation | None = INVOCATION.get()
+        self._caller: ToolExecution | None = EXECUTION.get()
         outer = SCOPE.get() if self._caller else None
         guard: Any = guard_of(agent) or (outer and outer.guard)
         protection = guard.protect_sub_agent(agent) if outer and outer.guard is guard else guard.protection
@@ -126,11 +126,11 @@ class _Execution:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        scope, invocation = SCOPE.set(self.scope), INVOCATION.set(None)
+        scope, execution = SCOPE.set(self.scope), EXECUTION.set(None)
         try:
             yield
         finally:
-            INVOCATION.reset(invocation)
+            EXECUTION.reset(execution)
             SCOPE.reset(scope)
 
     async def supervise(self, result: Any, loop: asyncio.Task[Any]) -> None:

@@ -52,7 +52,7 @@ class Scope:
 
 
 @dataclass
-class Invocation:
+class ToolExecution:
     """One execution of a tool, with what the SDK leaves out of its result."""
 
     value: Any = None
@@ -61,7 +61,7 @@ class Invocation:
 
 
 SCOPE: ContextVar[Scope | None] = ContextVar("amends_openai_agents_scope", default=None)
-INVOCATION: ContextVar[Invocation | None] = ContextVar("amends_openai_agents_invocation", default=None)
+EXECUTION: ContextVar[ToolExecution | None] = ContextVar("amends_openai_agents_execution", default=None)
 
 
 async def current_scope() -> Scope:
@@ -79,7 +79,7 @@ class OpenAIAgentsAdapter(Adapter):
     name = "OpenAI Agents"
     reports_progress = True
 
-    def judge_result(self, result: Invocation) -> Verdict:
+    def judge_result(self, result: ToolExecution) -> Verdict:
         if result.paused:
             return Verdict.CONTROL
         if isinstance(result.value, ApplyPatchResult) and result.value.status == "failed":
@@ -93,7 +93,7 @@ class OpenAIAgentsAdapter(Adapter):
     def final_text(self, result: Any) -> str:
         return format_output(result.final_output)
 
-    def output(self, result: Invocation) -> Any:
+    def output(self, result: ToolExecution) -> Any:
         value = result.value
         if result.mcp_result is not None:
             if (structured := _mcp_field(result, "structured_content", "structuredContent")) is not None:
@@ -102,8 +102,8 @@ class OpenAIAgentsAdapter(Adapter):
         return parse_result(value) if isinstance(value, str) else value
 
 
-def _mcp_field(invocation: Invocation, name: str, name_before_mcp_2: str) -> Any:
-    result = invocation.mcp_result
+def _mcp_field(execution: ToolExecution, name: str, name_before_mcp_2: str) -> Any:
+    result = execution.mcp_result
     return None if result is None else getattr(result, name if hasattr(result, name) else name_before_mcp_2)
 
 
@@ -147,17 +147,17 @@ def _recording(invoke: _Invoke, tool: FunctionTool) -> _Invoke:
         scope = await current_scope()
         requested = _parse(text)
 
-        async def execute(arguments: dict[str, Any]) -> Invocation:
+        async def execute(arguments: dict[str, Any]) -> ToolExecution:
             changed = arguments != requested
             if changed:
                 context._function_tool_arguments = None  # Parsed earlier, for an approval rule.
-            invocation = Invocation()
-            token = INVOCATION.set(invocation)
+            execution = ToolExecution()
+            token = EXECUTION.set(execution)
             try:
-                invocation.value = await invoke(context, json.dumps(arguments) if changed else text)
+                execution.value = await invoke(context, json.dumps(arguments) if changed else text)
             finally:
-                INVOCATION.reset(token)
-            return invocation
+                EXECUTION.reset(token)
+            return execution
 
         call = ToolCall(tool.qualified_name, requested, context.tool_call_id, function_of(tool), scope.turn)
         call.can_pause = context.tool_call is not None and context.agent is not None
@@ -195,8 +195,8 @@ def _observe_results(server: Any) -> None:
     @functools.wraps(call_tool)
     async def observed(*args: Any, **kwargs: Any) -> Any:
         result = await call_tool(*args, **kwargs)
-        if (invocation := INVOCATION.get()) is not None:
-            invocation.mcp_result = result
+        if (execution := EXECUTION.get()) is not None:
+            execution.mcp_result = result
         return result
 
     setattr(observed, GUARDED, True)

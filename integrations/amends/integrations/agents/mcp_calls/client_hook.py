@@ -15,7 +15,7 @@ from typing import Any
 from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.delegation import is_from_framework
 from amends.integrations.agents.errors import NotProtected
-from amends.integrations.agents.invocation import Invocation
+from amends.integrations.agents.invocation import ToolInvocation
 from amends.producers.extension import WorkflowHandle, find_handle, find_interceptor
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.errors import OutsideWorkflow
@@ -26,7 +26,7 @@ _SESSION = "mcp.client.session"
 
 _lock = threading.Lock()
 _is_installed = False
-_running: set[Invocation] = set()
+_running: set[ToolInvocation] = set()
 
 
 def record_mcp_calls() -> None:
@@ -59,7 +59,7 @@ def record_mcp_calls() -> None:
         session.send_request, _is_installed = send_request, True
 
 
-def tool_began(invocation: Invocation) -> None:
+def tool_began(invocation: ToolInvocation) -> None:
     """Prepare for the MCP calls of a model's tool call. An agent that does not use MCP never imports it."""
     if not _is_installed and _SESSION in sys.modules:
         record_mcp_calls()
@@ -67,7 +67,7 @@ def tool_began(invocation: Invocation) -> None:
         _running.add(invocation)
 
 
-def tool_ended(invocation: Invocation) -> None:
+def tool_ended(invocation: ToolInvocation) -> None:
     """Note that a model's tool call has ended."""
     _running.discard(invocation)
     if not _is_installed and _SESSION in sys.modules:
@@ -108,7 +108,7 @@ class Request:
         own, given = ({k: v for k, v in each.items() if v is not None} for each in (self.arguments, call.arguments))
         return own == given
 
-    def is_all_of(self, invocation: Invocation) -> bool:
+    def is_all_of(self, invocation: ToolInvocation) -> bool:
         """Return whether the model's tool is one that a framework has built to send this call and do nothing else."""
         call, function = invocation.call, invocation.function
         if function is None:
@@ -158,16 +158,16 @@ async def _send(request: Request) -> Any:
     return await recording.ProxiedCall(request, handle, invocation).make(ask, offer)
 
 
-def _find_caller() -> tuple[WorkflowHandle | None, Invocation | None]:
+def _find_caller() -> tuple[WorkflowHandle | None, ToolInvocation | None]:
     try:
         runner = current_runner("an MCP call")
     except OutsideWorkflow:
         return None, None
     interceptor = find_interceptor(runner)
-    return find_handle(runner), interceptor if isinstance(interceptor, Invocation) else None
+    return find_handle(runner), interceptor if isinstance(interceptor, ToolInvocation) else None
 
 
-def _is_source(request: Request, invocation: Invocation) -> bool:
+def _is_source(request: Request, invocation: ToolInvocation) -> bool:
     return request.has_name_of(invocation.call) and request.has_arguments_of(invocation.call)
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from amends.integrations.agents.errors import ErrorText, NotProtected, NotRun, ToolError
-from amends.integrations.agents.invocation import Invocation
+from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.journal import CALLED_AS, declared_effect
 from amends.integrations.agents.mcp_calls import handshake
 from amends.integrations.agents.mcp_calls.handshake import PREFIX, Plan, Report, Status
@@ -75,7 +75,7 @@ def warn(request: Request, why: str, who: str = "The proxy") -> None:
 class ProxiedCall:
     """One call whose server is behind the proxy. `invocation` is the model's tool call that makes it, if any."""
 
-    def __init__(self, request: Request, handle: WorkflowHandle, invocation: Invocation | None) -> None:
+    def __init__(self, request: Request, handle: WorkflowHandle, invocation: ToolInvocation | None) -> None:
         self._request, self._handle, self._invocation = request, handle, invocation
         self._is_models_tool = invocation is not None and request.is_all_of(invocation)
         self._started: StepEvent | None = None
