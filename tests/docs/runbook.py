@@ -1,7 +1,9 @@
-"""Writes the runbook's section for each kind of incident from the text in the package."""
+"""Writes the runbook's heading for each kind of incident, which links to its section in the reference.
+
+The pages and alert rules of released versions link to these headings, so they must stay in the runbook.
+"""
 
 import re
-import textwrap
 from pathlib import Path
 
 from amends.console.decisions.runbook import MANUAL_PAGE, RUNBOOK
@@ -13,16 +15,11 @@ _GENERATED = re.compile(r"(<!-- Generated from .*? -->\n).*?(<!-- End of the gen
 def render() -> str:
     """Return the page with up-to-date sections."""
     sections = "".join(
-        f"\n### `{kind}`\n\n**{section.title}.**\n\n" + "".join(_item(*part) for part in section.parts)
-        for kind, section in RUNBOOK.items()
+        f"\n### `{kind}`\n\n[{section.title}.](../reference/incidents.md#{kind})\n" for kind, section in RUNBOOK.items()
     )
     page, count = _GENERATED.subn(lambda found: f"{found[1]}{sections}\n{found[2]}", PAGE.read_text())
     assert count == 1, f"{PAGE} has lost its markers"
     return page
-
-
-def _item(label: str, text: str) -> str:
-    return textwrap.fill(f"- *{label}:* {text}", 120, subsequent_indent="  ", break_on_hyphens=False) + "\n"
 
 
 if __name__ == "__main__":

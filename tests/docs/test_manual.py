@@ -26,7 +26,7 @@ from amends.common.config.loader import load_settings
 from amends.console.cli import plugins
 from amends.console.commands.config import sections
 from amends.kafka.settings import KafkaSettings
-from amends.schemas.rules.incident_decisions import ACKNOWLEDGED, DECISIONS, decision_names
+from amends.schemas.rules.incident_decisions import DECISION_NAMES
 
 TOP_PAGES = ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "tests/README.md")
 DOCUMENTS = sorted([*(ROOT / name for name in TOP_PAGES), *(ROOT / "docs").rglob("*.md")])
@@ -263,15 +263,10 @@ def test_the_state_tables_are_those_of_the_code() -> None:
     assert state_tables.PAGE.read_text("utf-8") == state_tables.page(), stale
 
 
-def test_the_runbook_lists_the_decisions_for_each_kind_of_incident() -> None:
+def test_the_runbook_explains_every_decision() -> None:
     text = prose(ROOT / "docs" / "operations" / "runbook.md").split("## Decide one incident")[1]
-    listed: dict[str, set[str]] = {}
-    for decisions, kinds in re.findall(r"^\| ((?:`[\w-]+`(?:, )?)+) \|[^|]+\| (.+) \|$", text, re.MULTILINE):
-        same = listed["mark-undone"] if kinds == "as `mark-undone`" else set(re.findall(r"`(\w+)`", kinds))
-        for decision in re.findall(r"`([\w-]+)`", decisions):
-            listed[decision] = listed.get(decision, set()) | same
-    takes = {kind: set(decision_names(kind)) for kind in (*DECISIONS, *ACKNOWLEDGED)}
-    assert {kind: {word for word, kinds in listed.items() if kind in kinds} for kind in takes} == takes
+    cells = re.findall(r"^\| (`.+?`) \| \S", text, re.MULTILINE)
+    assert set(re.findall(r"`([\w-]+)`", " ".join(cells))) == DECISION_NAMES
 
 
 def test_every_dependency_has_a_reason() -> None:

@@ -1,7 +1,24 @@
 """The `/healthz`, `/livez` and `/metrics` endpoints of a long-running component, served from a background thread.
 
-The server binds to loopback by default, because it has no authentication and reveals the workload. It only calls the
-functions that it is given, so it can still respond, and report the problem, when the component hangs.
+The health server of a processor, compensator or notifier binds to loopback by default, because it has no authentication
+and reveals the workload. It only calls the functions that it is given, so it can still respond, and report the problem,
+when the component hangs.
+
+- `/healthz`: 503, with a reason, if work is waiting without progress, no broker has answered for 30 seconds, or the
+  brokers reject the service. Use it for readiness and alerts.
+- `/livez`: The same, but 200 when a restart would not help, as in a broker outage. Use it for liveness.
+- `/metrics`: Prometheus metrics. `amends_processor_lag_facts` counts the events waiting to be processed.
+
+An outage of a dependency has these effects:
+
+- Kafka is unreachable: Agents get `LedgerUnavailable` instead of calling tools. Undos and pages wait. Restore Kafka.
+- Brokers reject a certificate or password: Open connections keep working and new ones are retried. The service logs the
+  reason every 30 seconds, and `/healthz` fails until 40 seconds after the last rejection. Fix the broker side and the
+  service recovers. To change its own credentials, restart it.
+- An ACL is revoked: The service exits and names the ACL. Nothing is lost. Restore the ACL.
+- Redis is unreachable or rejects the compensator: Undos continue, with more ledger reads. `amends_registry_away_total`
+  rises. Restore Redis.
+- The schema registry is unreachable: Only records from third-party producers are affected. Restore the registry.
 """
 
 from __future__ import annotations

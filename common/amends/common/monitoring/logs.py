@@ -1,4 +1,11 @@
-"""Set up the log of a service, as text or as one JSON object per line."""
+"""Set up the log of a service, as text or as one JSON object per line.
+
+With `AMENDS_TELEMETRY__LOG_FORMAT=json`, the services and the handler processes write to standard error. Each object
+has `time`, `level`, `logger` and `message`. `exception` holds the traceback, if there is one. `trace_id` and `span_id`
+are present while a compensator works on a traced workflow, even without the `otel` extra. The message with which a
+service refuses to start, and whatever a handler prints, remain plain text. In an agent, the application configures
+logging.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Export a service's spans by OTLP over HTTP, as the standard `OTEL_*` variables configure it."""
+"""Export a service's spans by OTLP over HTTP, as the standard `OTEL_*` variables configure it.
+
+The compensator exports in the background, by OTLP over HTTP (`http/protobuf`), as the service `amends-compensator`. The
+standard `OTEL_*` variables set headers, the sampler and the service name. For gRPC or another exporter, set a tracer
+provider in one of the compensator's modules. That is also how a synchronous handler, which runs in a separate process,
+exports spans of its own. A failing exporter never affects a call or an undo.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,27 @@
 """OpenTelemetry spans, for processes that have a tracer provider.
 
 OpenTelemetry is used only if the process has already imported it. Samplers and span processors are the application's
-code, so no exception of theirs leaves this module. Spans hold names, ids and exception types, but no error messages,
-which may quote arguments.
+code, so no exception of theirs reaches a call or an undo. Spans hold names, ids and exception types, but no error
+messages, which may quote arguments.
+
+| Span | Process | `amends.outcome` |
+|---|---|---|
+| `workflow AGENT` | agent | `succeeded`, `failed`, `rolled_back`, `unconfirmed`, `left_open` |
+| `call TOOL` | agent | `returned`, `raised`, `not_run` (rejected, or answered from the ledger) |
+| `undo TOOL`, `resend TOOL` | compensator | `succeeded`, `failed`, `unknown`, `not_run` |
+| `probe TOOL` | compensator | `present`, `absent`, `unknown` |
+| `verify TOOL`, `compare TOOL` | compensator | `undone`, `present`, `changed`, `unknown` |
+
+The other attributes are `amends.workflow.id`, `amends.agent.id`, `amends.step.id`, `amends.tool.name`, `amends.lane`
+and `error.type`.
+
+A workflow's span is a child of the application's current span, or of `workflow(traceparent=...)`. A call's span is
+current while the tool runs, so the spans of your HTTP client appear under it. Its context is recorded in the ledger as
+the step's `traceparent`.
+
+A compensator creates one span for each run of a handler. The span is a child of the workflow's span and has a link to
+the span of the call that it is about. The link comes from the ledger, so it exists even if the agent was killed. Spans
+that a killed agent had not yet exported are lost, but their ids still lead to its trace.
 """
 
 from __future__ import annotations

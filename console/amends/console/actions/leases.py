@@ -1,4 +1,10 @@
-"""The leases by which one process at a time writes the decisions of a bulk action or a rewind."""
+"""The leases by which one process at a time writes the decisions of a bulk action or a rewind.
+
+A bulk action's preview is kept for a day. If the console dies during a run, another replica or the restarted console
+continues the run after about ten seconds, in the same operator's name. No undo runs twice, and repeating the request
+adds nothing. The run stops instead if it began over an hour ago, its API token has been revoked, or the login settings
+have changed. Its remaining members are then `maybe-written`, and an operator can run it again.
+"""
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 

@@ -1,8 +1,15 @@
 """Builds the request to the model from an allow-list. No I/O.
 
+Nothing is sent until an operator asks on an incident's page, or calls `POST /api/v1/incidents/{id}/advice`. The page
+shows the exact request beforehand, as does `GET /api/v1/incidents/{id}/advice/request`. It holds:
+
+- the incident's kind, its age in hours, and its runbook section;
+- for the last 50 steps, the tool name, the effect class, and the status of the call and its undo;
+- the actions that are valid now, and whether each could undo something twice.
+
 The tool names are the only text from agents or services that is sent. An error is reduced to its HTTP status and to
-words from a fixed list, so it can neither leak data nor carry instructions. Ids, arguments, results, amounts and the
-names of tenants, agents and operators are left out.
+words from a fixed list, so it can neither leak data nor carry instructions. Ids, arguments, results, amounts,
+operators' reasons and the names of tenants, agents, lanes and operators are left out.
 """
 
 from __future__ import annotations

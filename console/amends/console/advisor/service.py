@@ -1,4 +1,12 @@
-"""Sends one redacted incident to an OpenAI-compatible endpoint. It has no access to the ledger."""
+"""Sends one redacted incident to an OpenAI-compatible endpoint. It has no access to the ledger.
+
+The console keeps a proposal only if it names an action that is valid for the incident, and drops everything else. A
+reason is shown as plain text of at most 600 characters.
+
+The request fails, with no other effect, if the answer is not the expected JSON, exceeds 256 KiB, or takes longer than
+30 seconds (`AMENDS_ADVISOR__TIMEOUT_MS`). The console does not retry or follow redirects, and asks at most four
+questions at a time.
+"""
 
 from __future__ import annotations
 

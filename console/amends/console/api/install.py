@@ -1,4 +1,27 @@
-"""Adds the API and its OpenAPI document to an app."""
+"""Adds the API and its OpenAPI document to an app.
+
+`/api/v1/openapi.json` describes every route. Send a token as `Authorization: Bearer TOKEN`. This example previews a
+bulk retry, runs it with the `id` from the preview, and reads its progress:
+
+    api() {
+      curl -sS -H "Authorization: Bearer $TOKEN" -H "Content-Type: application/json" "$URL/api/v1/$1" "${@:2}"
+    }
+    api bulk -d '{"action": "retry", "filter": {"tool": "payments.charge"}}'
+    api bulk/$ID/run -d '{"reason": "the payment service is back"}'
+    api bulk/$ID
+
+- Results: One result is in `data`. A paged list has `items` and `next`; pass `next` as `after` for the following page.
+- Lists: `sort=-amount:EUR` puts the largest amounts in euros first. `incidents.csv` and the other lists' files take the
+  same filters as their lists.
+- Age: `state.age_ms` is the age of the data, and `state.current` is false if it is behind. Add `wait=true` to a read to
+  include everything that is already in Kafka.
+- Errors: `{"error": CODE, "message": TEXT}`. Unknown parameters and keys are errors.
+- Actions: `GET actions?target=incident&id=ID` lists what is possible. To take one, POST it to `actions` with its
+  `version` and a `reason`. An action with a `risk` also needs `accept_risk`. The status 409 means that someone acted
+  first.
+- Resources: `GET holders?resource=ID` lists the running and recent workflows that hold an external resource id.
+  `digest=` searches by the resource digests in a STARTED event's `touches`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""The routes of rewinds. They check the caller's role and leave everything else to the rewind service."""
+"""The routes of rewinds. They check the caller's role and leave everything else to the rewind service.
+
+A script previews a rewind, starts the version that it has seen, and polls until `is_idle` is true:
+
+    POST /api/v1/rewinds           {"selection": {"agent": "shopper", "since_ms": 1798156800000}}
+    POST /api/v1/rewinds/ID/start  {"version": 1, "reason": "bad prompt"}
+    GET  /api/v1/rewinds/ID
+"""
 
 from __future__ import annotations
 

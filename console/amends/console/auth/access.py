@@ -1,4 +1,14 @@
-"""Authenticates requests, with the sessions and secrets that all replicas of a console share."""
+"""Authenticates requests, with the sessions and secrets that all replicas of a console share.
+
+A generated login token appears as `token:login` in the audit trail. Every replica accepts the token until the one that
+printed it stops, or for three minutes after a crash. The sessions that it has opened last their full time.
+
+A proxy's headers count only on connections from `proxy_addresses`; `X-Forwarded-For` is ignored. With signed decisions,
+a proxy on the console's own host must send `proxy_secret`.
+
+An API token is sent as `Authorization: Bearer TOKEN`, and the login page also accepts it. A running console applies
+changes to the tokens file at once. In a container, mount the file's directory, because the commands replace the file.
+"""
 
 from __future__ import annotations
 

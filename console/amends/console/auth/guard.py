@@ -1,4 +1,21 @@
-"""The middleware that every request passes: Host check, login, rate and size limits, CSRF and security headers."""
+"""The middleware that every request passes: Host check, login, rate and size limits, CSRF and security headers.
+
+- 400 `bad_host`: The `Host` header is not `localhost`, the host of `PUBLIC_URL` or, with a login, an IP address. This
+  prevents DNS rebinding. Add the name to `AMENDS_CONSOLE__ALLOWED_HOSTS`.
+- 401 `unauthenticated`: The session or token is missing, expired or revoked, or the proxy is not trusted. Log in again,
+  or check the proxy's address and secret.
+- 403 `forbidden`: The role does not allow the action. The message names the role that does.
+- 403 `csrf`: A write came from another origin, or lacks the page's CSRF token. Reload the page. A script needs an API
+  token or, without a session, `Content-Type: application/json`.
+- 413 `too_large`: The body exceeds 256 KiB. Raise `AMENDS_CONSOLE__REQUEST_BYTES_MAX`.
+- 429 `rate_limited`: One caller made over 1,200 reads or writes in a minute, or sent over 20 wrong tokens. An open page
+  makes 20 reads. Wait for `Retry-After`, or raise `AMENDS_CONSOLE__RATE_LIMIT_PER_MINUTE`.
+- 503 `database_unavailable`: The console cannot reach its database, which holds the sessions. Try again. The console's
+  log has the cause.
+
+Every response has a content security policy that forbids inline scripts, other origins and framing. The console writes
+no access log, because URLs may hold search terms and OIDC codes.
+"""
 
 from __future__ import annotations
 

@@ -50,10 +50,6 @@ class Identity:
     session_id: str = field(default="", repr=False)  # set if a session cookie authenticated the request
     token_digest: str = field(default="", repr=False)  # set if the caller has shown a token of the tokens file
 
-    @property
-    def is_person(self) -> bool:
-        return self.method != "token"
-
     def may(self, permission: Permission) -> bool:
         return not self.roles.isdisjoint(GRANTED_TO[permission])
 

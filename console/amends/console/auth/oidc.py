@@ -1,4 +1,8 @@
-"""The OpenID Connect code flow with PKCE, on Authlib."""
+"""The OpenID Connect code flow with PKCE, on Authlib.
+
+The console uses the authorization code flow with PKCE. It reads claims from the ID token, and missing ones from the
+UserInfo endpoint. It refuses an email address that the provider marks as unverified.
+"""
 
 from __future__ import annotations
 

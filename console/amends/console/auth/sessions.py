@@ -1,4 +1,11 @@
-"""Login sessions. They are kept in the database, so every replica knows them, and a logout really ends one."""
+"""Login sessions. They are kept in the database, so every replica knows them, and a logout really ends one.
+
+A session lasts 12 hours (`AMENDS_CONSOLE__SESSION_MS`) and keeps the roles that it started with. Logging out ends the
+console's session, not the provider's. The console's database holds a digest of each session's id, so sessions survive a
+restart and all replicas know them. To log everyone out, change the session length. Changing the provider, the mapping
+of groups to roles or the signing key does that too. Changing a setting back restores the sessions that have not
+expired.
+"""
 
 from __future__ import annotations
 

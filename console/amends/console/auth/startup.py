@@ -1,4 +1,12 @@
-"""Refuses to start a console that strangers or agents could use without logging in."""
+"""Refuses to start a console that strangers or agents could use without logging in.
+
+The console refuses to start without a login if it listens on an address other than loopback, if it is reached under a
+host name other than `localhost`, or if decisions are signed. Once any login method is configured, every user must log
+in, also on loopback. With an `https` address in `public_url`, cookies are `Secure`.
+
+`/healthz` and `/livez` need no login and show no workflow data. `/metrics` includes tool names and amounts, so it needs
+a login wherever the pages do.
+"""
 
 from __future__ import annotations
 

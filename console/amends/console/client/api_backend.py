@@ -1,4 +1,13 @@
-"""The backend that uses a console's API, and needs no access to Kafka."""
+"""The backend that uses a console's API, and needs no access to Kafka.
+
+With `AMENDS_CONSOLE__URL`, operator commands have the same output and exit codes as on Kafka.
+
+- Decisions carry the token's name. `--by` counts only if the console has no login.
+- If the console's data is out of date, a command says so on standard error, and `--check` never exits with 0.
+- `--kafka` bypasses the console. `amends ledger dump` without `--workflow`, and commands that administer Kafka, always
+  use Kafka.
+- Redirects are not followed. A login proxy must pass requests under `/api/` through.
+"""
 
 from __future__ import annotations
 

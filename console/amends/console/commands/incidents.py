@@ -1,4 +1,32 @@
-"""`amends incidents list|show|resolve`: problems that need an operator, and the operator's decisions."""
+"""`amends incidents list|show|resolve`: problems that need an operator, and the operator's decisions.
+
+Each command shows what it will write and asks for confirmation, unless you pass `--yes`. Without `AMENDS_CONSOLE__URL`
+it needs the `decisions` ACLs. Your name and your reason stay in the ledger. If two operators act at once, the first
+decision in the ledger counts, and the second operator is told who made it, even while the processor is down. If Kafka
+does not acknowledge a decision, amends says that it may or may not have been written; repeat it.
+
+- If a retry, an edit, a redrive or a rollback could undo a call twice, every command refuses it and exits with 4, even
+  with `--yes`. Check the service, then add `--accept-risk`. The audit trail shows the warning that you accepted.
+- On a parent's `child_waits` incident, `mark-undone` and `accept-loss` are refused while the child has an open incident
+  or an undo to run. Decide the child's incident, which the message names; the parent's closes with it.
+- `retry` and `edit-args` give the undo a fresh retry limit. On `breaker_open`, `retry` tries the tool at once on every
+  partition, and on `child_waits` it repeats the request to the child.
+- `edit-args` replaces all of the undo's arguments, and refuses unknown names. If the handler now takes other names than
+  it did when the call was recorded, add `--other-names`. An edit takes a new idempotency key, so it is rejected if an
+  earlier attempt may have taken effect.
+- After `accept-loss` on a step, the workflow closes as `CLOSED_WITH_LOSS`.
+- `mark-absent` says that none of the call's recorded attempts took effect. On `unreadable`, it treats the record as if
+  it had never been written.
+- While an undo attempt is running, `mark-undone` and `accept-loss` wait for it to end.
+- Under the two-person rule (`second_person`), a decision takes effect once a second operator has made the same one. An
+  API token cannot be either of them.
+- Printed commands are quoted for a POSIX shell; replace only the words in capitals. Control characters in ids and
+  errors appear as escapes. `--json` has the exact ids.
+
+A decision that the incident does not take exits with 2, and one on a closed incident with 4. In `list`, an unknown
+`--kind` or `--lane` exits with 2. No list of all tools and agents exists, so an unknown `--tool` or `--agent` gets only
+a warning.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,22 @@
-"""`amends keys init|add|rotate|revoke|show`: manages the trust file and the keys that sign operator decisions."""
+"""`amends keys init|add|rotate|revoke|show`: manages the trust file and the keys that sign operator decisions.
+
+The trust file gives each key a range of ledger positions, so a revoked key's earlier decisions stay valid and
+`amends processor --refold` reaches the same state. Never delete a key from the file. To rotate without downtime:
+
+    $ amends keys add --key-file new.pem     # distribute the trust file, then restart the console with new.pem
+    $ amends keys revoke 3f9c0a1b2d4e5f60    # the old key; distribute the trust file again
+
+If a key has leaked, stop the processors, run `amends keys rotate --key-file new.pem`, distribute the trust file and
+start them again. `rotate` revokes and adds in one step. Review the key's earlier decisions with `amends audit`. A
+console with a new key logs everyone out, and neither shows nor continues the bulk actions of the old key.
+
+A processor judges each decision by the file that it has at that moment. If a decision arrives between `init`, `rotate`
+or `revoke` and the file's delivery, a running processor may apply it while a later rebuild ignores it. The rebuild
+could then run an undo that an operator had marked as done. Stopping the processors closes this gap.
+
+`amends doctor` and `amends keys show` ask the running processors, and fail if one has no trust file or another version
+of it. That needs the status topic and the ACLs of `decisions`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,41 @@
-"""`amends topics create|check|tune`: creates the Kafka topics, and checks and tunes their configuration."""
+"""`amends topics create|check|tune`: creates the Kafka topics, and checks and tunes their configuration.
+
+Most stores keep personal data for no longer than the retention. That is the ledger's `retention.ms`, which
+`AMENDS_KAFKA__LEDGER_RETENTION_MS` (30 days) sets when the topic is created. Kafka deletes whole segments, so allow a
+thirtieth more, and at most a day.
+
+- The ledger keeps everything for the retention. Snapshots of an open workflow renew it.
+- Audit entries, in `amends.audit` and the console, keep amounts, tenants, and the operator and workflow id of each
+  decision for 400 days.
+- Undo lanes keep undo arguments for 7 days, or the retention if shorter.
+- Dead-letter topics keep undo arguments, errors and unreadable records for 30 days, or the retention if shorter.
+- `amends.incidents` keeps errors, reasons and calls that await approval for the retention, from when the incident
+  closes.
+- `amends.pages` keeps workflow ids and operators' names equally long, once the page is resolved. The notifier has no
+  files.
+- `amends.workflows` keeps rollback reports and reasons until eviction, an hour after closing. After a rollback, it
+  keeps them for 30 days, or the retention if shorter. Ids stay a day longer.
+- `amends.status` keeps rollback reports and reasons for two hours.
+- The processor's memory, temporary file and changelog keep undo arguments, errors and reasons until eviction. The
+  changelog takes up to two hours more, or two days with Faust.
+- Redis keeps a service's evidence of an undo for 8 days, or the retention if shorter.
+- The console's database keeps summaries, incidents and reasons until the workflow has left the ledger. It keeps bulk
+  actions for a day, rewinds with their reasons for 90 days, and logins for their session.
+- PostgreSQL's undo log keeps whole rows for 30 days, or for its own `--keep`.
+
+Open incidents and unfinished undos do not expire. An operator can still decide them after the dead letter has gone. If
+an undo then needs the step's expired events, it fails with an incident that says so. The last pause and circuit breaker
+of each tool or lane keep the operators' names indefinitely, without their notes.
+
+Data expires only while the processors, the notifier and the console run, and these things remain your task:
+
+- On topics that an older release created, run `amends topics tune`. Grant the processors Read on `amends.incidents`.
+- To change the retention, change both the setting and the ledger's `retention.ms`, for example with `kafka-configs.sh`.
+  Then run `amends topics tune` and restart the services. `amends topics check` warns if the ledger's is longer.
+- After switching engines, delete the old engine's changelog and run `amends topics create`.
+- Delete the stored pages of a sink that you have removed.
+- Expire logs, traces, backups, exports and the pages that your sinks have received.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,17 @@
-"""`amends workflows list|show|undo|retry`: inspects workflows and requests rollbacks and retries."""
+"""`amends workflows list|show|undo|retry`: inspects workflows and requests rollbacks and retries.
+
+`amends workflows undo` rolls the named workflows back together, in no order, and a child does not wait for a parent
+that stays. `amends contain` includes the steps of other agents in a workflow, and its `--json` lists under `forced` the
+workflows for which it gave up the order. A rewind never gives up the order.
+
+A rollback leaves out an `abandoned_call` that you marked as undone. After `mark-undone` on a `duplicate_effect`, amends
+does not know which call you reverted. Each undo then runs only if it has `verify`, compares or is naturally idempotent.
+Otherwise it opens `undo_failed`: answer `mark-undone` for the call that you reverted, and `retry` for the other.
+
+A workflow listed as `RUNNING, paused until ...` needs no action: its agent is waiting, for the reason in the summary.
+It fails at that time unless an agent resumes it. `amends workflows show` warns if an undo window closes first; to undo
+its calls in time, roll it back yourself.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,18 @@
 """Renders the store's totals in the Prometheus text format.
 
 Tool names, lanes and currencies come from agents, so the number and the length of their values are limited.
+
+Beyond 200 series, a metric combines further tools, lanes or currencies under `(other)`. Rebuilding the console's
+database restarts its counters. Every console reports the same totals, so combine several with `max`, not `sum`. For
+your own queries of the processors' gauges, take the `max` for each `partition`, then the `sum`.
+
+The alerts on incidents, dead letters, waiting undos, circuit breakers and pauses also work without a console, because
+each processor reports these for its partitions. They fire once however many processes report the cause, and have no
+`job` label. To tell installations apart, give all targets of each a `namespace` or a label of your own. When a
+partition moves, its last values count for three more minutes, so a restart does not resolve an alert. Only the console
+reports lost effects, the lanes' consumers, and unreadable records that name no workflow. If you run no console, delete
+`AmendsConsoleMissing`. A lane without a compensator then fires `AmendsIncidentsOpen` with the kind `lane_unserved`
+instead of `AmendsLaneUnserved`.
 """
 
 from __future__ import annotations

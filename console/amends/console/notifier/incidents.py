@@ -2,6 +2,21 @@
 
 An outage is a period in which a cause has at least one open incident at every moment. It is computed from the times in
 the records, so a notifier that was down can tell one long outage from two.
+
+Incidents of the same kind, tool and lane have one cause, as on the console's overview. The notifier waits ten seconds
+after the first (`AMENDS_NOTIFIER__GROUP_WAIT_MS`) and sends one page. The page says what happened, how many workflows
+are affected and how much is at stake so far, and it links to the console and the runbook.
+
+Later incidents with that cause send nothing; the console has the current numbers. The page is resolved when the last
+incident closes, and a recurrence after that sends a new page. A pause sends no page, and neither does an incident that
+closes during the wait.
+
+A parent workflow sends no page while its child has an incident to decide. If the child has had none for 15 minutes and
+the parent still waits, the parent's `child_waits` incident sends one. In Prometheus, that is `AmendsParentStalled`;
+without a console, `AmendsIncidentOld` reports every parent that has waited for an hour.
+
+Unreadable records that name no workflow send at most one page an hour, which does not escalate. Acknowledging their
+incidents closes them.
 """
 
 from __future__ import annotations

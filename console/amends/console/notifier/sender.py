@@ -1,4 +1,18 @@
-"""Sends one sink's pending pages within its rate limit, storing each page's state before and after the request."""
+"""Sends one sink's pending pages within its rate limit, storing each page's state before and after the request.
+
+A request is repeated only if its delivery is uncertain: the response was lost, late or an error, or the notifier failed
+before recording it. The notifier pages every open cause at its first start, for a new sink, and if the topic
+`amends.pages` was deleted.
+
+- After a timeout, a 5xx, a 429, a redirect, a revoked URL or a wrong routing key, the notifier retries that sink
+  indefinitely. It backs off from 1 s to 60 s, or follows `Retry-After` up to an hour. Other sinks continue, and
+  `/healthz` answers 503 after two minutes.
+- After any other 400, 409, 413 or 422, it logs that page and retries it every ten minutes. Other pages continue, and
+  `/healthz` answers 503.
+- An unreadable incident record sends no page, and `/healthz` answers 503. Upgrade the notifier to the processors'
+  version.
+- With many causes at once, each sink gets `requests_per_minute`. Incident kinds and lanes take turns.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,20 @@
-"""Runs the notifier: one consumer thread per sink, so that a slow sink does not delay the others."""
+"""Runs the notifier: one consumer thread per sink, so that a slow sink does not delay the others.
+
+One notifier is enough. With several, one sends each sink's pages and the others take over if it fails. The notifier
+honours `HTTPS_PROXY`, `NO_PROXY` and `SSL_CERT_FILE`, but reaches a loopback address without a proxy. An `http://` URL
+sends pages and secrets unencrypted.
+
+- At startup the notifier reads all incidents and pages before it sends anything. It keeps the open incidents and the
+  last 50,000 closed ones in memory.
+- The notifier trusts a stale record from a replaced processor if compaction has left only that record. After
+  compaction, a starting notifier may also resolve the page of a circuit breaker or a lane early.
+- There is no Alertmanager sink and no routing of incidents by team.
+
+Pages that 0.2.0 left open are not repeated and do not escalate. Each is resolved when its incident closes, except that
+the last one of a cause stays open for all its incidents. Replace all notifiers together, because an old one still sends
+a page for each incident. While a processor of 0.2.0 owns a partition, acknowledgements and decisions there do not stop
+an escalation.
+"""
 
 from __future__ import annotations
 

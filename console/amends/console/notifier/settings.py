@@ -1,4 +1,16 @@
-"""The notifier's settings: `AMENDS_NOTIFIER__<NAME>`, or the `[notifier]` table of the settings file."""
+"""The notifier's settings: `AMENDS_NOTIFIER__<NAME>`, or the `[notifier]` table of the settings file.
+
+A page that is not acknowledged within `escalate_after_ms` escalates: every sink gets it again with current numbers and
+a title that starts with "Not acknowledged". The deadline survives restarts. An `escalation_*` sink receives only the
+pages that escalate, and their resolutions.
+
+Acknowledging one incident acknowledges the page of its whole cause, and so does any decision on one of them. The
+acknowledgement goes through the ledger and a processor, so it is audited, and signed if signing is on. It does not stop
+PagerDuty's own escalation policy.
+
+By default, approval requests page like incidents. With an `approval_*` sink, each request gets its own message there at
+once, and escalates only to the same sink.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,25 @@
-"""Builds the HTTP request for a page, for PagerDuty, Slack and generic webhooks. No I/O."""
+"""Builds the HTTP request for a page, for PagerDuty, Slack and generic webhooks. No I/O.
+
+PagerDuty (Events API v2) gets a `trigger`, then a `resolve`. Route by `class` (kind), `component` (tool) or `group`
+(lane). An escalation is a `trigger` with severity `critical` and the same `dedup_key`. It joins the open alert, so use
+an escalation sink to notify anyone. A repeated request makes no second alert, unless the first was resolved manually in
+between.
+
+Slack gets one message on opening, one for each escalation and one on closing. A repeated request appears twice.
+
+A webhook gets `page.triggered`, then `page.resolved` with the same `key`. Both are signed as in Standard Webhooks; the
+secret is `whsec_` plus the output of `openssl rand -base64 32`. An escalation is another `page.triggered` with the same
+`key`, a new `webhook-id` and `escalation` above 0. A repeated request has the same `webhook-id`: drop it and answer
+2xx. A webhook's body is `{"type", "timestamp", "data"}`. In `data`:
+
+- `key`, `source`, `title`, `text`: The page's id, the topic prefix, and the text for people.
+- `kind`, `tool_name`, `lane`: The cause.
+- `incident_id`, `workflow_id`, `agent_id`, `opened_at_ms`: The incident that started the page.
+- `incidents`, `workflows`, `amounts`: What is open, such as `40`, `40` and
+  `[{"amount": "1020.50", "currency": "EUR"}]`.
+- `escalation`: How often the page has escalated.
+- `url`, `runbook_url`: The cause in the console, or `""` without one, and its runbook section.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""The rules for starting, pausing, continuing and stopping a rewind, including the two-person rule. No I/O."""
+"""The rules for starting, pausing, continuing and stopping a rewind, including the two-person rule. No I/O.
+
+Above `rewind_alone_workflows_max` or `rewind_alone_amounts_max`, nothing is undone, not even a trial, until a second
+operator starts the rewind too. That confirms the whole selection. Leaving out or putting back a workflow voids the
+first operator's start. An API token cannot be either person, so with a login both use the rewind's page. A console
+without a login has no button to confirm, and shows the command for the second operator instead.
+
+The limits include what the same name started alone in the last 24 hours. Currencies are not converted or added up, and
+a call without a declared `amount` counts as zero. The rule does not cover `amends contain`, bulk rollbacks or
+`workflows undo`, nor one person with tokens under several names. Without a login, and directly on Kafka, names are not
+verified, so it only guards against mistakes.
+"""
 
 from __future__ import annotations
 

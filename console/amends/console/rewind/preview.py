@@ -1,4 +1,14 @@
-"""Freezes the members of a rewind, in their order and with what each would undo. No I/O."""
+"""Freezes the members of a rewind, in their order and with what each would undo. No I/O.
+
+A preview is kept for a day. Irreversible calls, closed undo windows and tools without an undo each open an incident,
+unless another undo `covers` the call. The workflow's other calls are undone as its policy allows.
+
+The list of later workflows omits read-only calls and changes made outside amends. A workflow that you leave out counts
+as a later workflow for the older ones.
+
+The preview also warns if an undo's credentials fail their check, if its tool or lane is paused, and, with a console, if
+no compensator serves the lane.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,16 @@
-"""Decides which members of a rewind may begin, and works out how far each has got. No I/O."""
+"""Decides which members of a rewind may begin, and works out how far each has got. No I/O.
+
+Workflows that wrote the same resource or table are rolled back one after the other, the last writer first. Others run
+in parallel, within the tools' rate limits. If a rollback needs an operator, the older workflows that share its
+resources wait. Irreversible calls hold up no other workflow.
+
+An undo that compares stops at another writer's change with `changed_since`, even one that reverts the newer workflow.
+It cannot notice a write of the same value. An undo that sends its call's recorded ETag opens an incident after a newer
+undo, so compare values instead.
+
+A restarted console, or another replica, goes on. The rewind pauses instead if no console ran for an hour, or if the
+operator's token was revoked.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The rows of a rewind's report: one for each workflow, tool, outcome and currency. No I/O."""
+"""The rows of a rewind's report: one for each workflow, tool, outcome and currency. No I/O.
+
+The report has one row for each workflow, tool, outcome and currency. An irreversible call counts as remaining, even
+after its loss is accepted. The operator's reason expires with the ledger.
+"""
 
 from __future__ import annotations
 

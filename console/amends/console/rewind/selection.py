@@ -1,4 +1,12 @@
-"""Finds the runs that a selection names in the read model, and says which of them are out of reach."""
+"""Finds the runs that a selection names in the read model, and says which of them are out of reach.
+
+A workflow must meet every condition. A period or a list of ids is required. The agent and the release label match a
+workflow that started or resumed with them. Without a period, an id means its latest run.
+
+Children go with their parents, and count in their totals. A detached child is selected like any other workflow. A
+workflow is skipped if, for example, its id is unknown, its start has expired from the ledger, or its parent is not
+selected.
+"""
 
 from __future__ import annotations
 

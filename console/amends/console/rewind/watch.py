@@ -1,7 +1,18 @@
 """Watches the resources of a rewind's members for uses and rollbacks that their undos would not notice.
 
-The runner asks twice. Before it requests a member's rollback, a finding keeps the member from being rolled back. A
-request cannot be taken back, so a finding at the end of the rollback asks an operator to check the result.
+A rewind checks each workflow's resources twice. Before it requests the rollback, a finding keeps the workflow from
+being rolled back. A request cannot be taken back, so a finding at the end of the rollback asks an operator to check the
+result.
+
+- A workflow that has made calls since the preview is skipped. So is one whose resources another workflow has used since
+  then, unless its undo compares or commutes. An id that many workflows share, such as an account's, does not count if
+  the preview has warned of it. A double click or an overlapping rewind undoes nothing twice.
+- A workflow whose undo restores without comparing is skipped if an older writer of its record has been undone since it
+  wrote, or if another writer is still being undone. Two rewinds that share such a record cannot run at once: the second
+  does not start, and says so.
+- If another workflow or rollback uses the resource after an undo that does not compare was requested, the report says
+  "Needs a check" and names it. A change made outside amends is overwritten unnoticed, so the preview names the tools
+  that restore a value in this way.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""The console's `/healthz`, `/livez` and `/metrics`. The first two need no login, so they name no data or address."""
+"""The console's `/healthz`, `/livez` and `/metrics`. The first two need no login, so they name no data or address.
+
+- `/healthz`: 200 when the data is current. 503 while the console catches up or cannot read Kafka.
+- `/livez`: 200 while the process responds. Use it for probes, so that the console stays reachable without Kafka.
+- `/metrics`: Prometheus metrics.
+
+Without Kafka, the console still starts and shows its last state and how old that is. Actions fail until Kafka is back.
+"""
 
 from __future__ import annotations
 

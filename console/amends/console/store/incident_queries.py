@@ -1,4 +1,21 @@
-"""Queries for incidents, what is at stake in them, dead letters and the audit trail."""
+"""Queries for incidents, what is at stake in them, dead letters and the audit trail.
+
+A dead letter never changes. Its state is in the compacted topic `amends.incidents`, under the key `incident_id`.
+
+1. A letter can be written more than once, and an undo can be abandoned again after a retry. For each `incident_id`,
+   keep the letter with the highest `folded_to`.
+2. For that key in `amends.incidents`, keep the record with the highest (`folded_to`, `version`). The last record is not
+   always the newest, because a processor that was replaced can still write.
+3. The letter is settled if that incident's `state` is `CLOSED` and its `folded_to` is at least the letter's.
+   `closed_by` names who closed it.
+
+If a retry fails, a new letter follows. The workflow's record in `amends.workflows` has the final result: the phase
+`COMPENSATED` or `CLOSED_WITH_LOSS`.
+
+An unreadable command needs no repair, because the processor repeats its commands. It is settled when the lane's
+`unreadable_command` incident closes. An unreadable ledger record is settled when its workflow's `unreadable` incident
+closes.
+"""
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 

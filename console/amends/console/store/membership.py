@@ -1,4 +1,21 @@
-"""Divides the partitions among the consoles that share a database."""
+"""Divides the partitions among the consoles that share a database.
+
+Consoles with the same PostgreSQL URL share logins, previews, bulk actions and the advisor's answers, so a load balancer
+needs no sticky sessions. Pass the URL in `AMENDS_CONSOLE__DATABASE` or its `_FILE` form, because other users can read a
+command line.
+
+In PostgreSQL, the console creates the schema `console_<topic prefix>`, so its user needs `CREATE` on the database or
+must own that schema. Each console opens up to 16 connections. The consoles divide the ledger's partitions through a
+consumer group, which needs the ACL on `amends.console.`. To ingest faster, add consoles, up to one for each partition.
+If one dies, the others take its partitions over after about ten seconds. One that cannot ingest gives its partitions up
+after 30 seconds.
+
+The database must have the encoding UTF8, and each Kafka cluster needs its own. A console refuses to ingest into a
+schema that a console of another cluster has used within the last minute. After that minute, it rebuilds the schema.
+
+The request rate limit applies to each replica. The limit on wrong tokens applies to all together. While the database is
+unreachable, the console answers 503. No login or bulk action is lost.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,22 @@
-"""The read model's public interface: ingest on one side, queries on the other."""
+"""The read model's public interface: ingest on one side, queries on the other.
+
+The console follows the topics into a database, resumes from there after a restart, and prunes it with the ledger's
+retention. Keep a SQLite file on a local disk.
+
+For a workflow that is open, or has had an incident or an approval request, the database keeps copies of the events,
+with arguments and results, so its pages work without Kafka. For any other, it keeps a summary of the calls (tools,
+outcomes, amounts, resource ids and row counts) and the offsets at which to fetch the events. If Kafka is down or has
+deleted those events, the workflow's page shows the summary and says why. In the API, the workflow then has
+`unavailable` and `calls` instead of steps and a timeline.
+
+A console keeps the open workflows of its partitions in memory, at about 17 kB for one of ten steps. Beyond 120,000 of
+them, an event first replays its workflow from the database, which is several times slower.
+
+A newer console migrates the database in place. An older one rebuilds a SQLite file, and refuses a PostgreSQL schema.
+The database needs no backup: `amends console --rebuild` reads the topics again, and loses only what Kafka has deleted
+or compacted, such as the history of incidents. A move from SQLite to PostgreSQL is such a rebuild. In PostgreSQL,
+`--rebuild` empties the database for all consoles, so give it to one start only.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,21 @@
-"""Adds the pages, their assets and their error handlers to the console's app."""
+"""Adds the pages, their assets and their error handlers to the console's app.
+
+- Overview: Open incidents by cause, lost effects, money at risk, undo windows about to close, lanes and rates.
+- Workflows: A search by id, agent, tool, tenant, release or resource id. For one workflow: its calls, its undos and
+  what it waits for. A form below the list starts a bulk rollback.
+- Incidents: The history, the plan, the deadline, the runbook and each action with its consequence. If data has changed
+  since the call: its old, expected and current values.
+- Dead letters: Abandoned undos and unreadable records.
+- Approvals: Calls that wait for an approver.
+- Lanes: Each lane's state, the undos that wait, and buttons to pause or resume a lane or tool.
+- Reports, Audit trail: What was recovered, lost and is at risk; who decided what, and whether it took effect.
+
+A long workflow opens at the step that needs attention, and the other steps are fetched when you unfold them.
+
+A parent and its children are one case. The parent's page, `amends workflows show` and the API's `case` list every
+descendant with one total, split into undone, at risk, lost and still in effect. The incident list and its count leave
+out approval requests, and parents that only wait for a child's incident; filter by kind to see them.
+"""
 
 from __future__ import annotations
 

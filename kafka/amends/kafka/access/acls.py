@@ -1,7 +1,22 @@
 """The minimum ACLs that each component needs on a cluster that denies access by default.
 
-This is the only definition: `amends acls` prints it, and components check it at startup. See
-docs/operations/security.md.
+`amends acls` prints these ACLs for your settings, and the components check the same definition at startup.
+
+- `web-console` is for `amends console`. Operators who use it or its API need no Kafka principal.
+- `console` is for CLI users who connect to Kafka and only read, and `decisions` for those who also decide.
+- `topics` is for `amends topics create`.
+- The ACLs on `amends.status` are optional. Without them, agents read the status records of all workflows. Shards save
+  traffic; they do not isolate agents. Agents and the CLI also need Read there for lookups, and scan without it.
+- Without Read on `amends.incidents`, a processor logs that it cannot delete old ones.
+- Only agents with a pre-flight gate use Describe on the compensators' groups, and Read on `amends.incidents`.
+
+The Faust engine uses its own changelog and no transactional id. Switching engines temporarily needs Read and Write on
+the other engine's changelog and Delete on the processors' group. No component needs any other permission to alter or
+delete, or any cluster-level ACL.
+
+At startup, each component reports all of its missing topic ACLs at once. A missing ACL for a group or transactional id
+is reported on first use. The web console keeps running instead: it logs that it cannot read a topic, refuses actions
+without Write on the ledger, and shows the members and lag of a group that it cannot describe as unknown.
 """
 
 from __future__ import annotations

@@ -1,7 +1,19 @@
 """The startup connection check, which tells an unreachable broker from one that rejects the client.
 
-Every component runs the check once. A wrong certificate, password or protocol then fails within seconds, with an error
-that names the setting to change. librdkafka alone would retry forever.
+Every component checks its connection once, at startup. A wrong certificate, password or protocol then fails within
+seconds, with an error that names the setting to change. librdkafka alone would retry forever.
+
+An agent that fails the check gets `LedgerUnavailable` before its first call.
+
+A `_FILE` secret is read once, at startup, and a trailing newline is ignored. An empty or unreadable file is an error,
+and so is setting both forms. To rotate credentials:
+
+- For a component's certificate, password or OAuth client secret, keep the old and the new one valid, replace the file,
+  and restart the processes one at a time.
+- A SCRAM user has one password per mechanism, so switch to a second user with the same ACLs, or to the other SCRAM
+  mechanism.
+- A new broker or Redis certificate needs nothing if the CA stays the same. Otherwise, restart the components with a
+  file that holds both CAs before you change the servers.
 """
 
 from __future__ import annotations

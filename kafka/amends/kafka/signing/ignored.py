@@ -1,4 +1,15 @@
-"""Log and count the decisions that a process ignores."""
+"""Log and count the decisions that a process ignores.
+
+An ignored decision has no effect. The processor logs it, counts it in `amends_processor_unverified_decisions_total`,
+and opens one `unverified_decision` incident per partition, with the count and the latest offset, name and reason. If
+the decision was real, run `amends keys show` with that operator's settings and check their clock. If it was not, also
+review the writer's workflows.
+
+The audit trail follows the processors: a decision that they applied before they had the new trust file shows as
+applied, with a note. The trail shows a decision that they ignored as rejected even if the console has no trust file. If
+the console does not accept a signature and cannot tell what the processor did, the outcome is `unverified`: check the
+external service.
+"""
 
 from __future__ import annotations
 

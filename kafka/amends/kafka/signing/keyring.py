@@ -1,4 +1,26 @@
-"""A process's signing configuration: the trust file, which is read again when it changes, and its private key."""
+"""A process's signing configuration: the trust file, which is read again when it changes, and its private key.
+
+With signing on, processors, compensators, agents and the console ignore every operator decision that has no valid
+Ed25519 signature. That includes approvals, incident decisions, retries, rollback requests, circuit breaker resets,
+pauses, redrives and acknowledgements. A signature covers the installation and the whole record, including the workflow
+run, step, arguments and version. It counts once, and only if the record is written within five minutes, so keep the
+signer's clock in sync with the brokers'.
+
+- A component exits if its trust file is missing, damaged or made for another ledger, and a processor also checks the
+  cluster's id. It reads the file again when it changes, and keeps the last good version if the file becomes unreadable.
+- The trust file records the end of the ledger at `amends keys init`. Earlier decisions stay valid without a signature.
+  Added partitions and a recreated ledger require signatures from their first record.
+- Older releases accept unsigned decisions, so signing cannot be combined with `AMENDS_KAFKA__RECORDS_OF`.
+- The CLI decides through the console if `AMENDS_CONSOLE__URL` is set. If it has the trust file but no console URL and
+  no key, it refuses to write a decision.
+- A key signs in any operator's name, which suits the console, because it knows who has logged in. For an operator who
+  writes to Kafka directly, create a personal key: `amends keys add --operator ann --key-file ann.pem`. It signs only in
+  that name, so it cannot supply both decisions under the two-person rule.
+- An agent reads the signed approval from the ledger before it calls, instead of relying on the processor's status. It
+  also checks that the request showed the approver the call's real arguments.
+- A compensator never re-sends a tool whose code requires approval. A probe or an operator resolves its unknown
+  outcomes.
+"""
 
 from __future__ import annotations
 

@@ -118,8 +118,8 @@ def test_what_does_not_exist_is_refused(capsys: pytest.CaptureFixture[str], argu
 
 
 def test_the_table_of_the_documents_is_the_table_of_the_code() -> None:
-    """The ACL table in docs/operations/security.md matches the ACLs for the default settings."""
-    page = (ROOT / "docs" / "operations" / "security.md").read_text()
+    """The ACL table in docs/reference/security.md matches the ACLs for the default settings."""
+    page = (ROOT / "docs" / "reference" / "security.md").read_text()
     rows = re.findall(r"^\| ([\w-]+) \| ([\w ]+) \| `([^`]+)` \| ([\w, ]+) \|$", page, flags=re.MULTILINE)
     found = {(part, kind, name, operations) for part, kind, name, operations in rows}
     wanted = {

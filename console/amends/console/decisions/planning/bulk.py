@@ -1,4 +1,16 @@
-"""Selects the members of a bulk action, plans each one, and works out how far each has got. No I/O."""
+"""Selects the members of a bulk action, plans each one, and works out how far each has got. No I/O.
+
+The selection is frozen before you confirm. An incident that opens later is not included, and one that changes in the
+meantime is skipped. A bulk retry also makes the tools' open circuit breakers try an undo at once. It skips these cases:
+
+- An attempt got no answer, and the undo has no idempotency key, `verify` or comparison: The service would do it again.
+- The same, with a key that has expired or will within a minute: The service no longer recognises the repeat.
+- amends held the undo back: It might revert a later call, or another undo may have covered it.
+- An operator closed the rollback in a parent workflow: The call may have been reverted by hand.
+- The workflow has an unreadable record, or its start has expired: The ledger cannot show that a retry is safe.
+- `changed_since`, `undo_withheld`, `window_closed`, `unknown`, `arguments_missing`, `child_waits`: Each needs an
+  individual decision.
+"""
 
 from __future__ import annotations
 

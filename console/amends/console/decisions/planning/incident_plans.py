@@ -1,4 +1,14 @@
-"""Plans a decision on a workflow's incident, an approval request or an abandoned undo's dead letter. No I/O."""
+"""Plans a decision on a workflow's incident, an approval request or an abandoned undo's dead letter. No I/O.
+
+On a `changed_since` incident, `incidents show` and the console compare the old value, the value that the call wrote and
+the value that the undo found. They also list the earlier steps that wait behind the incident. `undo-anyway`, which the
+console calls "Restore anyway" there, overwrites only the value that was found: if the data has changed again, the
+incident reopens with the new value. On `undo_withheld`, the button is called "Undo anyway".
+
+No other action forces an undo. A bulk retry, `workflows retry` and a redrive skip withheld undos and say so. If the
+two-person rule covers `retry`, both operators must choose `undo-anyway`. It is rejected while
+`AMENDS_KAFKA__RECORDS_OF` names an older release.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""Decides whether a retry could do harm, above all by undoing a call twice. No I/O."""
+"""Decides whether a retry could do harm, above all by undoing a call twice. No I/O.
+
+If all earlier attempts of an undo were refused, `retry` sends a new idempotency key. If one may have taken effect, as
+after a timeout or a 5xx, it sends the same key, so that the service can recognise the repeat. The incident says which
+case applies. It shows a key only if the undo sent one. Otherwise, look for the undo at the service by its arguments and
+time.
+
+`--no-effect` takes a new key even then. Use it when a service replays a saved error for the old key. First check at the
+service that no attempt took effect and that none is still pending: otherwise the undo happens twice. Under the
+two-person rule, both operators must pass the flag. A retry without it, including `amends workflows retry`, replaces the
+waiting decision instead of confirming it.
+"""
 
 from __future__ import annotations
 

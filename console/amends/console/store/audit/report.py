@@ -1,4 +1,16 @@
-"""Adds up what was recovered, what was lost and what is at risk. No I/O."""
+"""Adds up what was recovered, what was lost and what is at risk. No I/O.
+
+- Recovered: Undone by amends, the agent or an operator. The time to undo runs from the start of the rollback.
+- Lost: An operator accepted that the effect remains. Keeping a failed workflow or shared work counts all its calls, and
+  its children's.
+- At risk: Still waiting, also in the children of a failed parent. Dated by the start of the rollback.
+- Unconfirmed: Undone, but the call may never have happened, its refund went unconfirmed, or a covering call has an
+  amount too.
+- Nothing to undo: The undo found no effect.
+
+A row is partial if the period cuts it, or if entries may be missing. A child workflow without an agent of its own
+counts under the agent of its nearest ancestor that has one.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""The database's side of keeping the audit trail."""
+"""The database's side of keeping the audit trail.
+
+The console copies decisions and results to the topic `amends.audit`, and reads them back after a rebuild. If no console
+runs for as long as the ledger's retention, the reports state the gap. Without the topic or its ACLs, the console warns
+and keeps the entries only in its database.
+
+Entries last for `AMENDS_KAFKA__AUDIT_RETENTION_MS`, 400 days by default. To change that, also change the topic's
+`retention.ms`. Reasons, evidence and the wording of a risk expire with the ledger, and never reach the topic. Where
+decisions are signed, the console signs entries too, and reports any that it must ignore.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Names the resources that a call has written or read, so that calls of different workflows can be compared. No I/O.
 
-A claim is a role followed by a name. The name is a table, or the digest of a value as in `schemas.rules.data_flow`.
-A false match only costs time, while a missed one can restore a wrong value, so a value counts as written unless the
-contract shows that it is only read:
+Workflows share a resource if their calls claim the same name. A claim is a role, such as reading or writing, followed
+by a name. The name is a table, or the digest of a value as in `schemas.rules.data_flow`. A false match only delays or
+skips a rollback, while a missed one can restore a wrong value, so a value counts as written unless the contract shows
+that it is only read:
 
 - A call writes its declared resources and its external resource ids. A transaction writes its tables.
 - With declared resources, the other values in its input are only read.
@@ -11,6 +12,10 @@ contract shows that it is only read:
 - Any other call writes the ids in its input, unless its undo commutes or only removes what the call created.
 - A call also writes the generated id that its undo takes, because a get-or-create service returns it to other calls.
 - A call without an undo only reads, because no rollback changes what it did. So does one that found its effect there.
+
+Without declared `resources`, any integer of six or more digits in the arguments counts as an id, even an amount. Two
+unrelated calls for 150000 cents can therefore appear to share a resource, so that a rewind orders their workflows or
+skips one. Declare the tools' `resources` to prevent that, and also if ids that all workflows share make a rewind slow.
 """
 
 from __future__ import annotations
