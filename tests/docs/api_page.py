@@ -27,9 +27,9 @@ from tests.docs.source import class_assignments, docstring, module_assignment
 
 PURPOSES = {
     "amends.integrations": "`intercept`, and the options, results and errors of `protect` for every framework.",
-    "amends.integrations.langchain": "`protect` for LangChain. Each [framework](../guide/agents.md) has such a module.",
+    "amends.integrations.langchain": "`protect` for LangChain. Each [framework](frameworks.md) has such a module.",
     "amends.integrations.tool_loop": "`protect` for a [plain loop](../guide/tool-loops.md) on a model's SDK.",
-    "amends.integrations.agents": "The classes with which you [add a framework](../guide/tool-loops.md).",
+    "amends.integrations.agents": "The classes with which you [add a framework](frameworks.md#adding-a-framework).",
     "amends.integrations.gate": "Check a workflow before its first effect.",
     "amends.integrations.asgi": "Run each request of an ASGI application as a child of its caller's workflow.",
     "amends.integrations.wsgi": "Run each request of a WSGI application as a child of its caller's workflow.",

@@ -1,4 +1,4 @@
-"""Runs the example of a framework's page in the guide."""
+"""Runs the example that the manual shows for a framework."""
 
 import asyncio
 import re
@@ -19,8 +19,8 @@ HERE = Path(__file__).parent
 def check_example(name, new_model, world, monkeypatch):
     """Check that the page shows `examples/<name>_trip.py`, and that its `book_trip(model)` is protected."""
     example = HERE / "examples" / f"{name}_trip.py"
-    page = (HERE.parents[1] / "docs/guide/frameworks" / f"{name}.md").read_text()
-    assert re.findall(r"```python framework\n(.*?)```", page, re.DOTALL) == [example.read_text()]
+    page = (HERE.parents[1] / "docs/reference/frameworks.md").read_text()
+    assert example.read_text() in re.findall(r"```python framework\n(.*?)```", page, re.DOTALL)
     monkeypatch.setitem(sys.modules, "travel_tools", travel)
     book_trip = runpy.run_path(str(example))["book_trip"]
     assert asyncio.run(book_trip(new_model(Script(flight("Oslo"), car("Avis"), "Booked.")))).strip() == "Booked."

@@ -164,8 +164,8 @@ def test_a_replay_is_refused(backend):
 
 def test_the_example_in_the_guide_runs():
     example = CHECKOUT / "tests/frameworks/examples/crewai_trip.py"
-    page = (CHECKOUT / "docs/guide/frameworks/crewai.md").read_text()
-    assert re.findall(r"```python framework\n(.*?)```", page, re.DOTALL) == [example.read_text()]
+    page = (CHECKOUT / "docs/reference/frameworks.md").read_text()
+    assert example.read_text() in re.findall(r"```python framework\n(.*?)```", page, re.DOTALL)
     subprocess.run([sys.executable, example], check=True)
 
 

@@ -418,10 +418,11 @@ class AcmeAgent:
         return self.around_run(invoke)
 
 
-def test_the_guides_adapter_protects_a_framework(world):
-    section = (ROOT / "docs/guide/tool-loops.md").read_text().partition("## Adding a framework")[2]
-    names = {"acme": SimpleNamespace(BadArguments=KeyError)}
-    exec(re.search(r"```python\n(.*?)```", section, re.DOTALL)[1], names)
+def test_the_guides_adapter_protects_a_framework(world, monkeypatch):
+    section = (ROOT / "docs/reference/frameworks.md").read_text().partition("## Adding a framework")[2]
+    monkeypatch.setitem(sys.modules, "acme", SimpleNamespace(BadArguments=KeyError))
+    names = {}
+    exec(re.search(r"```python framework\n(.*?)```", section, re.DOTALL)[1], names)
     agent = names["protect"](AcmeAgent(), contracts=travel.CONTRACTS)
     agent.run("Oslo", "Oslo")
     with pytest.raises(RolledBack, match="step limit"):

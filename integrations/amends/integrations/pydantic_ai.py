@@ -1,4 +1,40 @@
-"""Protects a Pydantic AI agent."""
+"""Protects a Pydantic AI agent.
+
+`protect` returns a wrapper with the agent's `run`, `run_sync`, `run_stream`, `run_stream_sync`, `run_stream_events` and
+`iter`. Register tools on the original agent before you call it.
+
+- Errors: `ModelRetry` and `ToolFailed` from a tool are failures, as is any exception that a capability handles. A
+  `ModelRetry` that your tool raises means that nothing happened, so raise it before any effect. Its outcome is unknown
+  if the contract has a probe, or if it follows a timeout or a caught exception other than `ValueError` or
+  `LookupError`. List `ToolFailed` in the contract's `refused_by` if it means that nothing happened.
+- Operators: An operator's approval is one of `DeferredToolRequests.approvals`, and its `metadata` has the requests.
+  Resume with `True`, or decline with `False`. That answer does not set `ctx.tool_call_approved`. Without
+  `DeferredToolRequests` among the output types, the call waits in place.
+- Early endings are an exception, such as `UsageLimitExceeded`, that a capability replaces with a result, a truncated or
+  filtered answer, and a call with declared side effects that `end_strategy="early"` drops. They fail the run.
+- Approvals and deferred calls pause the workflow. The `metadata` of each model response carries the workflow id, so
+  keep it when you store messages. Resuming without it raises `NotProtected`.
+- Streams: `run_stream` ends the workflow when you leave its block, and raises `RolledBack` there. Leaving `iter` or
+  `run_stream_events` before the result cancels the run.
+- Conversations: The workflow id is `conversation_id/run_id`. The next task is told what was undone if its history has a
+  response of the previous task, or if the same process ran that task. A task that is kept open is found in the same
+  way, or by its `conversation_id` for 15 minutes. A run that raises returns no messages, so run the agent inside
+  `capture_run_messages` or `capture_run_conversation` and store what it captures. Without either, a task whose first
+  turn raises stays open for only 10 minutes, and a note on the exception says so. To find such a task, each run with
+  `keep_open` then reads all status records of the last 15 minutes, which is slow on a busy cluster.
+- The note about a rollback is added to the next task's instructions only, so later tasks see the undone calls' results
+  without it. To keep it, add a message with `RolledBack.report` to the history.
+- Sub-agents are the agents with tools that your tools run. If one returns `DeferredToolRequests`, resume it in the
+  tool, or raise `ApprovalRequired` and resume it when the tool runs again.
+
+amends cannot see the following:
+
+- Native tools, which the provider runs, such as web search, code execution and provider-side MCP servers.
+- Deferred calls that you execute outside the run.
+- Output functions, and tools that a capability's wrapper toolset answers itself. Decorate an output function that has a
+  side effect, or the function that it calls.
+- Realtime sessions, which a protected agent refuses.
+"""
 
 from __future__ import annotations
 

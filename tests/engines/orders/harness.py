@@ -40,9 +40,10 @@ def eventually(look, expected=True):
 
 
 def shown_on_page(engine):
-    """Returns the example that the engine's page in the guide shows."""
-    page = (ROOT / "docs/guide/engines" / f"{engine}.md").read_text()
-    return page.partition("```python framework\n")[2].partition("```")[0]
+    """Returns the example that the engine's section of the reference shows."""
+    page = (ROOT / "docs/reference/engines.md").read_text()
+    [section] = [text for text in page.split("\n## ") if text.lower().startswith(f"{engine}\n")]
+    return section.partition("```python framework\n")[2].partition("```")[0]
 
 
 class Order:

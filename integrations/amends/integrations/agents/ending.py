@@ -1,4 +1,15 @@
-"""The rule that decides whether a finished run has succeeded. No I/O."""
+"""The rule that decides whether a finished run has succeeded. No I/O.
+
+A failure is an error from a tool with declared side effects, unless the tool is `optional`. Invalid arguments and
+rejected approvals are not failures. A failure is recovered by a later success of the same tool or of a declared
+alternative. Each success recovers one failure, and equal retries count as one. Calls from the same model response do
+not recover each other. An intercepted request is not a failure if its tool catches the error and returns a result.
+
+A call can take effect even though the model saw an error, as after a timeout. amends resolves such outcomes first. If
+the model booked another car instead, the run succeeds and only the abandoned booking is undone. If a later call used
+that booking, or it has no undo, amends opens an incident instead. If the model gave up, the run fails even though the
+call took effect.
+"""
 
 from __future__ import annotations
 

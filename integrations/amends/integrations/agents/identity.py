@@ -1,4 +1,15 @@
-"""Derives workflow ids, such that any process derives the same id for the same task. No I/O."""
+"""Derives workflow ids, such that any process derives the same id for the same task. No I/O.
+
+By default, a workflow's id is `thread/task`. Each task needs its own id.
+
+Give each conversation your own id from its first message on. An id that the framework generates is lost if the process
+dies during that message, and the resend then starts an unrelated conversation. amends logs a warning if such a message
+makes a call whose late undo could revert the work of the resend.
+
+amends finds a task even if the framework has saved nothing of it. From another process, that takes a workflow id that
+contains the thread id and the task id, as the default does, and a status record from the last 15 minutes that is among
+the last 2,000 of its partition. Reading those records delays the start of a task in a thread by about 30 to 150 ms.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""Follows one step of a tool call: reports its events to the journal, and decides what its result is recorded as."""
+"""Follows one step of a tool call: reports its events to the journal, and decides what its result is recorded as.
+
+A returned object with a non-empty `error`, a false `ok` or `success`, or `status: "error"` is an error with an unknown
+outcome, so it needs a probe or an operator. A tool that has done nothing should raise an exception that its contract
+lists in `refused_by`.
+
+If a tool has declared side effects, text that begins like `Error:`, `Error executing tool`, `An error occurred`,
+`Failed to` or `ValueError:` is such an error too. The model receives the text unchanged. If it calls the tool again,
+amends asks the probe first. Without a probe or an idempotency key the retry runs, and an `abandoned_call` incident
+reports the first try. The contract options `refusal_text` and `error_text` describe a tool's own wording.
+"""
 
 from __future__ import annotations
 

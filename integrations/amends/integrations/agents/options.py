@@ -25,7 +25,8 @@ class Options(TypedDict, total=False):
     """The keyword arguments of `protect`. Tools are named as the model sees them, or as their contracts name them.
 
     Attributes:
-        contracts: Modules, files and `contract(...)` objects that describe tools by name.
+        contracts: Modules, files and `contract(...)` objects that describe tools by name. Contracts for requests,
+            such as "stripe", go to `intercept`.
         unclassified: What to do with a tool that has no contract: `record` it (the default), so that a rollback leaves
             it to an operator, `block` it, or `allow` it without a record.
         requires: The run fails unless each of these tools, or a declared alternative, has succeeded.
@@ -46,10 +47,12 @@ class Options(TypedDict, total=False):
         on_rollback: Whether a run that ends with a failure raises `RolledBack` (the default) or returns its result. An
             exception from the agent always propagates.
         resolve_within: How long to wait for unknown outcomes to be resolved. Default: 90 seconds.
-        report_within: How long to wait for a rollback before reporting on it. Default: 30 seconds.
+        report_within: How long to wait for the run's own rollback before reporting on it, or for that of the thread's
+            earlier task. Default: 30 seconds.
         workflow_id: The workflow's id, or a function that builds it from the framework's thread id and task id.
         on_end: Called with each `Run` when it has ended.
         gate: True, or a `Gate` with further tools and checks, to check the agent's tools before a run's first effect.
+            A rejected run raises `GateRejected`.
         agent_name: The `agent` argument of `workflow`. The remaining options are passed to `workflow` unchanged.
     """
 

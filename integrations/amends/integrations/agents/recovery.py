@@ -1,7 +1,15 @@
 """Decides what follows a failed tool call: a retry, an alternative tool, or an error for the model. No I/O.
 
-A call with an unknown outcome is retried only if its service takes a key or is naturally idempotent. Otherwise it is
-resolved first. Alternatives are tried only when every attempt is known to have had no effect.
+Before the model sees a failure, amends can retry the call (`retries=2`) and then call other tools
+(`alternatives={"book_car": ["book_taxi"]}`). The model receives one sentence about what happened.
+
+- A call with an unknown outcome is retried only if it has a valid idempotency key or is naturally idempotent, or once a
+  probe has shown that it had no effect. If a probe finds that it did take effect, the model receives its result.
+- Alternatives are tried only when every attempt is known to have had no effect. An alternative gets the same arguments,
+  unless you give a function that converts them: `{"book_car": {"book_taxi": convert}}`.
+- The failure of an alternative that amends tried needs no recovery of its own.
+- amends calls an alternative's function directly, without the framework's middleware. It leaves an alternative to the
+  model if it needs an approval or injected arguments.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Runs a framework's stream in a run's scope, which never covers the code that reads the stream.
+"""Runs a framework's stream in a run's scope.
 
-The run ends before its final item is yielded, so a reader can stop there without leaving the workflow open.
+A stream has its own workflow, which never covers the code that reads it. The run ends before its final item is yielded,
+so a reader can stop there without leaving the workflow open. If the run is rolled back, the stream raises instead.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""The tools of one protected agent: how each is recorded, and what the options say about it."""
+"""The tools of one protected agent: how each is recorded, and what the options say about it.
+
+A tool is described by its decorator, by a contract that names it, or by the MCP proxy. `protect` logs a warning that
+names each tool without a contract. With `unclassified="block"`, such a tool does not run, and the model is told so.
+
+A tool that only calls declared tools, protected agents or intercepted services has no effect of its own. Say so with
+`contract("check_out", effect="none")`, or `effect: none` in a file. The calls that it makes are recorded either way.
+Without that contract it is unclassified, although one whose code names a declared tool or a protected agent still runs
+under `"block"`, with a warning.
+"""
 
 from __future__ import annotations
 

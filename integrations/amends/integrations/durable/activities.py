@@ -1,4 +1,28 @@
-"""Runs an engine's activities as steps of amends workflows, in a thread or an asyncio task."""
+"""Runs an engine's activities as steps of amends workflows, in a thread or an asyncio task.
+
+- If an activity is retried, replayed or recovered after a crash, it is the same step, with the same idempotency key. If
+  its result is in the ledger, that is returned and the activity does not run.
+- If two activities are equal, they are two steps.
+- If the workflow completes, it succeeds. If it caught an activity's failure, a call that gave no result is abandoned,
+  and undone alone if it took effect. A request whose error the activity itself caught is kept.
+- If the workflow fails, is cancelled or terminated, or times out, it is rolled back. An activity that is still running
+  is undone when it ends, and its further calls are refused.
+- If an activity starts after a rollback, including an operator's, it fails with `WorkflowTurned` and is not retried.
+- If the engine runs a failed workflow again, a run that starts over makes its calls again, after the undos of the
+  failed run. A run that keeps results of undone activities fails with `WorkflowTurned`, at its end if no activity is
+  left.
+- If Kafka is down, the activity fails with an error that the engine retries. Read-only activities still run.
+
+Inside an activity without a contract, decorated tools and intercepted requests join the workflow, and so do requests
+and tasks for your other services. A retry matches them by their arguments and order, so pass timestamps and random ids
+in from the workflow. amends takes those calls for all of the activity's effects, so declare any other effect as a tool
+too. If the activity makes no such call, the adapter's `unclassified` option applies:
+
+- With `"record"` (default), the activity is recorded when an attempt ends, without its arguments. A rollback leaves it
+  to an operator. An attempt that is killed leaves no record.
+- With `"block"`, the activity fails without running, unless its code names a decorated tool.
+- With `"allow"`, the activity is not recorded.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The scope in which one attempt of an activity runs: how it joins its workflow and how it leaves."""
+"""The scope in which one attempt of an activity runs: how it joins its workflow and how it leaves.
+
+An activity costs one round trip through the processor, besides the events of its calls. An attempt that may be a repeat
+also reads the ledger, from where its process last stopped reading. With a `gate`, every activity reads the workflow's
+whole history.
+"""
 
 from __future__ import annotations
 

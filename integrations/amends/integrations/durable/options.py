@@ -1,4 +1,11 @@
-"""The options that every adapter for a durable engine takes."""
+"""The options that every adapter for a durable engine takes.
+
+In observe mode, each attempt is a step of its own and nothing is refused or undone. In observe and off mode, retries
+still share their `key_argument`, and a key that the workflow passes is kept.
+
+A `gate` runs before the first recorded call. If an activity comes earlier under `unclassified="record"`, the gate also
+runs before that activity, without the checks `credentials` and `quota`.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,20 @@
 """Decides whether work that several callers can join may be undone, and records a caller's joining.
 
-Work belongs to the caller that started it, as a child workflow. If that parent is rolled back, the processor waits for
-a verdict (see `amends.schemas.rules.shared_work`), which follows from the outcomes of all the other callers.
+Several callers can get the same child workflow from an engine, by giving it the same id or idempotency key. It belongs
+to the caller that started it. If that caller is rolled back, the processor waits for the watcher's verdict (see
+`amends.schemas.rules.shared_work`), which follows from the outcomes of the other callers:
+
+- If there are none, or all have failed, the work is undone.
+- If one is still running, the work stays for now, and is undone if that caller fails too. The first caller's rollback
+  continues without it.
+- If one has succeeded, and so have its parents, the work stays. If you roll back that caller later, undo the shared
+  workflow yourself.
+- If they cannot be listed, or one is not a workflow, the work stays, and a `shared_work` incident asks an operator to
+  decide.
+
+A caller that joins work which has already been undone fails with `WorkflowTurned`, because the engine would return the
+old result without running anything. While `AMENDS_KAFKA__RECORDS_OF` is set, shared work is undone with its first
+caller.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Asks an engine about its workflows, and renews or ends the amends workflows that belong to them."""
+"""Asks an engine about its workflows, and renews or ends the amends workflows that belong to them.
+
+The watcher renews a workflow's lease while the engine runs it, also through long timers, and then reports the outcome.
+It finds the open workflows on the status topic and keeps no state, so you can run several, with an agent's Kafka
+permissions. If an operator rolls back a workflow that the engine still runs, the watcher keeps it from being evicted,
+so that its next activity is refused even days later.
+
+The watcher asks about and renews each idle workflow four times per lease, so raise `lease` if you have thousands that
+sleep for days. A stopped workflow is then noticed later, after at most a quarter of the lease.
+"""
 
 from __future__ import annotations
 

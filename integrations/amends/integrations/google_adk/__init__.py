@@ -1,4 +1,39 @@
-"""Protects a runner of Google's Agent Development Kit. See docs/guide/frameworks/google_adk.md."""
+"""Protects a runner of Google's Agent Development Kit.
+
+`protect` changes a `Runner` and returns it. Every `run`, `run_async` and `run_debug` is then a workflow.
+
+- Failures: ADK ends a run when a tool raises, unless you have an `on_tool_error_callback`. A result with an `error`
+  key, or with `"status": "error"`, is a failure too.
+- Pauses: A tool confirmation, a request for credentials or a long-running tool pauses the workflow until the client
+  sends the function response. Mark a progress report with `will_continue=True`. The task's id is in the events'
+  `custom_metadata`, so any process can resume it.
+- Sub-agents: An `AgentTool`, a `single_turn` sub-agent, and an agent that a tool runs with `run_node` or its own
+  `Runner` are child workflows. If one fails, only its calls are undone, and its caller gets an error. Transfers, `task`
+  sub-agents, sequences, loops and the nodes of a graph share one workflow.
+- ADK's own tools for transferring, delegating, asking the user, and loading memory, artifacts or skills need no
+  contract. Neither does a graph that is a tool, if all its nodes are agents.
+- Code executors: Their runs are calls of a tool named `code_executor`, which `unclassified="block"` does not block. If
+  the code cannot change anything outside its sandbox, declare `contract("code_executor", effect="none")`.
+- Operators: An operator's approval is a request for a confirmation, with the requests under `amends` in its payload.
+  Resume with `{"confirmed": True}`, or decline with `False`. That answer does not reach the tool's `tool_confirmation`.
+- Early endings: A run fails if any agent's last response is truncated, filtered or malformed, has an error code, or is
+  a text from an `on_model_error_callback` without `usage_metadata` or `model_version`. An `AgentTool` also fails if it
+  waits for a confirmation, because ADK cannot resume it. An `abort_signal`, or a last event that holds only an error
+  code, raises `RuntimeError` instead of `RolledBack`. The last round of a `LoopAgent` is a normal end. So is an answer
+  from a `before_model_callback`; to fail the run there, set its `error_code`.
+- Streams: Events from the first final response are delivered after the workflow has ended. With several agents in
+  sequence, that holds back the events of the later ones.
+
+amends cannot see the following:
+
+- Tools that the provider runs, such as Google Search and `BuiltInCodeExecutor`, and whatever a remote A2A agent does.
+- Callbacks, and graph nodes that are plain functions, unless they call a decorated tool.
+- Other runners of the same agent, outside its tools, including those that `adk web` and `adk run` create.
+- An unprotected agent that a tool runs in a thread without the tool's context, or that belongs to another framework.
+- `rewind_async`, which changes the session and undoes nothing.
+
+`run_live` and an `AgentTool` with `include_plugins=False` raise `NotProtected`.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,12 @@
 """Turn the `x-compensation-pair` key of the react-agent-compensation package into a contract. No I/O.
 
-The key only names the undoing tool, so the arguments are matched by name. The result is an ordinary `_meta` contract,
-and is held to the same limits.
+`x-compensation-pair`, from the react-agent-compensation package, names only the undoing tool. That tool gets its
+required arguments, and those that it shares with the call, by name: from the result, or else from the call. A single
+argument such as `item_id` also takes the result's `id`. If a value is missing, an operator decides. A tool that is
+paired with itself is unclassified. If the model may call the undoing tool itself, set the undo's `agent_tool` in a
+file, so that the rollback does not repeat it.
+
+A pair becomes an ordinary `_meta` contract, and is held to the same limits.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""What the proxy does with a tool call, on either transport: capture, record, forward, and record the outcome."""
+"""What the proxy does with a tool call, on either transport: capture, record, forward, and record the outcome.
+
+Steps are undone one at a time, in reverse order. Every call reaches the server, because MCP has no id that marks a
+retry. A call that cannot be recorded is not made, and the model receives the reason as a tool error.
+
+A call counts as having had no effect if the server rejected its name or arguments, or asked for more input. After any
+other error or a cancellation its outcome is unknown, unless `refused_when` or an unchanged capture says otherwise. If
+the workflow succeeds, such a call is abandoned. The outcome is also unknown if the server runs the call as a task, or
+sends its result on a resumed stream.
+
+If the contract has a capture, the proxy runs it before the call, and does not make the call if that fails. The
+compensator runs it again, and undoes the call only if the value is still what the call wrote. Otherwise it keeps the
+newer value and opens an incident. The comparison is not a lock. One proxy runs calls that have a capture one at a time.
+"""
 
 from __future__ import annotations
 

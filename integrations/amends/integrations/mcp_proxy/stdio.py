@@ -1,4 +1,10 @@
-"""The stdio transport. Lines pass unchanged in both directions; only the response to a call waits for its record."""
+"""The stdio transport. Lines pass unchanged in both directions; only the response to a call waits for its record.
+
+The server inherits the proxy's environment, without the `AMENDS_` variables.
+
+The compensator starts its connection's `command` for each request, and discards its standard error. The ledger holds
+only the connection's name, never a command line.
+"""
 
 from __future__ import annotations
 

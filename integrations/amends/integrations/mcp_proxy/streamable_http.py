@@ -1,4 +1,14 @@
-"""The streamable HTTP transport: a reverse proxy for one endpoint, as an ASGI application. Requires the `mcp` extra."""
+"""The streamable HTTP transport: a reverse proxy for one endpoint, as an ASGI application. Requires the `mcp` extra.
+
+The proxy forwards the client's credentials, and uses them to list the tools and to run captures. It has no
+authentication or TLS of its own, and any client that the server accepts can name any workflow, so keep it on loopback
+or a trusted network. It serves only the URL's path and `/.well-known/`. A redirect would lead the client past the
+proxy, so it becomes a 502.
+
+An HTTP connection closes when the client deletes its session, or has had no open request for `--idle-timeout` (30
+minutes). If that undoes a session's work, its later requests get a 404. Send all requests of one workflow to the same
+proxy process.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,33 @@
-"""Choose the contract of each tool of the proxied server: from a file, or else from `_meta` or its pair."""
+"""Choose the contract of each tool of the proxied server: from a file, or else from `_meta` or its pair.
+
+A tool's contract comes from the first of these: a `--contracts` file, by the tool's name or a pattern; the server's
+`_meta`; or the server's `x-compensation-pair`, in the tool's input schema or annotations. The override file applies on
+top.
+
+The proxy lists the tools at the first call. It then warns about those without a contract, and rejects calls whose entry
+names a tool or argument that the server lacks. `--unclassified` decides what happens to a call without a contract:
+`record` leaves it to an operator on rollback, `block` rejects it, and `allow` forwards it unrecorded. Tools with
+`effect: none` are not recorded. Only a file can declare that, because servers are not trusted.
+
+Calls are recorded as `NAME.TOOL`, where NAME is the proxy's `--name`. Their undos use the lane NAME if
+`AMENDS_KAFKA__LANES` has it, and otherwise `default`.
+
+Files have the format of contract files, without Python handlers, `secrets` and `key_argument`. An `mcp` request goes to
+the proxied server unless it has `credentials`. A file can also have these options:
+
+- `capture.output`: The value, as an expression over `body`. By default, the whole body.
+- `capture.present_when`: The responses that hold a value which can be restored. By default, any success.
+- `capture.absent_when`: The responses which say that the resource does not exist.
+- `capture.writes`: What the call writes. Without it, the capture runs again after the call, and an interrupted call
+  that changed the value goes to an operator.
+- `undo_if_absent`: The undo for a resource that did not exist before.
+- `undo_then`: A second request, sent after the undo has succeeded.
+- `refused_when`: The call's responses which prove that it had no effect.
+- `output`: What to record as the call's result, as an expression over `body`.
+
+Only the proxy applies these options, and a server cannot declare them. A call's arguments and before-image must fit in
+one ledger record of about 1 MB.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,22 @@
-"""The workflows that the proxy holds open for its clients."""
+"""The workflows that the proxy holds open for its clients.
+
+A connection is one workflow, from its first call with side effects. A client can say more in a request's `_meta`:
+
+- `dev.amends/workflow`: The workflow's id. An open workflow with this id is resumed. Required over HTTP without a
+  session, which includes every client of protocol revision 2026-07-28.
+- `dev.amends/parent`: On a workflow's first call: the `reference()` of a parent, such as the agent's own workflow. Use
+  this instead of the parent's id, which would take that workflow over.
+- `dev.amends/outcome`: `failed` rolls the workflow back, and `succeeded` keeps its work.
+
+The outcome can be sent with any request, such as `tools/list`. Without an id, the report applies to the connection's
+workflow, and the next call begins a new one. On a `tools/call`, it applies after the call. The response does not wait
+for the rollback. It is a JSON-RPC error if the outcome was not confirmed, for example because the workflow had already
+ended the other way. Use a new id for each task: a workflow that has ended takes no more calls.
+
+If no outcome is reported, `--on-disconnect` applies when the last connection that used the workflow closes, the stdio
+server exits, or the proxy gets SIGTERM. If the proxy is killed, the work is undone when its lease expires, unless a
+client resumes the workflow first.
+"""
 
 from __future__ import annotations
 

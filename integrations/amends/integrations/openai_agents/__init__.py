@@ -1,4 +1,42 @@
-"""Protects an agent of the OpenAI Agents SDK."""
+"""Protects an agent of the OpenAI Agents SDK.
+
+`protect` returns a copy of your agent, which you run with `Runner.run`, `run_sync` or `run_streamed` as before.
+
+- Runner: `protect` wraps the SDK's default runner, which runs other agents unchanged. If you call
+  `set_default_agent_runner`, call it before `protect`. A protected agent that runs any other way raises `NotProtected`.
+- Handoffs continue the same workflow, so protect only the first agent. `result.last_agent` is a protected copy of the
+  target; compare agents by name.
+- Sub-agents are agents used as tools, and those that your tools run with `Runner`.
+- Other local tools are recorded by name, with these arguments: `commands` for `ShellTool`, `command` for
+  `LocalShellTool`, `input` for `CustomTool`, and `type`, `path`, `diff` and `move_to` for each operation of
+  `ApplyPatchTool`. A shell's exit code is not a failure.
+- Computer use: The clicks, drags and keys of a `ComputerTool` are recorded as `computer_use_preview`, unless you pass
+  `unclassified="allow"`. A contract for it needs `duplicates="allow"`, or an equal click is not repeated.
+- Operators: An operator's approval is one of `result.interruptions`. Resume with `state.approve`, or decline with
+  `state.reject`. Shell, patch and computer tools wait in place instead.
+- Early endings are a final output from one of your `error_handlers`, such as `max_turns`, and a last message that is
+  `incomplete`, truncated or filtered. They fail the run.
+- Approvals pause the workflow. The `RunState` carries the workflow id, also as JSON. Pass the protected agent to
+  `RunState.from_json`.
+- Streams: The last events of the final message arrive after the workflow has ended. Closing `stream_events()` before
+  that cancels the run, and `cancel(mode="after_turn")` pauses it.
+- Conversations: The session id, `conversation_id` or `group_id` begins the workflow id. The next task is told what was
+  undone only if the same process ran the previous task, or had to wait for its rollback, because a session has no place
+  for a workflow id. `keep_open` therefore needs a session, and adds a user message that names the open task, `[amends
+  task ...]`. Leave it out when you display the conversation.
+- The note about a rollback is added to the next task's instructions and is not stored in the session, so later tasks
+  see the undone calls' results without it. To keep it, add a message with `RolledBack.report` to the session.
+
+amends cannot see the following:
+
+- Tools that the provider runs: web search, file search, the code interpreter, image generation, hosted shells and
+  `HostedMCPTool`. Calls of MCP servers in `mcp_servers` are recorded.
+- Side effects of guardrails, hooks and `on_handoff` callbacks, unless they call decorated functions. In a streamed run,
+  guardrails and an agent's own `hooks` run outside the workflow.
+- That the answer of your own `Model` class was cut off, unless it gives the message the status `incomplete` or passes
+  on the response of one of the SDK's models. amends logs one warning for a model that shows no finish reason.
+- Realtime agents, which `protect` refuses.
+"""
 
 from __future__ import annotations
 

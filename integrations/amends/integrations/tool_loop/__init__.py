@@ -1,4 +1,19 @@
-"""Protects a tool loop that is written directly on a model's SDK. See docs/guide/tool-loops.md."""
+"""Protects a tool loop that is written directly on a model's SDK.
+
+`call_tools` answers every call:
+
+- A returned value is given as JSON, unless it is a string. It is a failure only if it reports an error.
+- An exception is given as its type and message. It is a failure if the tool has declared side effects.
+- A repeat of an earlier side effect gets the recorded result, and the tool does not run again.
+- A call with an unknown name, malformed JSON or wrong arguments does not run, and is no failure. The model is told what
+  is wrong.
+
+If the user declines a call, leave it out and write the model's tool result yourself. When a paused task is resumed with
+the same calls, those that have already run are answered from the record.
+
+A `keep_open` rule needs a `thread`. `ending.text` is read from what you give to `finish`, which can be a string or the
+SDK's message.
+"""
 
 from amends.integrations.tool_loop.results import ToolResult
 from amends.integrations.tool_loop.task import Task

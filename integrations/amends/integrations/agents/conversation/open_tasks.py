@@ -1,4 +1,22 @@
-"""Finds and claims the task that a thread has kept open. `turns` has the rules."""
+"""Finds and claims the task that a thread has kept open. `turns` has the rules.
+
+If the `keep_open` rule returns `True`, the run returns its result or raises its exception, and nothing is undone. The
+workflow is paused, operators see why, and `last_run.kept_open` is true. The thread's next message continues the same
+workflow, from any process. The last turn is judged over all turns: a success can recover an earlier turn's failure, an
+equal call is a repeat, and a failure that no turn recovers rolls everything back. So does a later turn that is
+cancelled or killed.
+
+Each turn starts the `pause` again; `deadline` limits the whole task. If the pause expires, the task is rolled back, and
+the next message starts a new task whose model is told so.
+
+`agent.protection.roll_back(workflow_id)` undoes all turns, and the next task's model is told.
+`agent.protection.accept(workflow_id)` makes the task succeed as it is. Both block, so use `asyncio.to_thread` in async
+code.
+
+An open task takes one message at a time. Another one raises `EarlierTaskOpen` and can be sent again. The task is found
+through the framework's stored conversation. A run without one, such as any in CrewAI, logs a warning and ends as it
+would without the rule.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,28 @@
-"""Wraps `ClientSession.send_request` of the `mcp` package, in versions 1 and 2, and decides who records each call."""
+"""Wraps `ClientSession.send_request` of the `mcp` package, in versions 1 and 2, and decides who records each call.
+
+A protected agent's calls through the proxy are steps of its task. This works with the MCP client of every supported
+framework, and with any other that uses the `mcp` package. The end of an MCP session decides nothing, so the client may
+open a session for each call.
+
+The tools need no contract in the agent, although `protect` warns about them, because it learns of the proxy only at a
+call. A failed call is a failure of the run, and options such as `requires` name the tools as the model sees them.
+Declare a tool with `contract(name, effect="none")` if you pass `unclassified="block"`, or if it is your own function
+that only makes the MCP call, as in a tool loop. The steps of your own function have the proxy's names, such as
+`files.write_file`.
+
+- If a call goes to a server without the proxy, it is recorded like any other tool call. The server receives a random
+  number in `_meta`, and nothing about the workflow.
+- If a call is made by a tool that has an undo in the agent, only that undo reverts it. If the proxy's contract has
+  `approval`, that tool must have it too, or else the call is not made and the run raises `NotProtected`.
+- If a call goes to a proxy without the agent's secret, amends logs a warning, and the proxy records it in a workflow of
+  its own. With `--on-disconnect undo`, the call is not made and the run raises `NotProtected`.
+- If a call is sent from a thread or task that lacks the tool call's context, it is not made, and the run raises
+  `NotProtected`. If amends cannot tell which tool call sent it, it logs a warning instead.
+- If a call asks the server to run it as an MCP task, amends logs a warning, and the proxy records it in a workflow of
+  its own.
+- If a call has one of the `_meta` keys for a workflow, a parent or an outcome, or either side is not in enforce mode,
+  the proxy records it like any other client's call.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,29 @@
-"""The calls of a run that wait for an operator's approval, and the application's answers when it resumes the run."""
+"""The calls of a run that wait for an operator's approval, and the application's answers when it resumes the run.
+
+If a tool's contract has `approval=`, amends records the request and pauses the run at once, as the framework's own
+interrupt. What follows depends on the answer with which the application resumes the run:
+
+- After "approve", the call runs once if the operator has approved it. If the operator has rejected it, the model is
+  told why, and it is no failure. If there is no decision, or the request or its approval has expired, the run pauses
+  again. An expired request is renewed.
+- After "reject", the call does not run, whatever the operator decided. The model is told, and the request is withdrawn.
+- With other arguments, the call needs a new approval, and the old request is withdrawn.
+
+A request from a wrapper tool pauses the run at that tool's call. Once the operator has decided, a resume runs the tool
+again, and its finished calls are answered from the record. If the run then ends without making an approved call, it
+fails. A tool that asks for a confirmation in its own code uses up the approval when it does, so the operator is asked
+twice.
+
+A LangGraph sub-agent that uses its parent's checkpointer pauses the outermost run in the same way, and continues from
+its checkpoint. If you decline, it is rolled back. Any other sub-agent cannot pause, because a resume would do its work
+again. Its call waits in place, as described below. If no operator decides in time, the whole task is rolled back and
+the run raises `ApprovalOverdue`. Give a tool whose approval takes long to the outer agent. A child with its own
+`protect` pauses its parent after that wait instead, with a warning that a resume starts the child again.
+
+Where a run cannot pause, as in CrewAI or a graph without a checkpointer, the call waits in place for 60 seconds. The
+run then raises `ApprovalPending`, a `NotApproved`, and its workflow is paused. Every call does so if you set how long
+it waits, with `approval_within` or `AMENDS_PRODUCER__APPROVAL_WITHIN_MS`.
+"""
 
 from __future__ import annotations
 

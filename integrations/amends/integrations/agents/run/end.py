@@ -1,4 +1,23 @@
-"""The end of a run: whether its task succeeds, fails or stays open, and what the caller receives."""
+"""The end of a run: whether its task succeeds, fails or stays open, and what the caller receives.
+
+An exception rolls the workflow back, and then propagates with the report as a note. `RolledBack` has the `workflow_id`,
+the rollback's `report` and the framework's `result`. After any run, `agent.last_run` has its `workflow_id`, `outcome`,
+`report` and whether it is `paused`. If runs overlap, use `on_end=`, which is called with each of them.
+
+An interrupt or a pending approval pauses the workflow. Operators see the pause in `amends workflows list`, and amends
+logs a warning if it outlasts an undo window.
+
+A tool that pauses the run from its own code may have acted before it did. On a rollback, that call is probed or left to
+an operator, unless its contract has `interrupts_before_acting=True`. If the run succeeds, no incident opens. The
+framework runs the tool again from its start, so an effect before the interrupt then stays twice, unless the tool has an
+idempotency key.
+
+If the framework rejects a resume before anything has run, for example because an answer is missing, its exception
+propagates and the task stays paused.
+
+An expired pause is rolled back. Resuming it then raises `RolledBack`, because the checkpoint still describes bookings
+that are gone. The same applies to any other run that was rolled back.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,29 @@
-"""The start of a run: which workflow it belongs to, and what it must know of its thread's other tasks."""
+"""The start of a run: which workflow it belongs to, and what it must know of its thread's other tasks.
+
+Unless a task was kept open, a chat thread's next message starts a new workflow, whose model is told what was undone. If
+a user stops an answer and sends the request again, a late undo could revert the second task's work. So a new task first
+deals with the thread's unfinished tasks, whichever process ran them:
+
+- If the earlier task was cancelled, or its stream was closed, the new task rolls it back and waits up to
+  `report_within`.
+- If it is being rolled back, the new task waits as long, but not for undos that need an operator.
+- If it has effects and its process may be dead, the new task waits for its next heartbeat, or else for its lease to
+  expire and its rollback to finish: up to three times `report_within`.
+- If it is running, the new task leaves it alone, and reads its calls before each effect of its own.
+- If it is paused, the new task leaves it alone, and tells the model not to repeat its actions.
+
+If the process died inside a tool, the rollback also waits for that call's own lease, which is a minute by default
+however short the workflow's `lease` is.
+
+If the time runs out, the new task raises `EarlierTaskOpen` before any effect, and the request can be sent again. In
+LangGraph, where new input discards an interrupt, the paused task is rolled back too.
+
+The rollback of a paused or running task could also revert a newer call that sets the same value, or whose undo has the
+same arguments. The new task therefore fails with `EarlierTaskOpen` before it makes such a call. Let the other task end,
+or end a paused one with `agent.protection.roll_back(workflow_id)`, and send the request again. A call of another tool
+on the same target runs, with a warning. So does a call that the older task could still make, because that task does not
+know of the newer one.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,19 @@
 # Contracts for @modelcontextprotocol/server-filesystem, tested with 2026.8.31.
+#
+# They cover every tool. A rollback does the following:
+#
+# - `write_file`, `edit_file`: The content is restored, unless someone has changed it since. A file that is not UTF-8
+#   text could not be restored, so the call is rejected.
+# - `write_file` of a new file: The server cannot delete, so the file is renamed to `NAME.undone-KEY`.
+# - `move_file`: It is moved back with its present content, unless its old name is taken.
+# - `create_directory`: The server cannot remove it, so an operator decides.
+#
+# While a later overwrite or deletion is not undone, the undos that remove content wait, because that content may be the
+# last copy.
+#
+# A client's roots replace the filesystem server's directories, but the compensator has no roots. Give its command the
+# same directories in the same order, because relative paths depend on them.
+
 tools:
   write_file:
     effect: reversible

@@ -1,4 +1,19 @@
 # Contracts for @modelcontextprotocol/server-memory, tested with 2026.8.31.
+#
+# They cover every tool. A rollback does the following:
+#
+# - `create_entities`: The new entities are deleted, unless someone has changed them or their relations since.
+# - `create_relations`, `add_observations`: What was new is deleted. If that is over 4 KiB, an operator decides.
+# - `delete_entities`, `delete_observations`: They are added again, possibly in another order, unless someone has
+#   changed those entities since.
+# - `delete_relations`: They are added again, unless someone has changed any relation since.
+#
+# While a later overwrite or deletion is not undone, the undos that remove content wait, because that content may be the
+# last copy. The memory server deletes an entity with all its relations, including one that named it before it existed.
+#
+# Give the client's and the compensator's server the same absolute `MEMORY_FILE_PATH`. The server does not lock its
+# file, so two processes that write at once can lose a change.
+
 # The server appends what is restored, so the captures sort what they read.
 # All relations are one resource, because the capture of delete_relations reads them all.
 tools:
