@@ -1,10 +1,9 @@
 """Measure the standard workload at several loads, next to bare Kafka baselines from the same run.
 
 In the standard workload, each workflow makes three successful calls and one that fails, and is then rolled back. Each
-component runs in its own process. A load is a number of workflows in flight, or a rate such as `200/s`. Rates and the
-long warm-up apply only to Apache Kafka.
+component runs in its own process. A load is a number of workflows in flight, or a rate such as `200/s`.
 
-python -m bench [--seconds 6] [--loads 1,32,256,200/s,400/s] [--only kafka|embedded] [--warm 60] [--json FILE]
+python -m bench [--seconds 6] [--loads 1,32,256,200/s,400/s] [--warm 60] [--json FILE]
     [--engine transactions|faust]
 python -m bench console [--workflows 1000000]: the console's pages, memory and ingest (`bench/console.py`)
 python -m bench drain [--workflows 10000]: a mass rollback while new work continues (`bench/drain.py`)
@@ -64,10 +63,6 @@ COMMANDS = {
     "takeover": takeover.main,
 }
 LOADS = "1,32,256,200/s,400/s"
-EMBEDDED_WARM_S = 5.0
-"""The embedded broker has no JIT compiler to warm up, and its fetches get slower with every batch that it stores."""
-EMBEDDED_PARTITIONS = 2
-"""Fewer partitions give fewer, larger batches."""
 
 
 class Processes:
@@ -115,14 +110,13 @@ def measure(
     }
 
 
-def broker(options: argparse.Namespace, embedded: bool, found: Servers) -> Figures:
+def broker(options: argparse.Namespace, found: Servers) -> Figures:
     settings = KafkaSettings(
         bootstrap_servers=found.kafka.bootstrap_servers,
         topic_prefix=f"bench{int(time.time())}",
         lanes=(LANE,),
-        partitions=min(options.partitions, EMBEDDED_PARTITIONS) if embedded else options.partitions,
+        partitions=options.partitions,
         replication_factor=1,
-        embedded=embedded,
     )
     create_topics(settings, options.engine)
     folder = make_folder("bench")
@@ -133,13 +127,11 @@ def broker(options: argparse.Namespace, embedded: bool, found: Servers) -> Figur
         pids = {"processor": processor.pid, "compensator": compensator.pid, "redis": found.redis.pid}
         if found.kafka.pid:
             pids["broker"] = found.kafka.pid
-        warm_s = min(options.warm, EMBEDDED_WARM_S) if embedded else options.warm
-        if warm_s:
+        if warm_s := options.warm:
             print(f"  warming {warm_s:g} s", flush=True)
-            Agent(parts, "warm", "8" if embedded else "64", warm_s, 0.5).wait_for("{", warm_s + 90)
+            Agent(parts, "warm", "64", warm_s, 0.5).wait_for("{", warm_s + 90)
         rows = {}
-        loads = [load for load in options.loads.split(",") if not (embedded and load.endswith("/s"))]
-        for number, load in enumerate(loads):
+        for number, load in enumerate(options.loads.split(",")):
             rows[load] = measure(settings, parts, pids, load, options.seconds, number)
             print(f"  {load}: {rows[load]['workflows_s']:.0f} workflows/s", flush=True)
         hops = floors.hop(settings, 2.0)
@@ -170,14 +162,10 @@ def run(options: argparse.Namespace) -> Figures:
         "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
         "brokers": {},
     }
-    for embedded in (False, True):
-        if options.only and (options.only == "embedded") != embedded:
-            continue
-        with servers(embedded=embedded, quick_start=False) as found:
-            print(found, flush=True)
-            if not figures.get("alone"):
-                figures["alone"] = alone_figures(found.redis.url, found.redis.kind)
-            figures["brokers"][found.kafka.kind] = broker(options, embedded, found)
+    with servers(quick_start=False) as found:
+        print(found, flush=True)
+        figures["alone"] = alone_figures(found.redis.url, found.redis.kind)
+        figures["brokers"][found.kafka.kind] = broker(options, found)
     return figures
 
 
@@ -191,7 +179,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="bench", description=__doc__)
     parser.add_argument("--seconds", type=float, default=6.0)
     parser.add_argument("--loads", default=LOADS)
-    parser.add_argument("--only", choices=("kafka", "embedded"))
     parser.add_argument("--engine", choices=(TRANSACTIONS, FAUST), default=TRANSACTIONS, help="processor engine")
     parser.add_argument("--warm", type=float, default=60.0, help="seconds of load before the first measurement")
     parser.add_argument("--partitions", type=int, default=8)
@@ -204,7 +191,7 @@ def main() -> int:
     print(f"\nwritten to {options.json}\n", flush=True)
     postgres.main(["--json", str(options.json.with_stem(f"{options.json.stem}-postgres"))])
     beside = options.json.with_stem(f"{options.json.stem}-protect")
-    return protect.main(["--json", str(beside), *(["--embedded"] if options.only == "embedded" else [])])
+    return protect.main(["--json", str(beside)])
 
 
 if __name__ == "__main__":

@@ -8,7 +8,6 @@ import time
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
-from amends.kafka.client.options import EMBEDDED_FETCH_WAIT_MS
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.settings import KafkaSettings
 
@@ -38,8 +37,7 @@ def hop(settings: KafkaSettings, seconds: float) -> list[int]:
     """Return the durations of sequential round trips through a relay, using bare Kafka clients, in microseconds."""
     topic = settings.topics.ledger_dead_letters
     common = {"bootstrap.servers": settings.bootstrap_servers}
-    wait_ms = EMBEDDED_FETCH_WAIT_MS if settings.embedded else 100
-    reading = {**common, "group.id": "bench-hop", "enable.auto.commit": False, "fetch.wait.max.ms": wait_ms}
+    reading = {**common, "group.id": "bench-hop", "enable.auto.commit": False, "fetch.wait.max.ms": 100}
     writing = {**common, "acks": "all", "enable.idempotence": True, "linger.ms": 0}
     stop = threading.Event()
     arrived = threading.Event()

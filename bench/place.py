@@ -56,7 +56,7 @@ def place(purpose: str, partitions: int, engine: str = TRANSACTIONS, **kafka: An
 
     If the block raises SystemExit, the last output of every component is printed.
     """
-    with servers(embedded=False, quick_start=False) as found:
+    with servers(quick_start=False) as found:
         print(found, flush=True)
         settings = KafkaSettings(
             bootstrap_servers=found.kafka.bootstrap_servers,

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 
 from confluent_kafka import Consumer, TopicPartition
 
-from amends.kafka.client.options import EMBEDDED_FETCH_WAIT_MS
 from amends.kafka.consume.base import HEAD
 from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.records import TopicPartition as Place
@@ -113,6 +112,6 @@ def _consumer(settings: KafkaSettings) -> Consumer:
             "bootstrap.servers": settings.bootstrap_servers,
             "group.id": "bench-recovery",
             "enable.auto.commit": False,
-            "fetch.wait.max.ms": EMBEDDED_FETCH_WAIT_MS if settings.embedded else 10,
+            "fetch.wait.max.ms": 10,
         }
     )

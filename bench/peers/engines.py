@@ -47,8 +47,6 @@ class Engine:
 def amends(partitions: int, processor_engine: str) -> Iterator[Engine]:
     with place("peers", partitions, processor_engine) as found:
         parts, kafka = found.parts, found.servers.kafka
-        if kafka.embedded:
-            raise SystemExit("The comparison needs Apache Kafka, not the embedded broker. Install Java 17 and Maven.")
         pids = {
             "processor": parts.amends("processor", "processor").pid,
             "compensator": found.compensator().pid,

@@ -72,7 +72,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--only", choices=("overhead", "tasks"))
     parser.add_argument("--kafka", help="use the Kafka at HOST:PORT instead of starting one")
     parser.add_argument("--redis", help="use the Redis at this URL instead of starting one")
-    parser.add_argument("--embedded", action="store_true", help="start the embedded servers")
+    parser.add_argument("--embedded", action="store_true", help="start the downloaded servers")
     parser.add_argument("--json", type=Path, default=Path("bench/results/protect.json"))
     options = parser.parse_args(arguments)
     figures: Figures = {}

@@ -34,9 +34,8 @@ def main(arguments: list[str]) -> int:
     cases = [case for domain in KITS for case in cases_of(domain)]
     if options.cases:
         cases = cases[:: max(1, len(cases) // options.cases)][: options.cases]
-    embedded = not (options.apache or options.kafka)
     try:
-        with servers(kafka=options.kafka, redis=options.redis, embedded=embedded) as found:
+        with servers(kafka=options.kafka, redis=options.redis) as found:
             result = prove(cases, found, options.lease, options.killed, options.dry_run, options.second_writer)
     except (Broken, ServerUnavailable) as error:
         print(f"The evaluation could not be run: {error}", file=sys.stderr)
@@ -144,7 +143,6 @@ def _counts(
 def _options(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.tau2", description=__doc__)
     parser.add_argument("--cases", type=int, default=0, help="run an evenly spread sample of this size (default: all)")
-    parser.add_argument("--apache", action="store_true", help="start Apache Kafka instead of the embedded broker")
     parser.add_argument("--kafka", help="host:port of an existing Kafka broker")
     parser.add_argument("--redis", help="URL of an existing Redis")
     parser.add_argument("--lease", default="10s", help="the agents' heartbeat lease (default: 10s)")

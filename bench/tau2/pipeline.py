@@ -147,7 +147,6 @@ def running(servers: Servers, *, dry_run: bool = True) -> Iterator[Pipeline]:
         lanes=LANES,
         partitions=PARTITIONS,
         replication_factor=1,
-        embedded=servers.kafka.embedded,
     )
     make_topics(settings)
     folder = make_folder("proof")

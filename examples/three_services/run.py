@@ -39,7 +39,6 @@ def started(kafka: str | None, redis: str | None, folder: Path) -> Iterator[tupl
             partitions=2,
             lanes=("shop",),
             replication_factor=1,
-            embedded=both.kafka.embedded,
         )
         make_topics(settings)
         variables = {

@@ -22,8 +22,8 @@ from tests.chaos.external_services import ExternalServices
 from tests.chaos.proxy import Link, Mode
 from tests.chaos.schedule import FROZEN_S, Fault, Kind
 from tests.killing.components import signal_tree
+from tests.support.kafka_cluster import Broker, KafkaCluster
 
-from amends.local.servers.kafka_cluster import Broker, KafkaCluster
 from amends.local.servers.redis import RedisServer
 from amends.local.supervision.components import ManagedProcess
 

@@ -25,9 +25,9 @@ from tests.chaos.proxy import Link, network
 from tests.chaos.schedule import EVERY_S, schedule
 from tests.chaos.tools import LANES, PORT
 from tests.chaos.topic_watcher import TopicWatcher
+from tests.support.kafka_cluster import KafkaCluster, kafka_cluster
 
 from amends.kafka.settings import KafkaSettings
-from amends.local.servers.kafka_cluster import KafkaCluster, kafka_cluster
 from amends.local.servers.redis import RedisServer, start_redis
 from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import ManagedProcesses, environment, make_topics
@@ -264,7 +264,7 @@ def chaos(
     with contextlib.ExitStack() as stack:
         loop = stack.enter_context(network())
         outside = ExternalServices(seed, begun_s, loop)
-        registry = start_redis(preference="server")
+        registry = start_redis()
         stack.callback(registry.stop)
         redis_link = Link(
             "the link to Redis", free_port(), int(registry.url.rpartition(":")[2].partition("/")[0]), loop

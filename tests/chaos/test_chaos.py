@@ -10,9 +10,6 @@ import pytest
 from tests.chaos.evidence import told
 from tests.chaos.runner import chaos
 
-from amends.local.servers.kafka import why_no_apache_kafka
-from amends.local.servers.redis import why_no_redis_server
-
 SECONDS = 45.0
 
 
@@ -22,9 +19,6 @@ SECONDS = 45.0
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_no_promise_is_broken_while_chance_kills_freezes_and_cuts_off_all_parts(tmp_path: Path) -> None:
-    why_not = why_no_apache_kafka() or why_no_redis_server()
-    if why_not is not None:
-        pytest.skip(f"no Apache Kafka: {why_not}")
     seed = int(os.environ.get("CHAOS_SEED", "0")) or random.SystemRandom().randrange(1, 1_000_000)
     print(f"seed {seed}: CHAOS_SEED={seed} plays this schedule again")
     with chaos(seed, 1, tmp_path, print) as played:

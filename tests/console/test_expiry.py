@@ -21,7 +21,7 @@ from amends.console.operations.read_topics import read_incidents, read_topics
 from amends.kafka.admin.topics import expected_topics
 from amends.kafka.errors import RecordGone
 from amends.kafka.settings import KafkaSettings, load_settings
-from amends.local.servers.kafka import start_kafka, why_no_apache_kafka
+from amends.local.servers.kafka import start_kafka
 from amends.local.servers.kafka_jars import BrokerSetup
 from amends.local.supervision.child_process import free_port
 from amends.producers import ProducerSettings, workflow
@@ -56,8 +56,6 @@ if "console" in sys.orig_argv:
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    if reason := why_no_apache_kafka():
-        pytest.skip(reason)
     folder = tmp_path_factory.mktemp("broker")
     server = start_kafka(preference="apache", data_dir=folder, setup=BrokerSetup(settings=EAGER_BROKER))
     yield server, folder

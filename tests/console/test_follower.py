@@ -147,8 +147,8 @@ def test_without_kafka_it_serves_its_last_state_and_says_how_old_that_is(own_kaf
         assert (store.freshness().connected, store.freshness().error) == (True, "")
 
 
-def test_it_follows_the_embedded_broker(embedded_kafka, tmp_path):
-    settings = new_topics(embedded_kafka)
+def test_without_a_processor_every_event_counts_as_lag(kafka, tmp_path):
+    settings = new_topics(kafka)
     with following(settings, tmp_path) as (store, _):
         start(settings, "a", "b")
         assert current_ids(store) == ["a", "b"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -21,6 +20,7 @@ from tests.support.kafka_helpers import ROOT, eventually
 from amends.kafka import KafkaSettings, create_topics
 from amends.kafka.access.connection_check import ConnectionCheck
 from amends.local.servers import kafka_jars
+from amends.local.servers.java import run_maven
 from amends.local.servers.kafka import KafkaServer
 from amends.schemas.topics import FAUST
 
@@ -51,14 +51,12 @@ status.storage.partitions = 1
 
 def fetch_jars(folder: Path) -> Path:
     """Fetch MirrorMaker in the version of the local broker, by changing the artifact in that broker's pom."""
-    if (reason := kafka_jars.why_not()) is not None or shutil.which("mvn") is None:
-        pytest.skip(reason or "there is no `mvn` on the PATH to fetch MirrorMaker")
     pom = (resources.files("amends.local") / "apache_kafka" / "pom.xml").read_text()
     broker = pom[pom.index("<dependency>") : pom.index("</dependencies>")]
     mirror_maker = "".join(broker.replace("kafka_2.13", name) for name in ("connect-mirror", "connect-runtime"))
     (folder / "pom.xml").write_text(pom.replace(broker, mirror_maker))
     goal = "dependency:copy-dependencies", "-DincludeScope=runtime", f"-DoutputDirectory={folder / 'jars'}"
-    subprocess.run(["mvn", "-q", "-B", *goal], cwd=folder, check=True, timeout=kafka_jars.MAVEN_TIMEOUT_S)
+    run_maven(goal, folder, "Maven could not download MirrorMaker")
     return folder / "jars"
 
 

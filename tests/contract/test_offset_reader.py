@@ -1,4 +1,4 @@
-"""Reading given offsets, on the embedded broker and on Apache Kafka."""
+"""Reading given offsets from Apache Kafka."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ from collections.abc import Iterator
 import pytest
 from tests.support.kafka_helpers import with_topics
 
-from amends.kafka import Publisher, ReadTimedOut, RecordGone, TopicPartition
+from amends.kafka import Publisher, RecordGone, TopicPartition
 from amends.kafka.consume.offset_reader import OffsetReader
+from amends.local.servers.kafka import KafkaServer
 
 RECORDS = 3_000
 Filled = tuple[OffsetReader, TopicPartition]
 
 
-@pytest.fixture(params=["embedded_kafka", pytest.param("kafka", marks=pytest.mark.kafka)])
-def filled(request: pytest.FixtureRequest, topic_prefix: str) -> Iterator[Filled]:
+@pytest.fixture
+def filled(kafka: KafkaServer, topic_prefix: str) -> Iterator[Filled]:
     """A reader, and a partition in which the value of each record is its offset."""
-    settings = with_topics(request.getfixturevalue(request.param), topic_prefix, partitions=1)
+    settings = with_topics(kafka, topic_prefix, partitions=1)
     topic = settings.topics.ledger
     with Publisher(settings) as publisher:
         for number in range(RECORDS - 1):
@@ -39,6 +40,6 @@ def test_exactly_the_wanted_records_are_returned_and_a_missing_one_is_an_error(f
     assert [record.offset for record in found] == [3, 4, 5, 6, 2_000, 2_001]
 
     for beyond in (RECORDS, RECORDS + 500):
-        with pytest.raises((RecordGone, ReadTimedOut) if reader.reads_embedded else RecordGone):
-            reader.read_offsets(place, [5, beyond], idle_max_ms=500 if reader.reads_embedded else 10_000)
+        with pytest.raises(RecordGone):
+            reader.read_offsets(place, [5, beyond], idle_max_ms=10_000)
     assert [record.offset for record in reader.read_offsets(place, [9])] == [9]

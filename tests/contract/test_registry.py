@@ -68,7 +68,7 @@ def closing_of(attempt: int) -> Closing:
     params=[
         "memory",
         pytest.param("redis_url", marks=pytest.mark.redis),
-        "embedded_redis_url",
+        "valkey_url",
     ]
 )
 async def rig(request: pytest.FixtureRequest) -> AsyncIterator[RegistryRig]:
@@ -194,7 +194,7 @@ async def test_of_many_deliveries_at_once_one_goes(rig: RegistryRig) -> None:
 # --- Redis alone ----------------------------------------------------------------------------------------------------
 
 
-@pytest.fixture(params=[pytest.param("redis_url", marks=pytest.mark.redis), "embedded_redis_url"])
+@pytest.fixture(params=[pytest.param("redis_url", marks=pytest.mark.redis), "valkey_url"])
 async def client(request: pytest.FixtureRequest) -> AsyncIterator[Redis]:
     client = connect(request.getfixturevalue(request.param))
     yield client

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import shutil
 import subprocess
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -16,6 +15,7 @@ import pytest
 from redis.asyncio import Redis
 from tests.support.compensator_harness import LEASE_MS, CompensatorHarness, entry, run_of
 from tests.support.processes import free_port_with_a_bus
+from tests.support.redis_cli import find_redis_cli
 
 from amends.compensators.core.effects import Claim, Renew, Report, Settle
 from amends.compensators.core.execute_command import decide
@@ -25,6 +25,7 @@ from amends.compensators.redis.server_check import RegistryUnusable
 from amends.compensators.service.startup import opened_registry
 from amends.compensators.settings import CompensatorSettings
 from amends.local.servers.provision import RedisServer
+from amends.local.servers.redis import find_redis_binary
 from amends.local.supervision.child_process import free_port
 from amends.schemas.facts import UndoStatus
 
@@ -249,9 +250,7 @@ async def test_what_answers_and_is_no_redis_is_refused_with_what_to_change(greet
 @pytest.fixture(scope="module")
 def cluster_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Three primaries of a Redis Cluster on this machine."""
-    binary, console = shutil.which("redis-server"), shutil.which("redis-cli")
-    if binary is None or console is None:
-        pytest.skip("there is no `redis-server` and `redis-cli` on the PATH")
+    binary, console = find_redis_binary(), find_redis_cli()
     ports = [free_port_with_a_bus() for _ in range(3)]
     children = [_node(binary, port, tmp_path_factory.mktemp(f"node{port}")) for port in ports]
     nodes = [f"127.0.0.1:{port}" for port in ports]

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from tests.contract.apicurio import NotFetched, apicurio, why_not
+from tests.contract.apicurio import apicurio
 from tests.contract.schema_registry_server import FakeSchemaRegistry
 from tests.support.record_samples import avro_body, full
 
@@ -31,6 +31,7 @@ from amends.kafka.schema_registry.subjects import (
     schema_json,
     schema_subject,
 )
+from amends.local.errors import ServerUnavailable
 from amends.schemas.facts import StepEvent, Timeout
 from amends.schemas.serialization.codec import (
     ON_TOPICS,
@@ -50,12 +51,9 @@ def url(request: pytest.FixtureRequest) -> Iterator[str]:
         if request.param == "ours":
             yield stack.enter_context(FakeSchemaRegistry()).url
             return
-        reason = why_not()
-        if reason is not None:
-            pytest.skip(f"no Apicurio Registry: {reason}")
         try:
             url = stack.enter_context(apicurio())
-        except NotFetched as error:
+        except ServerUnavailable as error:
             pytest.skip(f"no Apicurio Registry: {error}")
         yield url
 

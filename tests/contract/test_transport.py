@@ -1,4 +1,4 @@
-"""The broker contract, run against the embedded broker and against Apache Kafka."""
+"""The broker contract, run against Apache Kafka."""
 
 from __future__ import annotations
 
@@ -45,10 +45,9 @@ from amends.schemas.keys import partition_for
 PARTITIONS = 4
 
 
-@pytest.fixture(params=["embedded_kafka", pytest.param("kafka", marks=pytest.mark.kafka)])
-def server(request: pytest.FixtureRequest) -> KafkaServer:
-    broker: KafkaServer = request.getfixturevalue(request.param)
-    return broker
+@pytest.fixture
+def server(kafka: KafkaServer) -> KafkaServer:
+    return kafka
 
 
 @pytest.fixture
@@ -478,8 +477,6 @@ async def test_what_the_index_forgot_is_read_from_the_topic(settings: KafkaSetti
 async def test_a_ledger_that_was_made_anew_is_read_and_not_what_was_held_of_the_old_one(
     settings: KafkaSettings, follower: LedgerFollower
 ) -> None:
-    if settings.embedded:
-        pytest.skip("librdkafka 2.16 crashes where the embedded broker makes a topic anew")
     if follower._seek_events == ALWAYS:
         pytest.skip("who follows on may answer from memory before the client hears of it: see `LedgerFollower.read`")
     topic = settings.topics.ledger
@@ -500,8 +497,6 @@ async def test_a_ledger_that_was_made_anew_is_read_and_not_what_was_held_of_the_
 async def test_who_asks_for_what_the_topic_no_longer_holds_is_told_and_others_are_answered(
     settings: KafkaSettings, publisher: Publisher, follower: LedgerFollower
 ) -> None:
-    if settings.embedded:
-        pytest.skip("the embedded broker deletes nothing")
     place = TopicPartition(settings.topics.ledger, 0)
     offsets = write_all(publisher, place.topic, ["k"] * 20, partition=0)
     admin = AdminClient({"bootstrap.servers": settings.bootstrap_servers})

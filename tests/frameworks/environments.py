@@ -116,9 +116,7 @@ def shared_servers():
         stack.callback(kafka.stop)
         redis = start_redis(os.environ.get("AMENDS_TEST_REDIS"))
         stack.callback(redis.stop)
-        # A suite recognises the embedded broker only if it has started that broker itself.
-        broker = {} if kafka.embedded else {"AMENDS_TEST_KAFKA": kafka.bootstrap_servers}
-        yield {**broker, "AMENDS_TEST_REDIS": redis.url}
+        yield {"AMENDS_TEST_KAFKA": kafka.bootstrap_servers, "AMENDS_TEST_REDIS": redis.url}
 
 
 def run_suite(name, python, servers, pytest_arguments, *, is_alone):

@@ -43,7 +43,6 @@ def running_amends(given_kafka, given_redis, folder, lane=travel.LANE, handlers=
             "topic_prefix": prefix,
             "partitions": 1,
             "replication_factor": 1,
-            "embedded": kafka.embedded,
         }
         create_topics(KafkaSettings(**settings, lanes=(lane,)))
         environment = {

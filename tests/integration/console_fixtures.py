@@ -82,18 +82,15 @@ class ManualProcessor:
 
 
 @pytest.fixture
-def processor(
-    embedded_kafka: KafkaServer, topic_prefix: str, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[ManualProcessor]:
+def processor(kafka: KafkaServer, topic_prefix: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[ManualProcessor]:
     settings = KafkaSettings(
-        bootstrap_servers=embedded_kafka.bootstrap_servers,
+        bootstrap_servers=kafka.bootstrap_servers,
         topic_prefix=topic_prefix,
         partitions=1,
         replication_factor=1,
-        embedded=True,
     )
     create_topics(settings)
-    for name in ("topic_prefix", "partitions", "replication_factor", "bootstrap_servers", "embedded"):
+    for name in ("topic_prefix", "partitions", "replication_factor", "bootstrap_servers"):
         monkeypatch.setenv(f"AMENDS_KAFKA__{name.upper()}", str(getattr(settings, name)))
     with Publisher(settings) as publisher:
         yield ManualProcessor(settings, publisher)

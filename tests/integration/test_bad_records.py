@@ -36,10 +36,9 @@ BAD: list[tuple[bytes | None, bytes | None, list[tuple[str, bytes]]]] = [
 ]
 
 
-@pytest.fixture(params=["embedded_kafka", pytest.param("kafka", marks=pytest.mark.kafka)])
-def settings(request: pytest.FixtureRequest, topic_prefix: str) -> KafkaSettings:
-    broker: KafkaServer = request.getfixturevalue(request.param)
-    settings = settings_of(broker, topic_prefix, partitions=PARTITIONS)
+@pytest.fixture
+def settings(kafka: KafkaServer, topic_prefix: str) -> KafkaSettings:
+    settings = settings_of(kafka, topic_prefix, partitions=PARTITIONS)
     create_topics(settings)
     return settings
 

@@ -24,13 +24,12 @@ from amends.tools.signing.callback_tokens import write_token
 
 
 @pytest.fixture
-def kafka_settings(embedded_kafka: KafkaServer, topic_prefix: str) -> KafkaSettings:
+def kafka_settings(kafka: KafkaServer, topic_prefix: str) -> KafkaSettings:
     settings = KafkaSettings(
-        bootstrap_servers=embedded_kafka.bootstrap_servers,
+        bootstrap_servers=kafka.bootstrap_servers,
         topic_prefix=topic_prefix,
         partitions=1,
         replication_factor=1,
-        embedded=True,
     )
     create_topics(settings)
     return settings
@@ -77,7 +76,7 @@ async def test_a_callback_resolves_the_undos_arguments_from_the_intent_on_the_le
 def test_code_settles_as_a_webhook_does(
     ledger: KafkaLedger, kafka_settings: KafkaSettings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("bootstrap_servers", "topic_prefix", "partitions", "replication_factor", "embedded"):
+    for name in ("bootstrap_servers", "topic_prefix", "partitions", "replication_factor"):
         monkeypatch.setenv(f"AMENDS_KAFKA__{name.upper()}", str(getattr(kafka_settings, name)))
     monkeypatch.setenv("AMENDS_CALLBACKS__TOKEN_SECRETS", TOKEN_SECRET)
     offset = started(ledger)

@@ -26,14 +26,13 @@ INCIDENT = "abcdef0123456789" * 2
 
 
 @pytest.fixture(scope="module")
-def settings(embedded_kafka: KafkaServer) -> KafkaSettings:
+def settings(kafka: KafkaServer) -> KafkaSettings:
     return KafkaSettings(
-        bootstrap_servers=embedded_kafka.bootstrap_servers,
+        bootstrap_servers=kafka.bootstrap_servers,
         topic_prefix="console",
         partitions=2,
         replication_factor=1,
         lanes=("payments",),
-        embedded=True,
     )
 
 
@@ -88,7 +87,7 @@ def ledger(settings: KafkaSettings) -> KafkaSettings:
 
 @pytest.fixture
 def amends(ledger: KafkaSettings, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Amends:
-    for name in ("topic_prefix", "partitions", "replication_factor", "bootstrap_servers", "embedded"):
+    for name in ("topic_prefix", "partitions", "replication_factor", "bootstrap_servers"):
         monkeypatch.setenv(f"AMENDS_KAFKA__{name.upper()}", str(getattr(ledger, name)))
     monkeypatch.setenv("AMENDS_KAFKA__LANES", "payments")
 

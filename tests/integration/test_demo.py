@@ -109,16 +109,14 @@ def test_what_cannot_be_undone_becomes_an_incident(tellings: Tellings) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("embedded_kafka", "embedded_redis_url")  # skips where there are no wheels
-def test_the_demo_runs_on_the_embedded_servers_alone() -> None:
+def test_the_demo_runs_on_the_downloaded_servers_alone() -> None:
     told = play(["--embedded"]).well()
-    assert "Kafka: embedded" in told
-    assert "Redis: embedded" in told
+    assert "Kafka: apache-kafka" in told
+    assert "Redis: valkey" in told
     assert "SIGKILL to the agent" in told
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("embedded_kafka", "embedded_redis_url")
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGINT"])
 def test_a_demo_that_is_ended_in_the_middle_leaves_nothing_running(name: str) -> None:
     mark = new_mark()
@@ -154,7 +152,6 @@ def test_a_scene_and_a_seed_together_are_refused() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("embedded_kafka", "embedded_redis_url")
 def test_up_runs_a_users_own_tools_until_it_is_told_to_end(tmp_path: Path) -> None:
     mark = new_mark()
     shutil.copy(QUICKSTART / "travel.py", tmp_path)

@@ -25,21 +25,20 @@ LIMIT_S = 200
 
 @pytest.fixture
 def elsewhere(
-    embedded_kafka: KafkaServer, embedded_redis_url: str, topic_prefix: str, tmp_path: Path
+    kafka: KafkaServer, redis_url: str, topic_prefix: str, tmp_path: Path
 ) -> Iterator[tuple[dict[str, str], DemoServices]]:
     """What runs elsewhere: its variables, and its services."""
     settings = KafkaSettings(
-        bootstrap_servers=embedded_kafka.bootstrap_servers,
+        bootstrap_servers=kafka.bootstrap_servers,
         topic_prefix=topic_prefix,
         lanes=LANES,
         partitions=2,
         replication_factor=1,
-        embedded=True,
     )
     with demo_services() as outside:
         make_topics(settings)
         own = {"AMENDS_PROCESSOR__APPLICATION_ID": topic_prefix, "AMENDS_COMPENSATOR__REGISTRY_PREFIX": topic_prefix}
-        variables = {**environment(settings, embedded_redis_url), **own, **outside.environment}
+        variables = {**environment(settings, redis_url), **own, **outside.environment}
         cast = ScenarioProcesses(ManagedProcesses(variables, tmp_path))
         try:
             cast.start_processor()

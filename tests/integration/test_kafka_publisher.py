@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -36,16 +37,15 @@ publisher.close()
 
 
 @pytest.fixture
-def own_embedded_kafka() -> Iterator[KafkaServer]:
-    server = start_kafka(preference="embedded")
+def broker() -> Iterator[KafkaServer]:
+    """A broker that is a child process, never a container."""
+    server = start_kafka()
     yield server
     server.stop()
 
 
-def test_a_publisher_made_before_a_fork_writes_in_parent_and_child(
-    embedded_kafka: KafkaServer, topic_prefix: str
-) -> None:
-    settings = with_topics(embedded_kafka, topic_prefix)
+def test_a_publisher_made_before_a_fork_writes_in_parent_and_child(kafka: KafkaServer, topic_prefix: str) -> None:
+    settings = with_topics(kafka, topic_prefix)
     command = [sys.executable, "-c", FORKING, settings.model_dump_json()]
     subprocess.run(command, check=True, cwd=ROOT, timeout=60)
     with PartitionReader(settings) as reader:
@@ -55,11 +55,11 @@ def test_a_publisher_made_before_a_fork_writes_in_parent_and_child(
 
 
 def test_a_record_sent_to_a_frozen_broker_may_be_written_and_one_never_sent_is_not(
-    own_embedded_kafka: KafkaServer, topic_prefix: str
+    broker: KafkaServer, topic_prefix: str
 ) -> None:
     # A broker that wakes usually reads the request that was in flight. It may also find the connection closed first.
     for attempt in range(5):
-        written = write_while_frozen(own_embedded_kafka, f"{topic_prefix}-{attempt}")
+        written = write_while_frozen(broker, f"{topic_prefix}-{attempt}")
         if written != [b"before", b"after"]:
             break
     assert sorted(written) == [b"after", b"before", b"in flight"]
@@ -88,11 +88,11 @@ def write_while_frozen(broker: KafkaServer, prefix: str) -> list[bytes | None]:
 
 
 def test_a_broker_that_is_gone_leaves_nothing_in_doubt_and_nothing_unanswered(
-    own_embedded_kafka: KafkaServer, topic_prefix: str
+    broker: KafkaServer, topic_prefix: str
 ) -> None:
-    settings = with_topics(own_embedded_kafka, topic_prefix)
+    settings = with_topics(broker, topic_prefix)
     topic = settings.topics.ledger
-    own_embedded_kafka.kill()
+    broker.kill()
     answers: list[object] = []
     with Publisher(settings, deadline_ms=1_000) as publisher:
         for _ in range(20):
@@ -105,12 +105,14 @@ def test_a_broker_that_is_gone_leaves_nothing_in_doubt_and_nothing_unanswered(
 
 
 @pytest.mark.failure_case("C41")
-def test_a_publisher_goes_on_when_the_broker_is_back(own_embedded_kafka: KafkaServer, topic_prefix: str) -> None:
+def test_a_publisher_goes_on_when_the_broker_is_back(broker: KafkaServer, topic_prefix: str) -> None:
     # This broker comes back without memory: it does not know the client's producer id any more.
-    settings = with_topics(own_embedded_kafka, topic_prefix)
+    settings = with_topics(broker, topic_prefix)
     with Publisher(settings, deadline_ms=3_000) as publisher:
         publisher.publish_sync(settings.topics.ledger, key=b"k", value=b"before")
-        own_embedded_kafka.restart()
+        broker.kill()
+        shutil.rmtree(broker.folder / "data")
+        broker.restart()
         create_topics(settings)
         answers: list[object] = []
         while not any(isinstance(answer, Ack) for answer in answers):
@@ -120,9 +122,9 @@ def test_a_publisher_goes_on_when_the_broker_is_back(own_embedded_kafka: KafkaSe
 
 
 def test_more_records_than_the_queue_holds_are_refused_or_wait_their_turn(
-    embedded_kafka: KafkaServer, topic_prefix: str
+    kafka: KafkaServer, topic_prefix: str
 ) -> None:
-    settings = with_topics(embedded_kafka, topic_prefix)
+    settings = with_topics(kafka, topic_prefix)
     topic = settings.topics.ledger
     answers: list[object] = []
     with Publisher(settings, queue_max=5) as publisher:

@@ -4,23 +4,28 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
 from pathlib import Path
 
+import psutil
 import pytest
 import redis
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
+from tests.support.kafka_helpers import eventually
 
 from amends.local.errors import ServerUnavailable
-from amends.local.servers.kafka import KafkaServer, start_kafka, why_no_apache_kafka
+from amends.local.servers.downloads import cache_folder
+from amends.local.servers.kafka import KafkaServer, start_kafka
 from amends.local.servers.provision import servers
 from amends.local.servers.redis import RedisServer, start_redis
-from amends.local.supervision.child_process import Child, make_folder
+from amends.local.supervision.child_process import Child, free_port, make_folder
 
 
 def make_topic(server: KafkaServer, name: str) -> None:
@@ -74,12 +79,6 @@ def test_apache_kafka_keeps_acknowledged_records_over_a_kill_and_a_restart(own_k
     assert read_first(own_kafka, "kept") == b"acknowledged"
 
 
-def test_the_embedded_broker_takes_and_gives_records(embedded_kafka: KafkaServer, topic_prefix: str) -> None:
-    make_topic(embedded_kafka, topic_prefix)
-    write(embedded_kafka, topic_prefix, b"here")
-    assert read_first(embedded_kafka, topic_prefix) == b"here"
-
-
 @pytest.mark.redis
 def test_a_redis_server_appends_and_never_evicts_and_keeps_its_data_over_a_restart(own_redis: RedisServer) -> None:
     with redis.Redis.from_url(own_redis.url, decode_responses=True) as client:
@@ -91,16 +90,17 @@ def test_a_redis_server_appends_and_never_evicts_and_keeps_its_data_over_a_resta
         assert client.get("kept") == "yes"
 
 
-def test_the_embedded_redis_is_as_strict_as_the_real_one(embedded_redis_url: str) -> None:
-    with redis.Redis.from_url(embedded_redis_url, decode_responses=True) as client:
+def test_valkey_also_appends_and_never_evicts(valkey_url: str) -> None:
+    with redis.Redis.from_url(valkey_url, decode_responses=True) as client:
         assert client.config_get("maxmemory-policy") == {"maxmemory-policy": "noeviction"}
         assert client.config_get("appendonly") == {"appendonly": "yes"}
 
 
-@pytest.mark.usefixtures("embedded_kafka", "embedded_redis_url")  # skips where there are no wheels
-def test_embedded_servers_stop_with_the_block_and_leave_no_process_and_no_folder() -> None:
+def test_downloaded_servers_stop_with_the_block_and_leave_no_process_and_no_folder() -> None:
     with servers(embedded=True) as both:
-        assert (both.kafka.kind, both.redis.kind) == ("embedded", "embedded")
+        assert all(
+            Path(psutil.Process(s.pid).exe()).is_relative_to(cache_folder().resolve()) for s in (both.kafka, both.redis)
+        )
         pids = [both.kafka.pid, both.redis.pid]
         folders = [both.kafka.folder, both.redis.folder]
         assert all(folder is not None and folder.exists() for folder in folders)
@@ -118,29 +118,96 @@ def test_given_servers_are_taken_as_they_are_and_never_stopped() -> None:
             both.redis.kill()
 
 
-def test_without_java_and_without_the_wheel_the_error_says_to_give_a_broker(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PATH", "/nonexistent")
-    monkeypatch.delenv("JAVA_HOME", raising=False)
-    monkeypatch.setattr("amends.local.servers.kafka.embedded_broker_binary", lambda: None)
-    monkeypatch.setattr("amends.local.servers.redis.embedded_redis_binary", lambda: None)
-    with pytest.raises(ServerUnavailable, match="--kafka HOST:PORT"):
-        start_kafka()
-    with pytest.raises(ServerUnavailable, match="install Java 17 and Maven"):
-        start_kafka(preference="apache")
-    with pytest.raises(ServerUnavailable, match="--redis redis://HOST:PORT/0"):
-        start_redis()
+@pytest.fixture(scope="module")
+def killed_data(tmp_path_factory):
+    """The folder of a Kafka and a Valkey that were killed right after a write."""
+    folder = tmp_path_factory.mktemp("kept") / "my dätä, 日本"
+    broker = start_kafka(data_dir=folder / "kafka")
+    make_topic(broker, "early")
+    write(broker, "early", b"checkpointed")
+    watermarks = folder / "kafka/data/replication-offset-checkpoint"
+    eventually(lambda: "early 0 1" in watermarks.read_text() or None, 60)
+    make_topic(broker, "late")
+    write(broker, "late", b"acknowledged")
+    broker.kill()
+    registry = start_redis(preference="embedded", data_dir=folder / "redis")
+    with redis.Redis.from_url(registry.url) as client:
+        client.set("kept", "yes")
+    registry.kill()
+    broker.stop()
+    registry.stop()
+    return folder.rename(folder.with_name("moved"))
+
+
+def test_kept_data_survives_a_kill_and_a_move_and_is_served_on_the_given_port(killed_data, tmp_path, request):
+    folder, ports = shutil.copytree(killed_data, tmp_path / "ünd here"), (free_port(), free_port())
+    broker = start_kafka(data_dir=folder / "kafka", port=ports[0])
+    request.addfinalizer(broker.stop)
+    request.addfinalizer(start_redis(data_dir=folder / "redis", port=ports[1]).stop)
+    assert broker.bootstrap_servers == f"127.0.0.1:{ports[0]}"
+    assert [read_first(broker, topic) for topic in ("early", "late")] == [b"checkpointed", b"acknowledged"]
+    with redis.Redis("127.0.0.1", ports[1]) as client:
+        assert client.get("kept") == b"yes"
+
+
+def cut_short(path):
+    path.write_bytes(path.read_bytes()[:-5])
+
+
+def overwrite(path):
+    path.write_bytes(b"\xffgarbage\n")
+
+
+def read_files(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file() and path.name != "server.log"}
+
+
+@pytest.mark.parametrize(
+    ("pattern", "damage", "cause"),
+    [
+        ("kafka/data", shutil.rmtree, "data is missing"),
+        ("kafka/data/meta.properties", Path.unlink, "meta.properties"),
+        ("kafka/data/meta.properties", overwrite, "meta.properties"),
+        ("kafka/data/__cluster_metadata-0", shutil.rmtree, "lacks the topic early"),
+        ("kafka/data/replication-offset-checkpoint", Path.unlink, "checkpoint is missing"),
+        ("kafka/data/early-0", shutil.rmtree, "early-0 has lost records"),
+        ("kafka/data/early-0/*.log", cut_short, "early-0 has lost records"),
+        ("redis/appendonlydir", shutil.rmtree, "manifest is missing"),
+        ("redis/*/*.manifest", Path.unlink, "manifest is missing"),
+        ("redis/*/*.incr.aof", Path.unlink, "incr.aof"),
+        ("redis/*/*.incr.aof", overwrite, "Bad file format"),
+        ("redis/*/*.incr.aof", cut_short, "Unexpected end of file"),
+    ],
+)
+def test_damaged_data_is_refused_and_left_as_it_is(killed_data, tmp_path, pattern, damage, cause):
+    name = pattern.partition("/")[0]
+    folder = shutil.copytree(killed_data / name, tmp_path / name)
+    damage(*tmp_path.glob(pattern))
+    before = read_files(folder)
+    with pytest.raises(ServerUnavailable, match=cause) as refused:
+        start_kafka(data_dir=folder) if name == "kafka" else start_redis(preference="embedded", data_dir=folder)
+    assert f"data in {folder}" in str(refused.value)
+    assert read_files(folder) == before
+
+
+@pytest.mark.parametrize("start", [start_kafka, start_redis])
+def test_a_taken_port_is_refused_before_anything_is_written(start, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        with pytest.raises(ServerUnavailable, match=f"{port}: the port is taken"):
+            start(data_dir=tmp_path, port=port)
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.kafka
 @pytest.mark.slow
 def test_two_processes_that_fetch_the_jars_at_once_both_get_them_whole(tmp_path: Path) -> None:
-    if (reason := why_no_apache_kafka()) is not None:
-        pytest.skip(f"no Apache Kafka: {reason}")
     program = (
         "from amends.local.servers import kafka_jars as jars; "
         "found = jars.resolve(); print(found.version, len(list(found.jars.iterdir())))"
     )
-    environment = {**os.environ, "XDG_CACHE_HOME": str(tmp_path)}
+    cache = tmp_path / "my cäche 日本"
+    environment = {**os.environ, "XDG_CACHE_HOME": str(cache)}
     both = [
         subprocess.Popen([sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE, text=True)
         for _ in range(2)
@@ -148,10 +215,8 @@ def test_two_processes_that_fetch_the_jars_at_once_both_get_them_whole(tmp_path:
     said = [process.communicate(timeout=200)[0] for process in both]
     assert said[0] == said[1]
     assert re.fullmatch(r"4\.\d+\.\d+ \d\d\n", said[0])
-    assert sorted(entry.suffix for entry in (tmp_path / "amends").iterdir()) == [
-        "",
-        ".lock",
-    ]  # nothing half done is left
+    assert sorted(entry.suffix for entry in cache.glob("amends/kafka-*")) == ["", ".lock"]
+    assert not list(cache.glob("amends/*.partial"))
 
 
 PARENT = """

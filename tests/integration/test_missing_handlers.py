@@ -18,10 +18,9 @@ from amends.local.servers.kafka import KafkaServer
 from amends.tools import HandlerRegistry
 
 
-@pytest.fixture(params=["embedded_kafka", pytest.param("kafka", marks=pytest.mark.kafka)])
-def rig(request: pytest.FixtureRequest, topic_prefix: str, redis_url: str, tmp_path: Path) -> Iterator[CompensatorRig]:
-    broker: KafkaServer = request.getfixturevalue(request.param)
-    with compensator_rig(broker, topic_prefix, redis_url, tmp_path) as rig:
+@pytest.fixture
+def rig(kafka: KafkaServer, topic_prefix: str, redis_url: str, tmp_path: Path) -> Iterator[CompensatorRig]:
+    with compensator_rig(kafka, topic_prefix, redis_url, tmp_path) as rig:
         yield rig
 
 

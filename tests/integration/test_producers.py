@@ -30,13 +30,12 @@ def settings_of(server: KafkaServer, prefix: str) -> KafkaSettings:
         topic_prefix=prefix,
         partitions=2,
         replication_factor=1,
-        embedded=server.embedded,
     )
 
 
-@pytest.fixture(params=["embedded_kafka", pytest.param("kafka", marks=pytest.mark.kafka)])
-def kafka_settings(request: pytest.FixtureRequest, topic_prefix: str) -> KafkaSettings:
-    settings = settings_of(request.getfixturevalue(request.param), topic_prefix)
+@pytest.fixture
+def kafka_settings(kafka: KafkaServer, topic_prefix: str) -> KafkaSettings:
+    settings = settings_of(kafka, topic_prefix)
     create_topics(settings)
     WORLD.clear()
     return settings

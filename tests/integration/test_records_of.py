@@ -29,13 +29,12 @@ def repay(payment: str) -> None:
 
 
 @pytest.fixture
-def settings(embedded_kafka: KafkaServer, topic_prefix: str) -> KafkaSettings:
+def settings(kafka: KafkaServer, topic_prefix: str) -> KafkaSettings:
     settings = KafkaSettings(
-        bootstrap_servers=embedded_kafka.bootstrap_servers,
+        bootstrap_servers=kafka.bootstrap_servers,
         topic_prefix=topic_prefix,
         partitions=2,
         replication_factor=1,
-        embedded=True,
         records_of="0.1.0",
     )
     create_topics(settings)

@@ -254,7 +254,6 @@ def kill_runner(servers: Servers, folder: Path, engine: str = TRANSACTIONS) -> I
         lanes=LANES,
         partitions=8,
         replication_factor=1,
-        embedded=servers.kafka.embedded,
     )
     with demo_services() as outside, gates(outside) as passed:
         make_topics(settings, engine)

@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from tests.conftest import NO_KAFKA
 from tests.security.certificates import Authority
 from tests.security.secured_broker import PARTS, SecuredBroker, secret_of, start_secured
 from tests.security.token_endpoint import TokenEndpoint
 
 from amends.kafka.client.auth_failures import auth_failure_tracker
-from amends.local.servers.kafka import why_no_apache_kafka
 
 
 @pytest.fixture(autouse=True)
@@ -24,9 +22,6 @@ def nothing_heard_stays() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredBroker]:
     """An Apache Kafka of our own: nobody gives us one with these listeners."""
-    reason = why_no_apache_kafka()
-    if reason is not None:
-        pytest.skip(NO_KAFKA + reason)
     folder = tmp_path_factory.mktemp("secured")
     with TokenEndpoint({part: secret_of(part) for part in PARTS}, Authority(folder, "login-ca")) as endpoint:
         made = start_secured(folder, endpoint)

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-import pytest
 from redis import Redis
 from redis.exceptions import RedisError
-from tests.conftest import NO_REDIS
 from tests.security.certificates import Authority, Identity
 from tests.support.kafka_helpers import eventually
+
+from amends.local.servers.redis import find_redis_binary
 
 BOSS = "boss-password"
 USER, WORD = "amends", "word-of:amends/%"
@@ -32,9 +31,7 @@ def user_line(name: str = USER, word: str = WORD, commands: tuple[str, ...] = (*
 @contextlib.contextmanager
 def redis_server(folder: Path, lines: list[str], *, sentinel: bool = False) -> Iterator[subprocess.Popen[bytes]]:
     """Run a server with these lines of configuration. Does not wait for it."""
-    binary = shutil.which("redis-server")
-    if binary is None:
-        pytest.skip(NO_REDIS + "there is no `redis-server` on the PATH")
+    binary = find_redis_binary()
     folder.mkdir(parents=True, exist_ok=True)
     configuration = folder / "redis.conf"
     configuration.write_text("\n".join(["bind 127.0.0.1", f"dir {folder}", "save ''".replace("''", '""'), *lines, ""]))

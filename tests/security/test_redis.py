@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import shutil
 import subprocess
 import time
 import uuid
@@ -32,6 +31,7 @@ from tests.security.redis_servers import (
 )
 from tests.support.kafka_helpers import eventually
 from tests.support.processes import free_port_with_a_bus
+from tests.support.redis_cli import find_redis_cli
 
 from amends.compensators.core.idempotency_registry import ClaimGranted, ClaimRequest, Registry, State
 from amends.compensators.redis.registry import RegistryUnusable
@@ -313,9 +313,7 @@ async def test_a_service_that_sentinels_do_not_know_and_a_wrong_word_for_them_ar
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Servers]:
     """Three primaries that speak TLS, among themselves too."""
-    console = shutil.which("redis-cli")
-    if console is None:
-        pytest.skip("there is no `redis-cli` on the PATH")
+    console = find_redis_cli()
     authority = Authority(tmp_path, "ca")
     own, ports = authority.sign("redis"), [free_port_with_a_bus() for _ in range(3)]
     least = user_line(commands=(*LEAST, *READS, *ON_A_CLUSTER))

@@ -23,7 +23,6 @@ def settings_of(server: KafkaServer, topic_prefix: str, *, partitions: int = 4) 
         topic_prefix=topic_prefix,
         partitions=partitions,
         replication_factor=1,
-        embedded=server.embedded,
     )
 
 

@@ -40,7 +40,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for previous in options.previous:
             place = take_out(previous, folder)
             for first in options.first:
-                with servers(embedded=False, quick_start=False) as found:
+                with servers(quick_start=False) as found:
                     print(f"{previous}, {first} first, seed {seed}; {found}", flush=True)
                     new = {"AMENDS_KAFKA__RECORDS_OF": options.records_of} if options.records_of else {}
                     old = ("--refold",) if options.refold else ()

@@ -139,7 +139,6 @@ def rolling(
         lanes=LANES,
         partitions=8,
         replication_factor=1,
-        embedded=servers.kafka.embedded,
     )
     with demo_services() as outside, gates(outside) as passed:
         shared = {**environment(settings, servers.redis.url), **passed.environment, **PATIENCE}

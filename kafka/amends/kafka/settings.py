@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Annotated, Any, Literal, Self
@@ -13,7 +14,7 @@ from amends.common.config.secret_files import is_secret
 from amends.common.config.section import Section, milliseconds
 from amends.common.errors import SettingsMisfit
 from amends.kafka.client.brokers import normalise_brokers, protocols_named
-from amends.kafka.client.options import check_options
+from amends.kafka.client.options import check_options, logger
 from amends.schemas.rules.status_shards import SHARDS_MAX
 from amends.schemas.serialization.released_schemas import released_versions
 from amends.schemas.topics import AUDIT_RETENTION_MS, DAY_MS, HOUR_MS, Topics
@@ -51,9 +52,7 @@ class KafkaSettings(Section):
             only their existence and partition counts are, and you must make sure that the rest is right.
         records_of: An older release whose record format is written while its processes are still running. If unset, the
             current format is written. See docs/operations/upgrades.md.
-        embedded: Whether the broker is the embedded one, which keeps data in memory only and has no transaction
-            isolation, append timestamps or compaction. Its fetches do not wake up on new data, so clients poll more
-            often.
+        embedded: Ignored, with a warning if it is true. Up to 0.3.0, it switched off checks for an in-memory broker.
         options: Additional client options, under their librdkafka names.
     """
 
@@ -84,6 +83,13 @@ class KafkaSettings(Section):
         if len(set(lanes)) != len(lanes):
             raise ValueError("two lanes have the same name")
         return lanes
+
+    @field_validator("embedded")
+    @classmethod
+    def _embedded_is_ignored(cls, embedded: bool) -> bool:
+        if embedded:
+            _warn_of_embedded()
+        return embedded
 
     @field_validator("records_of")
     @classmethod
@@ -131,8 +137,6 @@ class KafkaSettings(Section):
     @property
     def wanted_shards(self) -> int:
         """The partition count of a new status topic, or 0 if that topic is not used."""
-        if self.embedded:
-            return 0
         return (
             min(SHARDS_PER_PARTITION * self.partitions, SHARDS_MAX)
             if self.status_shards is None
@@ -143,6 +147,11 @@ class KafkaSettings(Section):
         """Return the settings for display, with secrets masked."""
         options = {name: "********" if is_secret(name) else value for name, value in self.options.items()}
         return {**self.model_dump(exclude={"options"}), "options": options}
+
+
+@functools.cache
+def _warn_of_embedded() -> None:
+    logger.warning("AMENDS_KAFKA__EMBEDDED is ignored, and all checks of the broker stay on. Remove the setting.")
 
 
 def _option_text(name: str, value: object) -> str:

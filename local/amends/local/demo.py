@@ -18,7 +18,7 @@ from amends.local.scenarios.definitions import DEMO_SCENARIOS, DemoScenario, ran
 from amends.local.scenarios.orchestrator import ScenarioResult
 from amends.local.scenarios.run import run_attached_scenario, run_scenario
 from amends.local.scenarios.timeline import Timeline
-from amends.local.servers.provision import Servers, servers
+from amends.local.servers.provision import servers
 from amends.local.story.audit import ServiceEffect
 from amends.local.supervision.console import console_port
 
@@ -41,7 +41,7 @@ def demo(
     kafka: Annotated[str | None, typer.Option(help="Use the Kafka at HOST:PORT instead of starting one.")] = None,
     redis: Annotated[str | None, typer.Option(help="Use the Redis at this URL instead of starting one.")] = None,
     embedded: Annotated[
-        bool, typer.Option("--embedded", help="Use the embedded Kafka and Redis even if others are installed.")
+        bool, typer.Option("--embedded", help="Use the downloaded Java and Valkey even if others are installed.")
     ] = False,
     attach: Annotated[
         bool,
@@ -118,7 +118,6 @@ def run(
     timeline.line(f"Scenario {scene.name}. {scene.title}\n")
     with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
         timeline.say("demo", str(both))
-        _warn(both, timeline)
         ending = run_scenario(scene, both, timeline)
     print_report(ending, timeline)
     return ending.problems
@@ -131,7 +130,6 @@ def run_trip(*, kafka: str | None, redis: str | None, embedded: bool) -> list[st
     timeline.line(f"Scenario {trip.NAME}. {trip.TITLE}\n")
     with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
         timeline.say("demo", str(both))
-        _warn(both, timeline)
         ending = trip.run_trip(both, timeline)
     _print_outcome(ending, timeline)
     return ending.problems
@@ -146,7 +144,6 @@ def run_sql(*, kafka: str | None, redis: str | None, embedded: bool) -> list[str
     timeline.line(f"Scenario {SQL}. {sql.TITLE}\n")
     with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
         timeline.say("demo", str(both))
-        _warn(both, timeline)
         return sql.run_sql(both, timeline)
 
 
@@ -160,7 +157,6 @@ def run_rewind(port: int, attended: bool, *, kafka: str | None, redis: str | Non
     timeline.line(f"Scenario {REWIND}. {rewind.TITLE}\n")
     with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
         timeline.say("demo", str(both))
-        _warn(both, timeline)
         return rewind.run_rewind(both, timeline, port, attended=attended)
 
 
@@ -178,7 +174,6 @@ def run_console(port: int, *, kafka: str | None, redis: str | None, embedded: bo
     timeline.line(f"{outage.TITLE}\n")
     with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
         timeline.say("demo", str(both))
-        _warn(both, timeline)
         ending = outage.run_outage(both, timeline, port)
     _print_outcome(ending, timeline)
     return ending.problems
@@ -193,14 +188,6 @@ def run_attached(scene: DemoScenario, *, kafka: str | None = None) -> list[str]:
     ending = run_attached_scenario(scene, settings, timeline)
     print_report(ending, timeline)
     return ending.problems
-
-
-def _warn(both: Servers, timeline: Timeline) -> None:
-    if both.kafka.embedded:
-        timeline.say(
-            "demo",
-            "the embedded broker keeps everything in memory and exposes aborted transactions: not for production",
-        )
 
 
 def print_report(ending: ScenarioResult, timeline: Timeline) -> None:

@@ -24,8 +24,7 @@ class LaneCheck:
         self._backlog_ends: dict[int, int] = {}  # later commands come from a processor that has checked the ledger
 
     def note_assigned(self, partitions: Iterable[int]) -> None:
-        if not self._kafka.embedded:
-            self._unchecked.update(partitions)
+        self._unchecked.update(partitions)
 
     def find_foreign(self, records: Sequence[Record]) -> dict[tuple[int, int], str]:
         """Return why commands were planned for another ledger, by their partition and offset.

@@ -30,7 +30,7 @@ def open_backend(kafka: str | None, *, any_offsets: bool = False) -> closing[Bac
         if settings.url is not None:
             return closing(ApiBackend(ApiConnection(settings.url, settings.token)))
     cluster = kafka_settings(kafka)
-    if not any_offsets and not cluster.embedded:
+    if not any_offsets:
         connect(cluster)
         if problem := OffsetGuard(cluster).find_problem():
             raise LedgerReplaced(problem)

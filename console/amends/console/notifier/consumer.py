@@ -137,7 +137,7 @@ class SinkConsumer:
             interval_ms = expiry_interval_ms(self._kafka.ledger_retention_ms)
             expire_at_ms = monotonic_ms() + min(interval_ms, FIRST_EXPIRY_MS)
             while True:
-                if monotonic_ms() >= expire_at_ms and not self._kafka.embedded:
+                if monotonic_ms() >= expire_at_ms:
                     yield from self._expire_pages()
                     expire_at_ms = monotonic_ms() + interval_ms
                 due_in_ms = sender.due_in_ms()

@@ -33,23 +33,19 @@ LAG_WARNING = 10_000
 GROUP_S = ANSWER_S = 10
 SINKS = ("pagerduty", "webhook", "slack")
 
-_NO_GROUPS = "the embedded broker does not report consumer groups"
-
 
 def check_topics(kafka: KafkaSettings, engine: str) -> Finding:
     report = examine_topics(kafka, engine=engine)
     if report.problems:
         return Finding("topics", Status.FAILED, report.prefix_hint or "\n".join(report.problems))
-    if report.not_judged and kafka.topic_check == "read" and not kafka.embedded:
+    if report.not_judged and kafka.topic_check == "read":
         return Finding("topics", Status.WARNING, "\n".join(report.not_judged))
-    if not kafka.embedded and (backlog := find_audit_backlog(kafka, time.time_ns() // 1_000_000)):
+    if backlog := find_audit_backlog(kafka, time.time_ns() // 1_000_000):
         return Finding("topics", Status.WARNING, backlog)
     return Finding("topics", Status.OK, f"the topics with the prefix {kafka.topic_prefix!r} exist, and no check failed")
 
 
 def check_ledger(kafka: KafkaSettings) -> Finding:
-    if kafka.embedded:
-        return Finding("ledger", Status.SKIPPED, "the embedded broker does not report offsets reliably")
     try:
         require_known_offsets(kafka)
     except LedgerReplaced as replaced:
@@ -70,8 +66,6 @@ def check_compensators(kafka: KafkaSettings, lane: str) -> Finding:
 
 
 def _check_group(name: str, kafka: KafkaSettings, group: str, topic: str, advice: str, lane: str = "") -> Finding:
-    if kafka.embedded:
-        return Finding(name, Status.SKIPPED, _NO_GROUPS, lane=lane)
     try:
         found = describe_group(kafka, group, GROUP_S)
     except KafkaFault as fault:
@@ -96,8 +90,6 @@ def _not_described(name: str, fault: KafkaFault, group: str, lane: str = "") -> 
 
 
 def check_notifier(kafka: KafkaSettings) -> Finding:
-    if kafka.embedded:
-        return Finding("notifier", Status.SKIPPED, _NO_GROUPS)
     for sink in SINKS:
         group = kafka.topics.sink_group(sink)
         try:
@@ -131,7 +123,7 @@ def check_undo_credentials(
 def _count_members(kafka: KafkaSettings, lane: str) -> int:
     """Return how many compensators serve a lane, or 0 if Kafka does not say, which another check reports."""
     try:
-        return 0 if kafka.embedded else describe_group(kafka, kafka.topics.lane_group(lane), GROUP_S).members
+        return describe_group(kafka, kafka.topics.lane_group(lane), GROUP_S).members
     except KafkaFault:
         return 0
 

@@ -85,16 +85,13 @@ def _ask_console(console: Console, lane: str, tools: Collection[str], kafka: Kaf
         if pause["name"] in ((lane,) if pause["scope"] == "lane" else tools):
             return _Answer(True, _paused(pause["scope"], pause["name"]))
     row: dict[str, Any] = next((row for row in console.read("/lanes") if row["lane"] == lane), {})
-    if row.get("consumers") is None or kafka.embedded:
+    if row.get("consumers") is None:
         return _Answer(False, None)
     checks = msgspec.convert(row["undo_checks"], tuple[UndoCheck, ...]) if "undo_checks" in row else None
     return _Answer(True, None if row["consumers"] else _not_served(lane), checks)
 
 
 def _ask_kafka(lane: str, kafka: KafkaSettings, within_ms: int) -> str | None:
-    if kafka.embedded:
-        _warn_of_embedded_broker()
-        return None
     group = describe_group(kafka, kafka.topics.lane_group(lane), within_ms / 1000)
     is_served = group.members and (not group.topics or kafka.topics.undo(lane) in group.topics)
     return None if is_served else _not_served(lane)
@@ -106,11 +103,6 @@ def _paused(scope: str, name: str) -> str:
 
 def _not_served(lane: str) -> str:
     return f"no compensator serves it; start `amends compensator MODULE --lane {lane}`"
-
-
-@functools.cache
-def _warn_of_embedded_broker() -> None:
-    logger.warning("the gate cannot check that lanes are served: the embedded broker does not report consumer groups")
 
 
 @functools.cache

@@ -60,9 +60,8 @@ def read_group_facts(
 ) -> GroupFacts:
     """Describe a group without joining it, given the oldest and end offsets of the partitions that it reads."""
     members = lag = None
-    if not settings.embedded:  # it cannot describe groups
-        with contextlib.suppress(KafkaFault):
-            members = describe_group(settings, group).members
+    with contextlib.suppress(KafkaFault):
+        members = describe_group(settings, group).members
     with (
         contextlib.closing(Consumer(consumer_options(settings, group=group), logger=logger)) as consumer,
         contextlib.suppress(KafkaException),

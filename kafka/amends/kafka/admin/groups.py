@@ -62,8 +62,6 @@ def describe_group(settings: KafkaSettings, group: str, deadline_s: float = SEEN
 
 def find_static_member(settings: KafkaSettings, group: str, instance_id: str) -> str | None:
     """Return the member id of the static member `instance_id`, or None if there is none or the lookup fails."""
-    if settings.embedded:
-        return None
     try:
         return describe_group(settings, group).named.get(instance_id)
     except KafkaFault:

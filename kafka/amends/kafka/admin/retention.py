@@ -13,7 +13,7 @@ def read_ledger_retention_ms(settings: KafkaSettings) -> int | None:
     Raises:
         KafkaFault: No broker responded, or the client lacks the DescribeConfigs ACL.
     """
-    if settings.embedded or settings.topic_check == "trust":
+    if settings.topic_check == "trust":
         return None
     return describe_ledger_retention_ms(ConnectionCheck(settings).admin, settings)
 

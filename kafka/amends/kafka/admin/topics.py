@@ -153,12 +153,12 @@ def _has_leaders(topic: TopicMetadata) -> bool:
 
 def check_topics(settings: KafkaSettings, *, embedded: bool | None = None, engine: str = TRANSACTIONS) -> list[str]:
     """Return one message for each problem with the topics, and log any skipped checks. See `examine_topics`."""
-    return _log_skipped(settings, examine_topics(settings, embedded=embedded, engine=engine), embedded)
+    return _log_skipped(settings, examine_topics(settings, engine=engine))
 
 
-def _log_skipped(settings: KafkaSettings, report: TopicsReport, embedded: bool | None = None) -> list[str]:
+def _log_skipped(settings: KafkaSettings, report: TopicsReport) -> list[str]:
     """Log the skipped checks, and return the problems."""
-    expected = settings.topic_check == "trust" or (settings.embedded if embedded is None else embedded)
+    expected = settings.topic_check == "trust"
     for line in report.not_judged:
         logger.log(logging.INFO if expected else logging.WARNING, line)
     return report.problems
@@ -199,8 +199,7 @@ def connect_with_acls(
     if settings.topic_check == "trust":
         unused = Operation.DESCRIBE_CONFIGS
         rights = [replace(acl, operations=tuple(op for op in acl.operations if op is not unused)) for acl in rights]
-    if not settings.embedded:  # The embedded broker has no ACLs.
-        require_acls(connection.admin, rights)
+    require_acls(connection.admin, rights)
     return connection, found
 
 
@@ -210,8 +209,7 @@ def examine_topics(
     """Compare the existing topics with those that amends needs, and return a report.
 
     Args:
-        embedded: Whether this is the embedded broker, which does not report topic configuration. None uses
-            `settings.embedded`.
+        embedded: Ignored. It is accepted for programs written against 0.3.0.
         engine: The engine that the processors use, which may need its own changelog topic.
 
     Raises:
@@ -219,7 +217,7 @@ def examine_topics(
         ReadTimedOut: No broker responded.
     """
     connection = ConnectionCheck(settings)
-    return _examine(settings, connection.admin, connection.topics(), embedded=embedded, engine=engine)
+    return _examine(settings, connection.admin, connection.topics(), engine=engine)
 
 
 def _examine(
@@ -227,11 +225,9 @@ def _examine(
     admin: AdminClient,
     found: Mapping[str, TopicMetadata],
     *,
-    embedded: bool | None = None,
     only: frozenset[str] | None = None,
     engine: str = TRANSACTIONS,
 ) -> TopicsReport:
-    embedded = settings.embedded if embedded is None else embedded
     topics = [topic for topic in expected_topics(settings, engine) if only is None or topic.name in only]
     problems = [problem for topic in topics for problem in _layout_problems(settings, topic, found.get(topic.name))]
     hint = ""
@@ -239,9 +235,6 @@ def _examine(
         create = "amends topics create" + ("" if engine == TRANSACTIONS else f" --engine {engine}")
         hint = explain_unknown_prefix(settings.topics, found, f", or run `{create}` if this is a new installation")
         problems[0] = f"{mistyped}. If this is a new installation: {problems[0]}"
-    if embedded:
-        names = "cleanup policy, retention, timestamp type and size limits"
-        return TopicsReport(problems, [f"not checked, because the embedded broker does not report them: {names}"], hint)
     lacks_shards = only is None and not problems and settings.wanted_shards and settings.topics.status not in found
     notes = [missing_status_topic(settings)] if lacks_shards else []
     notes += _examine_audit_topic(settings, admin, found) if only is None and not problems else []
@@ -306,7 +299,7 @@ def expected_topics(
 
 def describe_ledger_retention_ms(admin: AdminClient, settings: KafkaSettings) -> int | None:
     """Return the ledger's `retention.ms`, or None if it is not read or not reported. Raises KafkaFault."""
-    if settings.embedded or settings.topic_check == "trust":
+    if settings.topic_check == "trust":
         return None
     return _parse_retention_ms(_describe_configs(admin, [settings.topics.ledger])[settings.topics.ledger])
 
@@ -355,7 +348,7 @@ def _layout_problems(settings: KafkaSettings, topic: TopicSpecification, found: 
             "match the topics, or use another topic prefix"
         )
     least = _replica_count(found)
-    if not settings.embedded and settings.topic_check == "read" and 0 < least < settings.replication_factor:
+    if settings.topic_check == "read" and 0 < least < settings.replication_factor:
         problems.append(
             f"topic {topic.name} has {least} replica(s), but AMENDS_KAFKA__REPLICATION_FACTOR is "
             f"{settings.replication_factor}; reassign its partitions, or accept the risk by lowering the setting"

@@ -41,7 +41,7 @@ def tune_topics(settings: KafkaSettings, engine: str = TRANSACTIONS, *, revert: 
     needs_retention = settings.topics.ledger in present and not revert
     actual_ms = describe_ledger_retention_ms(connection.admin, settings) if needs_retention else None
     topics = [topic for topic in expected_topics(settings, engine, actual_ms) if topic.tuning and topic.name in present]
-    if settings.embedded or not topics:  # the embedded broker compacts nothing
+    if not topics:
         return []
     resources = [_changes(topic, revert=revert) for topic in topics]
     refusals = []

@@ -29,8 +29,6 @@ class ConnectionSettings(Protocol):
     @property
     def bootstrap_servers(self) -> str: ...
     @property
-    def embedded(self) -> bool: ...
-    @property
     def options(self) -> Mapping[str, str]: ...
 
 
@@ -205,8 +203,6 @@ def producer_options(settings: ConnectionSettings, *, deadline_ms: int, queue_ma
         "retry.backoff.ms": 20,
         "retry.backoff.max.ms": _backoff_cap(settings, "retry.backoff.ms", 500),
         **common_options(settings),
-        # On the embedded broker a request costs fifty times as much as a record, so batch while one is in flight.
-        **({"max.in.flight.requests.per.connection": 1} if settings.embedded else {}),
         "queue.buffering.max.messages": queue_max,
         "acks": "all",
         "enable.idempotence": True,
@@ -231,8 +227,7 @@ def consumer_options(settings: ConnectionSettings, *, group: str, fetch_wait_ms:
     """Return the options of a consumer.
 
     Args:
-        fetch_wait_ms: Use 10 for readers that seek often, because a seek waits for the fetch in progress. The embedded
-            broker always uses `EMBEDDED_FETCH_WAIT_MS`.
+        fetch_wait_ms: Use 10 for readers that seek often, because a seek waits for the fetch in progress.
     """
     options: Options = {
         "queued.max.messages.kbytes": 65_536,
@@ -245,17 +240,6 @@ def consumer_options(settings: ConnectionSettings, *, group: str, fetch_wait_ms:
         "auto.offset.reset": "error",
         "allow.auto.create.topics": False,
     }
-    if settings.embedded:
-        fetch_wait_ms = EMBEDDED_FETCH_WAIT_MS
     if fetch_wait_ms is not None:
         options["fetch.wait.max.ms"] = fetch_wait_ms
     return options
-
-
-EMBEDDED_FETCH_WAIT_MS = 30
-"""The fetch wait on the embedded broker.
-
-It must be short, because that broker's fetches do not wake up on new data. It must not be too short, because the broker
-scans every batch of a partition and returns only what it finds in time: at 2 ms, a partition with 4,000 batches can no
-longer be read.
-"""

@@ -9,10 +9,9 @@ unless n records arrive.
 
 from __future__ import annotations
 
-import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any, Self, TypeVar
 
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, KafkaError, KafkaException, Message
@@ -23,7 +22,6 @@ from amends.kafka.client.auth_failures import auth_failure_tracker
 from amends.kafka.client.fork_safety import Consumer
 from amends.kafka.client.green_threads import cooperative
 from amends.kafka.client.options import logger
-from amends.kafka.consume.embedded_broker import EndOffsetFinder
 from amends.kafka.errors import (
     GroupRefused,
     InstanceIdTaken,
@@ -74,7 +72,6 @@ class BaseConsumer:
     """The behaviour shared by group and partition consumers. An instance belongs to the first thread that uses it.
 
     Args:
-        end_offset_finder: Corrects the end offsets of the embedded broker; see `embedded_broker.py`.
         gather_ms: How long to let records accumulate after a batch that indicates load. Fewer, larger batches are
             cheaper, because each one wakes a thread that competes for the GIL.
     """
@@ -82,10 +79,7 @@ class BaseConsumer:
     group = ""
     """The consumer group that this consumer belongs to, or ""."""
 
-    def __init__(
-        self, options: dict[str, Any], end_offset_finder: EndOffsetFinder | None, *, gather_ms: int = 0
-    ) -> None:
-        self._true_ends = end_offset_finder
+    def __init__(self, options: dict[str, Any], *, gather_ms: int = 0) -> None:
         self._gather_s = gather_ms / 1000
         self._loaded = False
         self._options = options
@@ -125,19 +119,9 @@ class BaseConsumer:
 
     def _build_batch(self, messages: list[Message]) -> Batch:
         batch = Batch([], {})
-        reread: dict[TopicPartition, int] = {}
-        holes = None if self._true_ends is None else self._true_ends.holes
         for message in messages:
             error = message.error()
-            if holes is not None and reread and _message_partition(message) in reread:
-                continue  # Skip records and end markers that come after an offset gap.
             if error is None:
-                if (
-                    holes is not None
-                    and (missing := holes.is_before(_message_partition(message), _message_offset(message))) is not None
-                ):
-                    reread[_message_partition(message)] = missing
-                    continue
                 batch.records.append(record_from_message(message))
             elif error.code() == KafkaError._PARTITION_EOF:
                 batch.ends[_message_partition(message)] = _message_offset(message)
@@ -146,10 +130,6 @@ class BaseConsumer:
                 # needed, so its error is ignored.
                 self._raise_if_replaced(error)
                 _raise_unless_transient(error, message, self.group)
-        for topic_partition, offset in reread.items():
-            # The partition may have been revoked. Its new owner starts from its own offset.
-            with contextlib.suppress(KafkaException):
-                self._owned_consumer().seek(ClientPartition(*topic_partition, offset))
         return batch
 
     def _raise_if_replaced(self, error: KafkaError) -> None:
@@ -181,22 +161,12 @@ class BaseConsumer:
 
     def seek(self, partition: TopicPartition, offset: int) -> None:
         """Continue reading at `offset`. The partition must be assigned and must have been polled."""
-        self._track_start_offsets({partition: offset})
         self._owned_consumer().seek(ClientPartition(*partition, offset))
-
-    def _track_start_offsets(self, starts: Mapping[TopicPartition, int]) -> None:
-        if self._true_ends is not None:
-            for topic_partition, offset in starts.items():
-                self._true_ends.holes.begin(topic_partition, offset)
-
-    def _reset_gap_detection(self) -> None:
-        if self._true_ends is not None:
-            self._true_ends.holes.forget()
 
     @property
     def reads_embedded(self) -> bool:
-        """Whether this consumer reads from the embedded broker, which answers some offset queries incorrectly."""
-        return self._true_ends is not None
+        """Always False. Kept for programs written against 0.3.0."""
+        return False
 
     def watermarks(self, partition: TopicPartition, deadline_ms: int = REQUEST_MS) -> tuple[int, int]:
         """Return the partition's oldest offset and the next offset to be written. Raises ReadTimedOut."""
@@ -206,9 +176,7 @@ class BaseConsumer:
             f"{partition.topic}[{partition.partition}]",
             deadline_ms,
         )
-        return first, end if self._true_ends is None else self._true_ends.after({partition: end}, deadline_ms)[
-            partition
-        ]
+        return first, end
 
     def observe_ends(
         self, partitions: Iterable[TopicPartition], deadline_ms: int = REQUEST_MS
@@ -217,21 +185,6 @@ class BaseConsumer:
 
         Raises ReadTimedOut.
         """
-        named = self._reported_ends(partitions, deadline_ms)
-        if self._true_ends is None:
-            return named
-        found = self._true_ends.after(
-            {topic_partition: end.offset for topic_partition, end in named.items()}, deadline_ms
-        )
-        return {
-            topic_partition: EndObserved(found[topic_partition], end.observed_at_ms)
-            for topic_partition, end in named.items()
-        }
-
-    def _reported_ends(
-        self, partitions: Iterable[TopicPartition], deadline_ms: int
-    ) -> dict[TopicPartition, EndObserved]:
-        """Return the end offsets as the brokers report them: never too high, but too low on the embedded broker."""
         consumer = self._owned_consumer()
         asked = [ClientPartition(*p, OFFSET_END) for p in partitions]
         return request_with_retries(lambda left_s: _ends(consumer, asked, left_s), "partition end offsets", deadline_ms)
@@ -257,8 +210,6 @@ class BaseConsumer:
     def close(self) -> None:
         """Close the consumer. A group consumer's `on_revoked` runs inside this call. Safe to call twice."""
         self._consumer.close()
-        if self._true_ends is not None:
-            self._true_ends.close()
 
     def __enter__(self) -> Self:
         return self

@@ -11,7 +11,6 @@ from confluent_kafka import TopicPartition as ClientPartition
 from amends.kafka.client.fork_safety import Consumer
 from amends.kafka.client.options import consumer_options, logger
 from amends.kafka.consume.base import HEAD, OWNERSHIP_ERRORS, REQUEST_MS, TAIL, BaseConsumer, request_with_retries
-from amends.kafka.consume.embedded_broker import create_end_offset_finder
 from amends.kafka.consume.partition_reader import PartitionConsumer, PartitionReader
 from amends.kafka.errors import KafkaFault, OwnershipLost
 from amends.kafka.records import TopicPartition
@@ -72,7 +71,7 @@ class GroupConsumer(BaseConsumer):
         }
         if instance_id is not None:
             options["group.instance.id"] = instance_id
-        super().__init__(options, create_end_offset_finder(settings), gather_ms=gather_ms)
+        super().__init__(options, gather_ms=gather_ms)
         self.group = group
         self._on_assigned = on_assigned
         self._on_revoked = on_revoked
@@ -119,7 +118,6 @@ class GroupConsumer(BaseConsumer):
 
     def _handle_assign(self, consumer: ClientConsumer, partitions: list[ClientPartition]) -> None:
         self._assignments += 1
-        self._reset_gap_detection()
         topic_partitions = [TopicPartition(p.topic, p.partition) for p in partitions]
         starts = self._on_assigned(topic_partitions) if self._on_assigned is not None else None
         for partition, topic_partition in zip(partitions, topic_partitions, strict=True):
@@ -129,14 +127,12 @@ class GroupConsumer(BaseConsumer):
 
     def _handle_revoke(self, consumer: ClientConsumer, partitions: list[ClientPartition]) -> None:
         self._assignments += 1
-        self._reset_gap_detection()
         if self._on_revoked is not None:
             self._on_revoked([TopicPartition(p.topic, p.partition) for p in partitions])
         consumer.unassign()
 
     def _partitions_lost(self, consumer: ClientConsumer, partitions: list[ClientPartition]) -> None:
         self._assignments += 1
-        self._reset_gap_detection()
         if self._on_lost is not None:
             self._on_lost([TopicPartition(p.topic, p.partition) for p in partitions])
         consumer.unassign()

@@ -44,19 +44,16 @@ _WHAT_TO_DO = (
 
 
 class OffsetCheck:
-    """Checks ledger partitions over one connection. It passes on the embedded broker, which misreports offsets.
+    """Checks ledger partitions over one connection.
 
     Its methods raise LedgerReplaced, or another KafkaFault if the evidence cannot be read.
     """
 
     def __init__(self, settings: KafkaSettings, reader: PartitionReader, deadline_ms: int = REQUEST_MS) -> None:
         self._ledger, self.reader, self._deadline_ms = settings.topics.ledger, reader, deadline_ms
-        self._is_off = settings.embedded
 
     def require_own_offsets(self, partitions: Iterable[int]) -> None:
         """Check that the newest workflows begin where their own events say, which they do not in a mirror."""
-        if self._is_off:
-            return
         bounds, back = self._find_bounds(self._ledger, partitions), FIRST_RECORDS
         while bounds:
             for place, records in self._read(bounds, back).items():
@@ -71,8 +68,6 @@ class OffsetCheck:
 
     def require_described_by(self, topic: str, partitions: Iterable[int], find: FindReferences) -> None:
         """Check that the newest records of `topic` describe this ledger, which they do not if it was created again."""
-        if self._is_off:
-            return
         bounds = self._find_bounds(topic, partitions)
         for back in (FIRST_RECORDS, MORE_RECORDS):  # always up to the end, so that no tombstone is missed
             for place, records in self._read(bounds, back).items():
@@ -83,9 +78,9 @@ class OffsetCheck:
 
     def require_references(self, partition: int, references: Sequence[Reference], source: str) -> bool:
         """Check references from `source`, and return whether they were enough to confirm the ledger."""
-        verdict = None if self._is_off else self._judge(partition, references)
+        verdict = self._judge(partition, references)
         self._refuse(verdict, partition, source)
-        return self._is_off or verdict is not None
+        return verdict is not None
 
     def _find_bounds(self, topic: str, partitions: Iterable[int]) -> dict[TopicPartition, tuple[int, int]]:
         ends = self.reader.ends(topic, partitions, self._deadline_ms)
@@ -159,8 +154,6 @@ def require_known_offsets(
         LedgerReplaced: The offsets are not the known ones.
         KafkaFault: The evidence cannot be read.
     """
-    if settings.embedded:
-        return
     topics = settings.topics
     with (
         PartitionReader(settings, fetch_wait_ms=FETCH_WAIT_MS) as reader,

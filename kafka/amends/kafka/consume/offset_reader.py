@@ -84,7 +84,7 @@ class OffsetReader(PartitionReader):
         while True:
             batch = self.poll_batch(100, count)
             yield from batch.records
-            end = None if self.reads_embedded else batch.ends.get(place)  # that broker can report it too early
+            end = batch.ends.get(place)
             if end is not None and not (batch.records and batch.records[-1].offset >= end):
                 raise RecordGone(f"{place.topic}[{place.partition}] has no record at or after offset {end}")
             if batch.records:

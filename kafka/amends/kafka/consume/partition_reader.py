@@ -14,7 +14,6 @@ from amends.kafka.client.fork_safety import Consumer
 from amends.kafka.client.green_threads import cooperative
 from amends.kafka.client.options import consumer_options, logger
 from amends.kafka.consume.base import HEAD, REQUEST_MS, SHORT_FETCH_WAIT_MS, TAIL, BaseConsumer, request_with_retries
-from amends.kafka.consume.embedded_broker import create_end_offset_finder
 from amends.kafka.errors import ReadTimedOut
 from amends.kafka.records import EndObserved, Record, TopicPartition, by_partition
 from amends.kafka.settings import KafkaSettings
@@ -44,20 +43,18 @@ class PartitionConsumer(BaseConsumer):
         fetch_min_bytes: int | None = None,
     ) -> None:
         options = consumer_options(settings, group="amends-reader", fetch_wait_ms=fetch_wait_ms)
-        if fetch_min_bytes is not None and not settings.embedded:
+        if fetch_min_bytes is not None:
             options["fetch.min.bytes"] = fetch_min_bytes
         options |= {**self.tuning, "enable.partition.eof": says_ends}
-        super().__init__(options, create_end_offset_finder(settings), gather_ms=gather_ms)
+        super().__init__(options, gather_ms=gather_ms)
 
     def add(self, starts: Mapping[TopicPartition, int], deadline_ms: int = REQUEST_MS) -> dict[TopicPartition, int]:
         """Add partitions to the assignment, each at an offset, HEAD or TAIL, and return their actual start offsets.
 
-        HEAD and TAIL are resolved first, so the position is known and no record is missed. On the embedded broker, TAIL
-        may fall inside the last batch. Raises ReadTimedOut.
+        HEAD and TAIL are resolved first, so the position is known and no record is missed. Raises ReadTimedOut.
         """
         consumer = self._owned_consumer()
         found = self._resolve_starts(starts, deadline_ms)
-        self._track_start_offsets(found)
         consumer.incremental_assign(
             [ClientPartition(*topic_partition, offset) for topic_partition, offset in found.items()]
         )
@@ -73,14 +70,13 @@ class PartitionConsumer(BaseConsumer):
         """Replace the assignment with these partitions and return their start offsets. Raises ReadTimedOut."""
         consumer = self._owned_consumer()
         found = self._resolve_starts(starts, deadline_ms)
-        self._track_start_offsets(found)
         consumer.assign([ClientPartition(*topic_partition, offset) for topic_partition, offset in found.items()])
         return found
 
     def _resolve_starts(self, starts: Mapping[TopicPartition, int], deadline_ms: int) -> dict[TopicPartition, int]:
         tails = [topic_partition for topic_partition, offset in starts.items() if offset == TAIL]
         # Use a single request, because each request would wait for the fetch in progress.
-        ends = self._reported_ends(tails, deadline_ms) if tails else {}
+        ends = self.observe_ends(tails, deadline_ms) if tails else {}
         return {
             topic_partition: ends[topic_partition].offset
             if offset == TAIL
@@ -141,12 +137,9 @@ class PartitionReader(PartitionConsumer):
     def offset_at(self, place: TopicPartition, at_ms: int, deadline_ms: int = REQUEST_MS) -> int:
         """Return the offset of the first record appended at or after `at_ms`, or the end offset if there is none.
 
-        The embedded broker cannot search by timestamp, so there the result is the partition's first offset. Raises
-        ReadTimedOut.
+        Raises ReadTimedOut.
         """
-        start, end = self.watermarks(place, deadline_ms)
-        if self.reads_embedded:
-            return start
+        _, end = self.watermarks(place, deadline_ms)
         consumer, asked = self._owned_consumer(), ClientPartition(*place, at_ms)
         (found,) = request_with_retries(
             lambda left_s: consumer.offsets_for_times([asked], timeout=left_s),

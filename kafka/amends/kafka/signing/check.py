@@ -81,9 +81,7 @@ def why_other_cluster(kafka: KafkaSettings, trust: Trust) -> str:
 
 
 def cluster_id(kafka: KafkaSettings) -> str:
-    """Return the cluster's id. The embedded broker has no lasting one."""
-    if kafka.embedded:
-        return ""
+    """Return the cluster's id."""
     admin = ConnectionCheck(kafka).admin
     return (
         request_with_retries(lambda left_s: admin.list_topics(timeout=left_s), "the cluster", REQUEST_MS).cluster_id

@@ -60,7 +60,6 @@ def own_topics(
         lanes=lanes,
         partitions=4,
         replication_factor=replication_factor,
-        embedded=servers.kafka.embedded,
     )
     try:
         make_topics(settings)

@@ -2,24 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
 import hashlib
 import os
-import re
 import shutil
-import subprocess
-import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from importlib import resources
 from pathlib import Path
 from typing import Literal
 
 from amends.local.errors import ServerUnavailable
-
-JAVA_VERSION_MIN = 17
-MAVEN_TIMEOUT_S = 300
+from amends.local.servers.downloads import cache_folder, fill_once, why_no_downloads
+from amends.local.servers.java import find_installed_java, find_java, run_maven, run_tool
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,34 +53,27 @@ USUAL = BrokerSetup()
 
 
 def why_not() -> str | None:
-    """Return why Apache Kafka can't be started here, or None if it can (the jars may still have to be fetched)."""
-    java = _java()
-    if java is None:
-        return "there is no `java` (JAVA_HOME or PATH)"
-    version = _java_version(java)
-    if version < JAVA_VERSION_MIN:
-        return f"{java} is Java {version}, but Apache Kafka 4 requires Java {JAVA_VERSION_MIN}"
-    if _folder_if_complete(_cache_folder()) is None and shutil.which("mvn") is None:
-        return "there is no `mvn` on the PATH to fetch its jars"
-    return None
+    """Return why Apache Kafka can't be started here, or None if it can (it may still have to be downloaded)."""
+    reason = why_no_downloads()
+    if reason is None or (find_installed_java() and (_cache_folder().is_dir() or shutil.which("mvn"))):
+        return None
+    return f"Java 17 or Maven is missing, and {reason}"
 
 
-def resolve() -> ApacheKafka:
-    """Return the Apache Kafka installation, downloading the jars on first use (about ten seconds).
+def resolve(*, downloaded: bool = False) -> ApacheKafka:
+    """Return the Apache Kafka installation, and download what is missing. Raises ServerUnavailable.
 
-    Safe to call from several processes at once. Raises ServerUnavailable if Java or Maven is missing, or Maven fails.
+    With `downloaded`, an installed Java and Maven are not used. Safe to call from several processes at once.
     """
-    reason = why_not()
-    java = _java()
-    if reason is not None or java is None:
-        raise ServerUnavailable(f"Apache Kafka can't be started here: {reason}")
     folder = _cache_folder()
-    found = _folder_if_complete(folder)
-    if found is None:
-        folder.parent.mkdir(parents=True, exist_ok=True)
-        with _file_lock(folder.with_suffix(".lock")):
-            found = _folder_if_complete(folder) or _fetch(folder, java)
-    return ApacheKafka(java, _version(found), found / "jars", found / "formatted")
+    if os.pathsep in str(folder):
+        raise ServerUnavailable(f"Java cannot load files from a path with a colon: {folder}. Change XDG_CACHE_HOME.")
+    java = str(find_java(downloaded=downloaded))
+    fill_once(folder, "Apache Kafka", lambda target: _fetch(target, java, downloaded=downloaded))
+    main_jar = next((folder / "jars").glob("kafka_2.13-*.jar"), None)
+    if main_jar is None or not (folder / "formatted" / "meta.properties").is_file():
+        raise ServerUnavailable(f"Files of Apache Kafka are missing from {folder}. Delete that folder and try again.")
+    return ApacheKafka(java, main_jar.stem.partition("-")[2], folder / "jars", folder / "formatted")
 
 
 def server_properties(*, broker_port: int, controller_port: int, data: Path, setup: BrokerSetup = USUAL) -> str:
@@ -137,92 +124,20 @@ def server_properties(*, broker_port: int, controller_port: int, data: Path, set
 
 
 def _cache_folder() -> Path:
-    home = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    return home / "amends" / f"kafka-{hashlib.sha256(_pom()).hexdigest()[:12]}"
+    return cache_folder() / f"kafka-{hashlib.sha256(_pom()).hexdigest()[:12]}"
 
 
 def _pom() -> bytes:
     return (resources.files("amends.local") / "apache_kafka" / "pom.xml").read_bytes()
 
 
-def _folder_if_complete(folder: Path) -> Path | None:
-    return folder if (folder / "formatted" / "meta.properties").is_file() else None
-
-
-def _version(folder: Path) -> str:
-    names = [
-        match[1] for jar in (folder / "jars").iterdir() if (match := re.fullmatch(r"kafka_2\.13-(.+)\.jar", jar.name))
-    ]
-    return names[0]
-
-
-def _fetch(folder: Path, java: str) -> Path:
-    """Download the jars and format an empty storage folder, then move both into `folder` atomically."""
-    with tempfile.TemporaryDirectory(prefix=".fetching-", dir=folder.parent) as work_name:
-        work = Path(work_name)
-        whole = work / "whole"
-        whole.mkdir()
-        pom = work / "pom.xml"
-        pom.write_bytes(_pom())
-        maven = [
-            "mvn",
-            "-q",
-            "-B",
-            "-f",
-            str(pom),
-            "dependency:copy-dependencies",
-            f"-DoutputDirectory={whole / 'jars'}",
-        ]
-        _run([*maven, "-DincludeScope=runtime"], "Maven could not fetch Apache Kafka's jars")
-        settings = work / "server.properties"
-        settings.write_text(
-            server_properties(broker_port=9092, controller_port=9093, data=whole / "formatted"), encoding="utf-8"
-        )
-        tool = [
-            java,
-            "-Xmx256m",
-            "-XX:TieredStopAtLevel=1",
-            "-cp",
-            str(whole / "jars" / "*"),
-            "kafka.tools.StorageTool",
-        ]
-        _run(
-            [*tool, "format", "-t", "YW1lbmRzLWxvY2FsLWthZg", "-c", str(settings)],
-            "Kafka's storage could not be formatted",
-        )
-        shutil.rmtree(folder, ignore_errors=True)
-        whole.rename(folder)
-    return folder
-
-
-def _run(arguments: list[str], complaint: str) -> None:
-    try:
-        done = subprocess.run(arguments, capture_output=True, text=True, timeout=MAVEN_TIMEOUT_S, check=False)
-    except subprocess.TimeoutExpired as late:
-        raise ServerUnavailable(f"{complaint}: no answer for {MAVEN_TIMEOUT_S} s") from late
-    if done.returncode != 0:
-        lines = (done.stdout + done.stderr).strip().splitlines()
-        raise ServerUnavailable(f"{complaint} (exit code {done.returncode}):\n" + "\n".join(lines[-8:]))
-
-
-@contextlib.contextmanager
-def _file_lock(path: Path) -> Iterator[None]:
-    with path.open("w", encoding="ascii") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
-
-
-def _java() -> str | None:
-    home = os.environ.get("JAVA_HOME")
-    if home and (java := shutil.which("java", path=str(Path(home) / "bin"))):
-        return java
-    return shutil.which("java")
-
-
-def _java_version(java: str) -> int:
-    try:
-        said = subprocess.run([java, "-version"], capture_output=True, text=True, timeout=30, check=False).stderr
-    except (OSError, subprocess.TimeoutExpired):
-        return 0
-    match = re.search(r'version "(?:1\.)?(\d+)', said)
-    return int(match[1]) if match else 0
+def _fetch(target: Path, java: str, *, downloaded: bool) -> None:
+    """Download the jars into `target`, and format an empty storage folder there."""
+    (target / "pom.xml").write_bytes(_pom())
+    goal = ["dependency:copy-dependencies", "-DoutputDirectory=jars", "-DincludeScope=runtime"]
+    settings = server_properties(broker_port=9092, controller_port=9093, data=Path("formatted"))
+    (target / "server.properties").write_text(settings, encoding="ascii")
+    tool = [java, "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", "jars/*", "kafka.tools.StorageTool"]
+    formatting = [*tool, "format", "-t", "YW1lbmRzLWxvY2FsLWthZg", "-c", "server.properties"]
+    run_maven(goal, target, "Maven could not download Apache Kafka", downloaded=downloaded)
+    run_tool(formatting, target, "Kafka's storage could not be formatted")

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
-import platform
 import re
 import shutil
 import signal
@@ -14,12 +12,14 @@ from contextlib import suppress
 from pathlib import Path
 
 from amends.local.errors import ServerUnavailable
+from amends.local.servers.downloads import Download, download_program
 from amends.local.servers.readiness import wait_for
 from amends.local.supervision.child_process import Child, free_port, make_folder, remove_folder
 
 VERSION_MIN = 15
 START_DEADLINE_MS = 60_000
-INSTALLED = Path(f"/var/tmp/amends-postgres-{os.getuid()}")  # noqa: S108 - another user must be able to read it
+POSTGRES = Download("PostgreSQL", ("postgresql==18.6",), f"put PostgreSQL {VERSION_MIN} or later on the PATH")
+ROOT_CACHE = Path("/var/tmp/amends-postgres-0")  # noqa: S108 - root's server runs as `nobody`, who cannot read /root
 
 _SETTINGS = {"listen_addresses": "127.0.0.1", "unix_socket_directories": "", "fsync": "off", "jit": "off"}
 _AS_NOBODY = "import os, sys; os.setgroups([]); os.setgid(65534); os.setuid(65534); os.execv(sys.argv[1], sys.argv[1:])"
@@ -97,30 +97,11 @@ def find_programs() -> Path | None:
     return None
 
 
-def install_programs(prefix: Path = INSTALLED) -> Path:
-    """Install conda-forge's PostgreSQL, unless that has been done, and return its folder. Raises ServerUnavailable."""
-    import fcntl
-
-    advice = f"Install PostgreSQL {VERSION_MIN} or later, and put `postgres` on the PATH."
-    prefix.mkdir(mode=0o755, exist_ok=True)
-    if prefix.lstat().st_uid != os.getuid():
-        raise ServerUnavailable(f"{prefix} belongs to another user. {advice}")
-    with (prefix / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (prefix / "complete").exists():
-            try:
-                asyncio.run(_install(prefix / "files"))
-            except Exception as error:
-                raise ServerUnavailable(
-                    f"PostgreSQL could not be installed from conda-forge on {platform.system()} ({error}). {advice}"
-                ) from error
-            (prefix / "complete").touch()
-    return prefix / "files" / "bin"
-
-
-async def _install(prefix: Path) -> None:
-    import rattler
-
-    wanted = [f"postgresql>={VERSION_MIN}"]
-    records = await rattler.solve(["conda-forge"], wanted, virtual_packages=rattler.VirtualPackage.detect())
-    await rattler.install(records, prefix, show_progress=False)
+def install_programs() -> Path:
+    """Download conda-forge's PostgreSQL, unless it is cached, and return its folder. Raises ServerUnavailable."""
+    if os.getuid() != 0:
+        return download_program(POSTGRES, "bin/postgres").parent
+    ROOT_CACHE.mkdir(mode=0o755, exist_ok=True)
+    if ROOT_CACHE.lstat().st_uid != 0:
+        raise ServerUnavailable(f"{ROOT_CACHE} belongs to another user. Remove it, or {POSTGRES.alternative}.")
+    return download_program(POSTGRES, "bin/postgres", ROOT_CACHE).parent

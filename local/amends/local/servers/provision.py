@@ -38,8 +38,8 @@ def servers(
 ) -> Iterator[Servers]:
     """Provide Kafka and Redis for the duration of a `with` block.
 
-    A server that is not given is started, and afterwards stopped and its data removed. `embedded` selects the embedded
-    servers for those that are started. `data_dir` keeps Apache Kafka's data. Raises ServerUnavailable.
+    A server that is not given is started, and afterwards stopped and its data removed. `embedded` selects the
+    downloaded Java and Valkey even if others are installed. `data_dir` keeps Kafka's data. Raises ServerUnavailable.
     """
     with contextlib.ExitStack() as stack:
         registry = start_redis(redis, preference="embedded" if embedded else "any")

@@ -51,8 +51,8 @@ class ExpiryThread:
         self._stopping = threading.Event()
 
     def start(self) -> None:
-        # The embedded broker compacts nothing, and 0.2.0 would report the ledger record as unreadable.
-        if not self._kafka.embedded and not self._kafka.is_beside_0_2:
+        # Release 0.2.0 would report the ledger record as unreadable.
+        if not self._kafka.is_beside_0_2:
             threading.Thread(target=self._run, name="amends-expiry", daemon=True).start()
 
     def stop(self) -> None:

@@ -27,7 +27,7 @@ def require_known_ledger(
         LedgerReplacedError: The offsets are not the known ones.
         KafkaFault: A broker request failed. The takeover can be retried.
     """
-    if not partitions or kafka.embedded:
+    if not partitions:
         return
     advice = ""
     try:

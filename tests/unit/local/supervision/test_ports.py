@@ -1,4 +1,4 @@
-"""Port allocation for embedded servers and components."""
+"""Port allocation for local servers and components."""
 
 from __future__ import annotations
 

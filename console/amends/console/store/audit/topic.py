@@ -43,10 +43,8 @@ class AuditTopic:
         """Store a batch of the records that the trail lacks, and return whether it now has all."""
         place, identity = self._place, self._identify()
         oldest, end = self._reader.watermarks(place, REQUEST_MS)
-        if identity != trail.notes.topic or (trail.notes.next_offset > end and not self._settings.embedded):
+        if identity != trail.notes.topic or trail.notes.next_offset > end:
             trail.start_topic(identity)
-        if self._settings.embedded:  # it reports too early an end
-            end = self._reader.ends(place.topic, [0], REQUEST_MS)[place]
         start = max(oldest, trail.notes.next_offset)
         if start < end:
             for batch in self._reader.read({place: start}, {place: min(end, start + READ_AT_ONCE)}, idle_max_ms=10_000):

@@ -108,8 +108,6 @@ class BrokerQueries:
             AccessRefused: This client lacks the ACL to join.
             TwoEnginesError: The group's members run the other engine.
         """
-        if self._kafka.embedded:
-            return
         try:
             await self.ledger_begins(0)
         except KafkaFault:

@@ -213,7 +213,7 @@ class TransactionalEngine:
             if writer.owned.take(record):
                 touched[record.partition] = writer
                 self._seen.folded += 1
-            elif not self._kafka.embedded:
+            else:
                 # The client resets an offset that the ledger no longer has. The next takeover finds out why.
                 raise KafkaFault(
                     f"ledger partition {record.partition} went back from offset {writer.owned.next_offset} to "
