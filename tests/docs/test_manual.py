@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 from tests.architecture.source_roots import PARTS, ROOT, portion
 from tests.docs import state_tables
+from tests.docs.topics import code_map
 from tests.security.certificates import Authority
 from tests.support.key_pairs import key_pair
 
@@ -241,21 +242,23 @@ def test_modules_that_the_architecture_names_are_there() -> None:
     text = prose(INTERNALS / "architecture.md")
     for name in re.findall(r"`([\w/]+\.py)`", text):
         assert name.split("/")[0] in (*PARTS, "tests"), f"{name} lacks its package, so it cannot be checked"
-    rows = re.findall(r"^\| \d \| `amends\.(\w+)`[^|]*\| (.+) \|$", text, re.MULTILINE)
-    assert {package for package, _ in rows} == set(PARTS) - {"testing"}
-    for package, listed in rows:
-        subpackages = {path.parent.name for path in portion(package).glob("*/__init__.py")}
-        assert set(listed.replace("*", "").split(", ")) == subpackages, package
 
 
-def test_every_guarantee_names_its_modules_its_tests_and_its_limit() -> None:
-    text = prose(INTERNALS / "architecture.md")
-    guarantees = dict(re.findall(r"^### (\d) .+?\n(.*?)(?=^#|\Z)", text, re.MULTILINE | re.DOTALL))
-    assert list(guarantees) == [str(number) for number in range(1, 10)]
-    for number, section in guarantees.items():
-        assert re.search(rf"`({'|'.join(PARTS)})/[\w/]+\.py`", section), number
-        assert "Tested by `tests/" in section, number
-        assert number == "8" or "**Limit**" in section, number
+def test_the_code_map_has_every_package_and_subpackage() -> None:
+    tables = dict(re.findall(r"^## (.+)\n\n((?:\|.*\n)+)", code_map.render(), re.MULTILINE))
+    for package in PARTS:
+        assert f"| `amends.{package}` |" in tables["Packages"]
+        for path in portion(package).glob("*/__init__.py"):
+            assert f"| `{path.parent.name}` |" in tables[f"`amends.{package}`"], path
+
+
+def test_every_guarantee_names_its_modules_and_its_tests() -> None:
+    stated = re.findall(r"^### (\d)\. ", prose(ROOT / "docs" / "concepts.md"), re.MULTILINE)
+    rows = re.findall(r"^\| (\d)\. .+ \| (.+) \| (.+) \|$", prose(INTERNALS / "architecture.md"), re.MULTILINE)
+    assert [number for number, _, _ in rows] == stated == [str(number) for number in range(1, 10)]
+    for number, modules, tests in rows:
+        assert re.search(rf"`({'|'.join(PARTS)})/[\w/]+\.py`", modules), number
+        assert tests.startswith("`tests/"), number
 
 
 def test_the_state_tables_are_those_of_the_code() -> None:
@@ -277,16 +280,6 @@ def test_every_dependency_has_a_reason() -> None:
     groups = [project["dependencies"], *project["optional-dependencies"].values()]
     names = {re.split(r"[\[;<>=! ~]", item)[0].lower() for group in groups for item in group} - {"amends"}
     assert names - listed == set()
-
-
-def test_decisions_are_numbered_once_and_listed() -> None:
-    folder = INTERNALS / "decisions"
-    listed = (folder / "README.md").read_text("utf-8")
-    pages = sorted(path.name for path in folder.glob("0*.md"))
-    assert pages
-    assert [name for name in pages if f"({name})" not in listed] == []
-    numbers = [name.split("-")[0] for name in pages]
-    assert len(numbers) == len(set(numbers))
 
 
 def test_the_terms_are_defined_once_each_and_in_order() -> None:

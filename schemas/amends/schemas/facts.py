@@ -4,6 +4,9 @@ Each event names the attempt, generation or epoch that it refers to, so a late o
 another. `workflow_offset` identifies the workflow run: it is the offset of the workflow's STARTED, or -1 if the writer
 does not know it. `timestamp_ms` is the writer's clock and is informational. Order comes from ledger offsets, and time
 from the broker's append timestamps.
+
+The attributes of a step's STARTED hold the call's `amount` and `currency`, if declared. Those of a workflow's STARTED
+hold its `tenant` and `release`.
 """
 
 from __future__ import annotations

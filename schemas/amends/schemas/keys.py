@@ -2,6 +2,15 @@
 
 Every client keys records by the raw UTF-8 workflow id and partitions them with murmur2. This must be explicit, because
 librdkafka defaults to CRC32 while the JVM client and aiokafka use murmur2.
+
+- A run's *salt* is the random scope id in its STARTED, if that ends in `+salt`. Status records repeat it. It keeps ids
+  unique across ledgers. Runs begun by 0.2.0, or in its format, have none.
+- A step id is a hash of the run, its salt, the call id and the epoch. If the service is not idempotent, the attempt is
+  included too, because a step is at most one effect.
+- A call's idempotency key is `amends-do-` and a hash of the step id. An intercepted request keeps its caller's key,
+  which STARTED records as `own_key`, and which later attempts and probes use.
+- An undo's idempotency key is `amends-undo-` and a hash of the step id and the generation.
+- An undo's Redis key is `<prefix>:undo:{<workflow hash>}:<undo key>`, and always expires.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The first pass keeps only the records of recently active workflows, and notes which ids need a closer look. Further
 passes read those in full. Memory therefore follows the unfinished work and the number of child workflows.
+
+The ledger is read up to three times. A workflow is listed unless its events show that it finished. That includes a
+child whose parent has not succeeded, and a workflow whose start is not in the copy.
 """
 
 from __future__ import annotations

@@ -2,6 +2,24 @@
 
 An operator acts on this by hand. An undo is therefore due (`not_started` or `failed`) only if nothing suggests that the
 effect is gone or that undoing it would do harm. Every other open undo is `uncertain` or `withheld`, with the reason.
+
+A call is `took_effect`, `no_effect` or `unknown`. Its `call key` is the idempotency key that the tool was given.
+
+| Undo | Meaning |
+|---|---|
+| `not_started` | The ledger shows no attempt. |
+| `failed` | Every attempt is known to have had no effect. |
+| `withheld` | It has not run, and may be wrong: it may delete a last copy, or the loss may have been accepted. |
+| `uncertain` | It may have run, or an agent, another undo or an operator may have reverted the call. |
+| `done`, `loss_accepted`, `not_needed` | Nothing is left to do. |
+| `no_undo` | The tool has none. |
+
+If a workflow's start is missing or one of its records is unreadable, its open undos are `uncertain`, and none of its
+calls is `no_effect`. A copy that begins at a later STARTED of a workflow, such as a resume, can look complete if that
+STARTED has no `scope` attribute, as in release 0.2.0.
+
+Secret arguments stay encrypted. A large undo argument appears as a digest; its value is in the input or before-image.
+`--json` adds each call's output and before-image.
 """
 
 from __future__ import annotations

@@ -11,6 +11,24 @@ A false alarm would stop a fleet, so the rule is strict about its evidence:
 3. The newest references decide, so a ledger that has been in use since a copy or a rebuild passes.
 4. Where older references hold, it takes `QUORUM` broken ones in a row, because a few records may have been imported by
    mistake. One is enough if it follows repeated records, which is how a mirror's retry shifts offsets.
+
+The check has these limits:
+
+- Services check when they are assigned a partition. A running processor also stops if the ledger becomes shorter than
+  what it has applied. The Faust engine needs ten seconds to notice that.
+- A copy of the ledger alone shows nothing if the tool dropped the records' headers, or if it holds only successful
+  workflows of producers in other languages.
+- A workflow that runs through a failover checks the ledger before its calls once it has noticed a lost connection,
+  which can take a quarter of a second. If that check gets no answer, the call is made and appears in the export.
+
+| Component | On a ledger with other offsets |
+|---|---|
+| Processor | Exits with 65 instead of taking over the partition. `--refold` does not help on a mirror. |
+| Compensator | Exits with 2. If the ledger was created again, it dead-letters the old ledger's commands. |
+| Agent | Calls and `look_up` raise `LedgerUnavailable`. A new workflow first waits for a processor. |
+| Web console | Shows the cause, stops following Kafka and writes no decision. |
+| CLI | Commands on workflows and incidents exit with 1. `amends ledger dump` and `amends ledger export` work. |
+| Notifier | Keeps running. It does not send copied pages again, and nothing resolves them. |
 """
 
 from __future__ import annotations

@@ -11,6 +11,12 @@ tails from its second read. This is the ski-rental problem with memory. For the 
 
 Costs are measured in records. Ledger offsets have no gaps, so they give the count even while the partition is not
 tailed.
+
+The total cost is at most twice that of the better strategy, plus the credit, which is at most 600 events or six seconds
+of fetches. The broker holds each fetch for 5 ms, unless it has 256 KB to return, because every write of every agent
+would otherwise complete one. A read waits for up to one fetch while the partition is tailed, and up to two after a
+seek. The ledger may have been created again in between, so an ownership check counts a read only if it ends with the
+compensator's own STARTED.
 """
 
 from __future__ import annotations

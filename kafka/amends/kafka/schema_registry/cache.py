@@ -7,6 +7,15 @@ responds and rejects the client or lacks the schemas.
 An unknown id is looked up by the thread that reads the record. The lookup waits a bounded time, once per outage; during
 the rest of the outage, such records are immediately unreadable. A process that has not yet learned its own ids cannot
 tell amends' records from a third party's. A component that must not confuse them passes `gives_up` to stop itself.
+
+- A processor waits up to `unknown_within_ms`, and with Faust at most a third of its session timeout. If it has never
+  reached the registry, it then exits with 71 and commits nothing for the record, because it might otherwise dead-letter
+  every agent's events.
+- Other components wait one second. A compensator does not run an undo whose ownership check finds such a record.
+- A rejected password or certificate, or a URL that is not a registry, stops the start with exit code 2. Later, it is
+  logged and reported in `/healthz` under `schema_registry.trouble`, but the component stays healthy.
+
+The ids are not stored: a file fails in containers, a topic needs more setup, and ids in settings go stale.
 """
 
 from __future__ import annotations

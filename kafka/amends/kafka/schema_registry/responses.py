@@ -2,6 +2,8 @@
 
 Any unexpected response, such as a gateway's error page, another service's JSON or an id too large for a record, raises
 a SchemaRegistryFault that says what to change.
+
+A 404 without an error code means "not found" only if `/schemas/types` shows that the server is a schema registry.
 """
 
 from __future__ import annotations

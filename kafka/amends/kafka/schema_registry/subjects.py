@@ -3,6 +3,9 @@
 Subjects are named after the record (RecordNameStrategy), because one topic holds several record types. Their
 compatibility level is FULL_TRANSITIVE, because a reader of any version must be able to read ledger records that any
 other version wrote.
+
+`amends schemas register` and `check` exit with 4 if schemas are incompatible, as `check` also does if they are missing.
+They exit with 1 if the registry does not answer, and with 2 if a setting is wrong.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ incident if it may have taken effect. That incident blocks nothing.
 
 The rules here are stricter than those of the dependency graph. A false dependency there costs only time, whereas here
 it costs an operator's attention: two calls that merely name the same trip or customer do not conflict.
+
+Calls conflict if the kept call uses or overwrites the abandoned call's resource. That is checked again when the
+abandoned call's output becomes known.
 """
 
 from __future__ import annotations

@@ -12,6 +12,12 @@ In any other case the probe's answer stands.
 
 A retry inside the client is part of one step, which has the last try's response. If the probe finds that response's
 object, it is the step's own. If it finds another, the response stands and the other object may be a second effect.
+
+Such an outcome has `may_repeat`. Unless a probe has checked it, a `duplicate_effect` incident opens after its undo.
+
+Under a key that the program chose (`shared_key`), a probe's `present` has an unclear origin. Before a retry under a key
+that the service replays, the producer sets `resolve_at_once`. The processor then sends one probe before `settles_in`
+that names no attempts, so that only its `present` counts.
 """
 
 from __future__ import annotations

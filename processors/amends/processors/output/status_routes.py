@@ -1,4 +1,10 @@
-"""Decide where a status record goes: to the shards of the workflow's followers, and to `amends.workflows`."""
+"""Decide where a status record goes: to the shards of the workflow's followers, and to `amends.workflows`.
+
+`amends.workflows` always gets a copy. If only the scope that began the workflow has asked for its status, and there is
+no strict fence or incident, a busy partition holds that copy for up to 250 ms and replaces it with a later one. A
+checkpoint releases it and waits for it. `look_up` also reads the last minute of the shards, so it does not lag the
+agent.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,9 @@
   deletes the marker and the old state with each partition's first checkpoint.
 - The engines use the same consumer group with different assignors, so the broker rejects a mix of them. The startup
   check looks first in order to give a readable error.
+
+These checks exit with 78. So does a start after a rebuild that died before its first checkpoint, which needs `--refold`
+again. If another program has written to the changelog, the processor exits with 65 and names the partition.
 """
 
 from __future__ import annotations

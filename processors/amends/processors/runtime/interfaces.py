@@ -7,7 +7,7 @@ engine does only the I/O around it. Every engine guarantees the following, even 
    consecutive. A gap stops the engine with `LedgerHoleError`, because decisions would rest on incomplete history.
 2. **A partition has one owner at a time.** A replaced owner (a zombie) may still send output, but its checkpoints have
    no effect. With transactions the broker rejects them. With Faust they are written and ignored: see
-   `store/commit_markers.py`, and `docs/internals/decisions/0030-faust-engine.md` for the remaining risks.
+   `store/commit_markers.py`, which also gives the remaining risk.
 3. **Output precedes the checkpoint.** An event's output is acknowledged before a checkpoint covers the event. A crash
    between the two repeats output but loses none. Each output record names the offset at which it was computed.
 4. **State and offset are committed atomically.** After a crash, the state machine gets exactly the state of the last

@@ -6,6 +6,8 @@ the blocks that hold their id.
 
 A block is indexed only after each of its records has been seen, and the ledger never changes, so a skip from here
 cannot hide a record. Ids are kept as checksums. A collision costs one needless block.
+
+A block has 256 records. The index takes at most 16 MiB per partition, and is dropped after an hour without use.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Rebuild evicted workflow runs from the ledger while the partition keeps processing.
 
-One pass reads an offset range once, for all runs that were queued when it began. The pass has its own workflow store,
+One pass reads an offset range once, for up to 1,000 runs queued before it began. The pass has its own workflow store,
 contracts and idle gaps, so an engine can run it in another thread; the partition then adopts the result. Every event of
 the workflow id from the run's start is applied by the normal rules, which gives the evicted state plus the events that
 have arrived since.

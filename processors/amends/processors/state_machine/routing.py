@@ -9,6 +9,9 @@
   workflow may use the same id. A child that is not loaded is searched for in the ledger.
 - Routing depends only on the ledger. The grace period is measured in append times, from the closing event to the event
   being routed. Eviction does not affect the result, so a restarted processor decides the same.
+
+An event with no run opens a `stray` incident. Eviction comes one minute after the grace period, to allow for append
+times that go back after a leader change.
 """
 
 from __future__ import annotations

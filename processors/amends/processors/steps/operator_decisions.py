@@ -1,6 +1,7 @@
 """Apply an operator's decision to an undo.
 
-- A decision names the version of the undo that the operator saw, and is ignored for any other version.
+- A decision names the version of the undo that the operator saw, and is ignored for any other version. `replay_plan`,
+  the decision behind `amends workflows retry`, lists each undo with its version.
 - `retry` makes an abandoned undo due again and resets its retry limits. It starts a new generation, and so uses a new
   idempotency key, if the old key was used and is known to have had no effect, or the operator confirms that it had
   none (`NO_EFFECT`).

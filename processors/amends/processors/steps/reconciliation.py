@@ -23,7 +23,8 @@ These calls are never re-sent:
 - A call in or after the last quarter of its undo window, because the re-send itself may cause the effect. A call that
   has a key and is known to have taken effect is exempt: its re-send only retrieves the response.
 - A call that has reached `RESENDS_MAX` or `ATTEMPTS_MAX`.
-- A call that a compensator could not rebuild from its record (`is_permanent_refusal`).
+- A call that a compensator could not rebuild from its record (`is_permanent_refusal`). The incident quotes the reason.
+  A missing tool is retried instead, because a deployment may be in progress.
 """
 
 from __future__ import annotations

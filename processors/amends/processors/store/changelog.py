@@ -5,6 +5,13 @@ The first element of a step's record says whether an attempt is open, so a resto
 
 An older release would drop newer fields when it rewrote the state. To prevent that, the partition record stores
 `LAYOUT`, and a release that knows only older layouts rejects the whole partition.
+
+The changelog also holds contracts, circuit breakers and the incidents that partitions share. While `RECORDS_OF` is set,
+the processor writes layout 2 (see `older_layouts`), and the newer fields that it cannot hold stay unset.
+
+A closed workflow is stored whole until its grace period ends. Storing only its header would save about 1% of a
+workflow's CPU time. A late effect or a parent's rollback would then need a replay, and release 0.2.0 would take the
+missing steps for steps that never ran.
 """
 
 from __future__ import annotations

@@ -18,6 +18,11 @@ State is a function of the ledger up to an offset, whichever process computed it
 
 Compaction keeps the last record of a key, which may not be the winner. In that case the winner must be written again,
 unchanged, before compaction reaches it (`ResolvedChangelog.again`).
+
+The compaction lag is 24 hours, so a zombie that pauses for a whole day could still restore old state.
+
+Simpler designs fail. Stamps without commit markers could restore half of a workflow, one record per workflow has
+quadratic cost, and committing offsets with a safety margin would always show consumer lag.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@
   their contracts and the idle gaps that still matter, as of the partition's `folded_to` offset.
 - A snapshot is compressed and split into parts, so a workflow of any length fits. The parts share the digest of the
   whole.
+
+A part holds up to 600 kB. A full rebuild (`--refold`) of a truncated ledger reads it twice, snapshots first, so that a
+resume is not mistaken for a start.
 """
 
 from __future__ import annotations

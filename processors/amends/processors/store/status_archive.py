@@ -2,6 +2,9 @@
 
 An eviction deletes a workflow's status record. If the workflow was rolled back, its agent may return days later and
 must learn what was undone, so the processor first copies the record to `archive_key`, where `look_up` finds it.
+
+That key is a NUL byte, `archived`, another NUL byte and the id. Readers that list workflows skip such keys. A copy is
+deleted after at most 30 days, when its partition has 10,000 newer ones, or when a later run of the id is evicted.
 """
 
 from __future__ import annotations

@@ -14,6 +14,9 @@
   trial undo at a time (see `admission`).
 - The breaker is derived from events and their append times, and is stored in the changelog. Half-open is not stored: it
   is an open breaker whose pause has ended.
+
+Permanent failures count, because wrong credentials cause them. Trials rotate among workflows, so that none uses up its
+retries. All partitions share one `breaker_open` incident per tool.
 """
 
 from __future__ import annotations

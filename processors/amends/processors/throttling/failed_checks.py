@@ -2,6 +2,8 @@
 
 The incident holds the failures, so it is all the state there is. It is published again with each report of a failure,
 which lets an agent's gate find it among the last minutes of the incidents topic.
+
+Compensators write these reports to partition 0.
 """
 
 from __future__ import annotations

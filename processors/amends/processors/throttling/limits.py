@@ -2,8 +2,11 @@
 
 - An undo takes a permit when it is commanded. It releases the permit when its attempt ends, or when its batch stops
   before reaching it.
-- An idle tool starts with few permits and gains one per successful undo, so only a few undos hit a broken tool.
+- An idle tool starts with 16 permits and gains one per successful undo, so only a few undos hit a broken tool.
 - Waiting workflows are served in the order in which their rollbacks began, not in order of arrival, so none starves.
+
+Partitions do not coordinate. Each has an equal share of a limit and at least one permit, so a skewed ledger gets less
+than the limit. A batch can exceed a concurrency limit.
 """
 
 from __future__ import annotations

@@ -6,6 +6,11 @@
 - The processor then proposes the incident with a Timeout, and opens it on reading that Timeout, unless a compensator
   wrote in between or the Timeout is late. A processor that lags, rebuilds or has lost Kafka therefore raises no alarm,
   and a rebuild finds the incidents that it must close.
+
+A busy compensator reports to each of its partitions every 15 seconds, and a Timeout is late after 30 seconds. All
+partitions report `lane_unserved` under one id, and it is open while any partition's report is. With the cause
+`not_picked_up`, it closes when a compensator writes an event or no command waits. With `handler_missing`, it closes
+when the handler runs or the failed steps are resolved.
 """
 
 from __future__ import annotations

@@ -12,6 +12,10 @@ If the child is not in memory, the ledger is replayed from the time at which the
 `state_machine`). If no STARTED is found, a placeholder (`unborn`) is kept: a workflow that has no steps and is already
 rolled back. Should the STARTED arrive later, the child starts out rolled back, so its agent is stopped before its first
 effect.
+
+That replay begins 60 seconds early, as a margin for broker clocks. If the ledger no longer reaches back that far, a
+`child_gone` incident opens. A child that starts more than half the grace period after its CHILD_STARTED is rolled back
+at once, because its parent's request may have been evicted.
 """
 
 from __future__ import annotations

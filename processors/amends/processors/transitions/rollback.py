@@ -7,6 +7,12 @@ marked too.
 
 A savepoint is void if it was taken while a call was open or unknown or a record was unreadable, because that call could
 fall on either side of it. The previous valid savepoint, or the start of the workflow, is used instead.
+
+- A resumed agent that takes its savepoints again keeps their original positions.
+- Repeating a completed idempotent call after the savepoint does not mark it for compensation. The status record lists
+  such steps as `spared`.
+- An unknown savepoint name from the agent rolls back everything. From an operator it only opens an incident, so that a
+  typing error undoes nothing. An operator's request for a savepoint must also name the current epoch.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 | verdict | the child                              | its answer to the parent                  |
 |---------|----------------------------------------|-------------------------------------------|
 | PENDING | stays in memory                        | none                                      |
-| OVERDUE | as for UNKNOWN, but a verdict still applies until an operator has decided          |
+| OVERDUE | as for UNKNOWN, until a verdict comes  | TURNED, until a verdict or a decision     |
 | IN_USE  | stays in memory for a later verdict    | SUCCEEDED: the parent has nothing to undo |
 | KEEP    | is left as it is                       | SUCCEEDED                                 |
 | UNDO    | is rolled back                         | as for any child                          |
@@ -11,6 +11,12 @@
 
 A verdict says how many joined callers it considers, and is ignored if another has joined since. The ledger thus orders
 a join and a rollback: either the join comes first and prevents it, or the caller sees it and fails.
+
+The child's STARTED says `shared`, and each join is a HEARTBEAT with `joined_by`. If the last caller of a kept child is
+rolled back after succeeding, an operator has to undo the shared workflow separately.
+
+Some callers join without a trace, and are not protected: a Temporal client without the plugin, a DBOS client in a
+process without `protect`, and a request that a service answers from its own cache.
 """
 
 from __future__ import annotations

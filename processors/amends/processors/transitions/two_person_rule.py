@@ -6,6 +6,9 @@
 - A different decision on the same subject replaces it, and needs confirmation in turn. A retry with
   `--no-effect` differs from one without.
 - A decision that would be ignored or rejected anyway is passed on at once, so that the operator learns why.
+
+The rule cannot depend on an amount, because the state holds no call arguments. Declare a separate tool for large
+amounts.
 """
 
 from __future__ import annotations

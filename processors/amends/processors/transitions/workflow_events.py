@@ -1,4 +1,17 @@
-"""Apply the events that start, resume and end a workflow, and those of its savepoints and children."""
+"""Apply the events that start, resume and end a workflow, and those of its savepoints and children.
+
+Only the scope that started or last resumed a workflow can report its success or failure. The events of a durable
+engine's watcher name the run and epoch but no scope, so they count as the owner's and several watchers can repeat them.
+While the engine still runs a workflow that amends has rolled back, the watcher periodically writes a STARTED that names
+the run. That restarts the grace period, so later activities are refused instead of beginning a new run.
+
+An agent that exits or is cancelled inside its block sends a last HEARTBEAT with `error` set. The workflow can still be
+resumed. If its lease expires instead, the rollback gives that error as its reason. The next task in a protected agent's
+thread does not wait for that lease: it fails the stopped task, and waits for the rollback before its own first effect.
+
+A pause is a last HEARTBEAT with a reason, whose lease is the length of the pause. Idle gaps do not extend it, because
+undo windows keep closing. A resume, or the owner's next heartbeat, ends the pause.
+"""
 
 from __future__ import annotations
 

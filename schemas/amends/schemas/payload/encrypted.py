@@ -4,6 +4,9 @@ Like any other secret, such an argument is only a digest in the input and in the
 state, commands and dead letters. Its encrypted value is an attribute of the attempt's STARTED, and of an outcome that
 carries the undo's arguments. The attribute holds the digest, a colon and a base64 payload, which is encrypted to the
 compensators' public key with HPKE (RFC 9180, base mode: X25519, HKDF-SHA256, AES-256-GCM).
+
+The digest stays because ciphertext differs on every call, and call ids and duplicate detection compare arguments. The
+compensator must fetch the events from the ledger, and a snapshot does not preserve them.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from amends.schemas.contract import Contract
 ENCRYPTED = "encrypted"
 """Contract attribute: the comma-separated parameters of the undo that receive a secret."""
 
-NO_LIBRARY = "encrypting secrets requires the `cryptography` package: install amends[encryption]"
+NO_LIBRARY = "encrypting secrets requires the `cryptography` package: pip install '/path/to/amends[encryption]'"
 
 
 class EncryptionContext(NamedTuple):

@@ -18,6 +18,9 @@
 - Expiry is judged by the broker's append time of the STARTED.
 - A rollback voids an unused grant. A rejection holds in every epoch, and for every step that requests the same tool
   with the same arguments.
+
+A withdrawal has `stands_ms` 0. A protected run that pauses lists its waiting calls, including those of its children, in
+the heartbeat attribute `awaits_approvals`.
 """
 
 from __future__ import annotations

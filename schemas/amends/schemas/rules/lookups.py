@@ -8,6 +8,21 @@ sources:
   record that belongs to no workflow. The answer, on a status shard, is the run's status record with the skips in a
   header, or has no value if the processor does not hold the run.
 - An operator's rollback request lists the skips that its writer knows, for the replay of an evicted run.
+
+A lookup is an empty snapshot under the key of pauses (a NUL byte and `paused`), which 0.3.0 ignores. Resuming,
+`look_up`, protected agents and the CLI write one whenever a scan would exceed 1,000 records. A rollback request has its
+skips in the attribute `amends-skips`.
+
+The processor stores a run's 64 longest skips of at least 256 records. Heartbeats count as events, so the active periods
+of a run with more than 64 events are partly scanned, while its long pauses are skipped.
+
+| Case | The reader |
+|---|---|
+| No answer within two seconds | Scans, and does not ask for 30 seconds |
+| `RECORDS_OF` is set, or `amends.status` cannot be read | Scans |
+| The run has events from before an upgrade from 0.3.0 | Scans that part of the run |
+| The workflow was rolled back and evicted | Seeks to its archived status record by time; the CLI scans |
+| The id is unknown, or succeeded and was evicted | Scans, because its last status record may not be compacted yet |
 """
 
 from __future__ import annotations

@@ -3,6 +3,16 @@
 Each is a `Resolution` with the decision `retry` and the attribute `ACTION`, so check `action_of` before the decision.
 An action that belongs to no workflow has the form of a circuit breaker reset for a tool that cannot exist. Processors
 of 0.2.0 therefore skip it instead of dead-lettering it.
+
+- `retry_now` ends the backoff of the granted attempt that it names, and starts a trial if the circuit breaker is open.
+  After an unknown attempt, `settles_in` still has to pass.
+- `redrive` of an abandoned undo is a `retry` of the incident version that the dead letter names. For a lane, it causes
+  fresh commands, computed from state. An unreadable ledger record cannot be redriven.
+- `pause` and `resume` hold and release a tool or lane. Undo windows, `retry_within` and key lifetimes keep running.
+- `acknowledge` has the open incident published again with `acknowledged_by`. One that reports an ignored decision, or
+  an unreadable record of no workflow, closes.
+
+An action that belongs to no workflow is written to every partition, under a key that starts with a NUL byte.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""How a process asks for status records on its own shard, which is a partition of the topic `amends.status`."""
+"""How a process asks for status records on its own shard, which is a partition of the topic `amends.status`.
+
+A process names its shard in the attribute `status_shard` of a workflow's STARTED and of a status query. The processor
+sends every status record to the shards of the last four scopes that started or resumed the workflow. A refused
+duplicate, a query and a displaced shard are *guests*: their copy has the header `amends-guest`, and promises no more.
+
+A follower that is not subscribed, or whose answer is a second overdue, also reads the workflow's partition of
+`amends.workflows`. A subscribed one goes back at most 5,000 records, because a failover would otherwise make every
+agent reread the topic.
+
+If an answer arrives only there, the processor does not route to shards, and the process stops using its own for five
+minutes. If such a processor takes over a subscribed workflow, the agent learns of a rollback only when it next awaits
+an answer. Calls that slip through are undone, and strict fences hold.
+"""
 
 from __future__ import annotations
 

@@ -17,6 +17,43 @@ the schemas are compatible. During an upgrade, `AMENDS_KAFKA__RECORDS_OF` makes 
 - The `SAFEGUARDS` of a contract are dropped, so its calls are undone as in the older release. The success of a call
   that may have found its effect already there has no undo arguments, so that an operator usually decides.
 - A pause, a resume, "retry now" and the redrive of a lane are rejected, because processors of 0.2.0 would skip them.
+
+The conversion costs about 60 µs per record. With `RECORDS_OF=0.2.0`, these rules also apply:
+
+- Calls are not compared by annotation, where `"3"` equals `3` for an `int`. An old agent that resumed the workflow
+  could repeat a call with a converted argument.
+- A call with a probe for someone else's tool that has no undo is rejected. An old processor might send the probe to a
+  lane that does not exist.
+- An intercepted request with its own idempotency key and a probe, as from Stripe's SDK, is rejected. An old compensator
+  would probe with another key, and could conclude that the call had no effect.
+- A call with `key_refused_when` is rejected. An old compensator would fail the undo without sending anything.
+- Compensators report no backlog and no unreadable command, because an old processor would dead-letter the reports. So
+  no `unreadable_command` incident opens, and a long backlog can open `lane_unserved`.
+- Agents read the status records of all workflows. An old processor ignores shards, so they could learn of a rollback
+  late. It can also list `(status shard)` as an agent that resumed the workflow.
+- The middleware and Celery tasks use their caller's last status record, because an old processor answers no query. Work
+  can therefore start just after a rollback, and is then undone.
+
+No format makes up for what a processor of 0.2.0 lacks:
+
+- It skips acknowledgements, puts no amounts on incidents, and neither opens nor closes `lane_unserved`. It treats the
+  redrive of an abandoned undo as a `retry`, and dead-letters the snapshot of a long pause.
+- It keeps a `Retry-After` delay that a new one stored, but ignores later ones. It reports an interrupted agent as
+  silent, and does not quote why an undo's arguments are missing.
+- It treats `wf.pause` as `leave_open`: it shows no reason, gives no undo window warning, and reports an expired pause
+  as a silent agent. Pausing then waits for `confirm_within`. Its report of a full rollback has text but no `steps`.
+
+With `RECORDS_OF=0.3.0`, these rules also apply:
+
+- "Undo anyway" is rejected. So is a call whose contract has `in_use_when`, `unclear_when` or a probe's `written`.
+- The status records of rolled-back workflows are not archived, so `look_up` may lose them after the eviction.
+- A compensator only logs a failed check of its undo credentials. No incident opens, and gates pass.
+
+A processor of 0.3.0 ignores that an agent has declined a call, so its approval request stays open. It also opens a
+false `effect_after_success` incident if an agent undoes its sub-agent's call.
+
+Compensators of 0.1.0 use other Redis keys, so an old and a new one may both claim an undo. The ownership check lets
+only one run it.
 """
 
 from __future__ import annotations

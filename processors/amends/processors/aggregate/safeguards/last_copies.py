@@ -12,6 +12,13 @@ cannot see where data went, so any call that destroyed data may have destroyed t
   the child waits for an operator, the parent sends the request again whenever that name changes.
 - A child's agent tells the parent of such an earlier deletion, and a parent's agent tells the children that it starts
   afterwards, because they may fail by themselves (`producers.deduplication.family_deletions`).
+
+The field `destroyed_by` names the destroying step: in a parent's request, in a later child's STARTED, and in a
+CHILD_CLOSED with the phase RUNNING, which a child's agent writes under its parent's key.
+
+A deletion in a child that runs in another process is known only to its direct parent's rollback. A child that is rolled
+back alone knows only of deletions made before its reference was taken. If the deletion is rolled back too, its incident
+reports the loss.
 """
 
 from __future__ import annotations

@@ -11,7 +11,13 @@ A writer who reverts the later call leaves the very value that the earlier call 
 that, so it is told whether an earlier undo concerns its record.
 
 The workflow can itself revert a write whose response was lost. The probe then finds the previous value and reports no
-effect, but the undo of the later write brings the lost write back.
+effect, but the undo of the later write brings the lost write back. So a rollback opens a `contradiction` if a write to
+the same record began before the probe answered and read another before-image.
+
+Another writer's change looks like the call's own if it falls between the reads that surround the call, or writes the
+value that the call wrote or, if its request was lost, would have written. If it puts back the value of the workflow's
+earlier call, only an undo that reads the record first notices, and only if no response was lost. Between a parent and a
+child, that opens an incident but does not stop the earlier undo.
 """
 
 from __future__ import annotations

@@ -13,6 +13,9 @@ says what became of such a call, even if its effect is gone.
   agent's undo within a workflow, it closes only the latest step of each target. `spent_on` keeps the other workflows
   from counting it again.
 - Any other call that may refer to the step puts its undo in doubt (see `covered_steps`).
+
+The list is the field `relative_calls`. With more than 64 calls, it names only their tools. An announcement is a
+HEARTBEAT, and only causes doubt.
 """
 
 from __future__ import annotations

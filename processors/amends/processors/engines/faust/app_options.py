@@ -1,4 +1,10 @@
-"""Translate amends settings into Faust settings. All that the guarantees depend on are set here."""
+"""Translate amends settings into Faust settings. All that the guarantees depend on are set here.
+
+amends ignores Faust's environment variables, such as `PROCESSING_GUARANTEE` and `WEB_BIND`. The app has one agent with
+concurrency 1, because with more, offsets would be committed past events that were not applied. It acknowledges events
+after each checkpoint, because Faust commits on a timer, even past a changelog write that the broker rejected. It uses
+no `@app.timer`, which would run in every worker, and no `group_by`, because the ledger is already keyed by workflow.
+"""
 
 from __future__ import annotations
 
@@ -51,21 +57,26 @@ def app_options(kafka: KafkaSettings, settings: ProcessorSettings) -> dict[str, 
         ),
         "broker_client_id": kafka.options.get("client.id", "amends"),
         "broker_credentials": build_faust_credentials(kafka.options),
+        # With Faust's default, a dead worker's partitions would wait a minute.
         "broker_session_timeout": settings.session_timeout_ms / 1000,
         "broker_heartbeat_interval": heartbeat_ms(settings) / 1000,
+        # Committed offsets only show the lag. A worker resumes at the offset in its state.
         "broker_commit_interval": COMMIT_MS / 1000,
         "broker_rebalance_timeout": REBALANCE_S,
         "broker_request_timeout": REQUEST_S,
         "broker_max_poll_interval": POLL_GAP_MAX_S,
+        # A rebalance discards events that were fetched but not applied.
         "broker_max_poll_records": settings.facts_max,
         "consumer_auto_offset_reset": "earliest",
         "consumer_group_instance_id": settings.instance_id,
         # Checkpoints already keep state and offsets consistent. With exactly-once, a waking zombie would crash both
         # itself and its successor.
         "processing_guarantee": "at_least_once",
+        # Waiting for buffers can hang a worker. It writes a last checkpoint instead.
         "stream_wait_empty": False,
         "stream_processing_timeout": SLOW_S,
         "stream_buffer_maxsize": BUFFERED_MAX,
+        # State is restored from the changelog, so a worker needs no disk.
         "store": "memory://",
         "Table": StateTable,
         # Standby replicas do not speed up failover, and they cause lost and reordered events.

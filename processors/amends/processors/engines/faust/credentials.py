@@ -1,4 +1,16 @@
-"""Translate librdkafka security options into credentials for Faust's client, aiokafka. Reject unsupported ones."""
+"""Translate librdkafka security options into credentials for Faust's client, aiokafka. Reject unsupported ones.
+
+Faust's client supports these Kafka options:
+
+- `security.protocol` and `client.id`;
+- SASL with PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER (a token callback, or `method=oidc` with client
+  credentials and `https.ca.location`);
+- CAs, certificates and keys in PEM form, `ssl.cipher.suites`, and the certificate and hostname verification options.
+
+Options that no client uses, such as `session.timeout.ms`, get a warning, and all others stop the start with exit
+code 78. The client does not re-authenticate open connections. Brokers with `connections.max.reauth.ms` close them, and
+the client logs this and reconnects.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""The processor's Faust app and worker, used by both `faust worker` and `amends processor`."""
+"""The processor's Faust app and worker, used by both `faust worker` and `amends processor`.
+
+`faust worker` has the same startup checks, health endpoints and exit codes as `amends processor`. It does not accept
+`--refold`, `--accept-loss` or `--instance`; use `AMENDS_PROCESSOR__INSTANCE_ID` for a stable name.
+
+Add sensors to `amends.processors.faust_app.app`. They count an event as done once it is checkpointed. Faust's
+Prometheus sensors need its web server, which only `faust worker` starts. It listens on loopback and exposes no tables.
+Use `--web-port` for several workers on one machine.
+
+A worker exits with 71 if any partition stalls, and with 75 if it cannot stop within 15 seconds of SIGTERM. It exits
+with 65 if a missing event does not appear in twenty re-reads. A transactional write to the ledger leaves such a gap.
+"""
 
 from __future__ import annotations
 

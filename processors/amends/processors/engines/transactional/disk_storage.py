@@ -5,6 +5,14 @@ the operating system removes it however the process ends. Discarded runs are ove
 
 If the file cannot be created or written, the runs stay in memory and a warning is logged. If a run cannot be read back,
 or its checksum is wrong, the engine restores the partition from the changelog.
+
+Ids and eviction timers stay in memory, so a new workflow never waits for the disk. A file that survived a restart would
+make it faster, but would have to be validated against fencing, aborted transactions, re-created topics and expired
+tombstones. One mistake there would be a wrong rollback.
+
+SQLite needs no dependency, and RocksDB leaves its files behind after a sudden exit. With 40,000 records of 4.5 kB, half
+of them read back and deleted, SQLite took 40 µs of CPU per record and 2 MB of memory. rocksdict 0.3.29, with a write
+buffer of 4 MB and no write-ahead log, took 61 to 88 µs and 55 MB.
 """
 
 from __future__ import annotations

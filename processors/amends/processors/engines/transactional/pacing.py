@@ -1,4 +1,9 @@
-"""Decide when the engine takes a checkpoint and how long it lets events accumulate. No I/O."""
+"""Decide when the engine takes a checkpoint and how long it lets events accumulate. No I/O.
+
+A commit costs the broker 2 to 4 ms whatever its size, so the delay stretches from `checkpoint_ms` up to one second, to
+keep commits within 5% of the time. After a crash, the next owner reapplies the events since the last checkpoint and
+repeats their output. A clean stop or a rebalance commits a final checkpoint.
+"""
 
 from __future__ import annotations
 

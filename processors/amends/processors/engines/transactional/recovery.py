@@ -2,6 +2,14 @@
 
 The order matters. `initialise` ends any transaction that a dead owner left open and permanently fences a frozen one.
 After that, neither the committed offset nor the changelog can change while they are read.
+
+State is restored inside the rebalance callback, so the engine never has to handle a half-restored partition. Its other
+partitions wait, and so does a rebalance that begins meanwhile. A restore may take hours, so `max.poll.interval.ms` is a
+day, and it is the watchdog that ends a hung processor.
+
+A rebalance revokes every partition, because librdkafka cannot mix cooperative and eager assignors in one group during
+an upgrade. When the engine gets one back, it commits the same offset again with the same transactional producer. That
+succeeds only if no other owner has fenced the producer, so the state is still current and needs no restore.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Decide whether the engine rejoins its group after a fault or exits."""
+"""Decide whether the engine rejoins its group after a fault or exits.
+
+Every fault has the same recovery, because restarting from a checkpoint is always correct. After 20 rejoins without a
+checkpoint, the process exits.
+"""
 
 from __future__ import annotations
 

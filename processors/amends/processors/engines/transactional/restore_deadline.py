@@ -1,6 +1,9 @@
 """Limit a restore to the time for which the broker keeps the changelog's tombstones. No I/O.
 
 A longer restore could read a value, and reach its tombstone only after the broker has removed that.
+
+The broker rejects a fenced owner's records, so this engine needs no compaction lag like Faust's. A tuned changelog
+keeps tombstones and transaction markers for an hour. The limit is three quarters of that time, and at most 18 hours.
 """
 
 from __future__ import annotations
