@@ -1,4 +1,20 @@
-"""Processor settings, read from `AMENDS_PROCESSOR__<NAME>` or the `[processor]` table of the settings file."""
+"""Processor settings, read from `AMENDS_PROCESSOR__<NAME>` or the `[processor]` table of the settings file.
+
+A processor restores each partition that is new to it from the changelog. That takes time in proportion to the open
+workflows and those that closed within `grace_ms`, provided that the brokers compact the changelog promptly. `amends
+topics create` gives a new changelog these settings, and `amends topics tune` an existing one:
+
+| Setting | Value | Reason |
+|---|---|---|
+| `min.compaction.lag.ms` | 0 | Only Faust's changelog needs a lag. |
+| `segment.ms` | 10 minutes | The newest segment is never compacted. |
+| `max.compaction.lag.ms` | 30 minutes | Compaction does not wait until half of the log is new. |
+| `delete.retention.ms` | 1 hour | A restore must see every tombstone, so it gives up after 45 minutes. |
+
+Closed workflows spend `grace_ms` in unnamed files in `TMPDIR`, which `df` counts but `du` does not, and which need no
+cleanup. They stay in memory with the Faust engine, or while the directory is missing, read-only or full. Damaged data
+causes a restore.
+"""
 
 from __future__ import annotations
 

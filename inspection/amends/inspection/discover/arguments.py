@@ -1,4 +1,9 @@
-"""Suggest where each argument of an undo comes from, and check such mappings against the schemas. No I/O."""
+"""Suggest where each argument of an undo comes from, and check such mappings against the schemas. No I/O.
+
+An undo's argument comes from the field of the same name in the result or the input, or from the result's id, also under
+`data` or `metadata`. A parameter such as `issueIdOrKey` takes either form. A Python function's result is known from its
+annotation, or from the dict literals that it returns.
+"""
 
 from __future__ import annotations
 

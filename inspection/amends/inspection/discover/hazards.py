@@ -2,11 +2,19 @@
 
 A clear sign rejects the suggestion, because a file of proposals may be accepted unread. A weaker sign adds a note.
 
-    Suggestion   Hazard
-    read_only    The call acts, as `GET /pods/{name}/exec` does. It would not be recorded.
-    an undo      The call sends a message or moves money, and the undo only deletes the record of that.
-    an undo      The call changes an object, or may return one that existed, and the undo removes that object.
-    an undo      The undo removes more than the call added, or the last copy of some data.
+| Hazard | Example | Result |
+|---|---|---|
+| A read acts, and would not be recorded | `GET /pods/{name}/exec` | No proposal |
+| The undo only deletes the record of a message, call or payment | `DELETE /Messages/{Sid}` | `irreversible` |
+| The undo cancels a message, call or payment | `cancel_payout` | A note |
+| The undo removes an object that may have existed before | `upsert_contact` | No proposal |
+| The same, but the result says whether it existed | A flag `created` | An undo with `existed_when` |
+| The undo may delete the last copy of some data | `delete_file` | An undo with `deletes_data` |
+| The undo removes more than the call added | `delete_bucket` | A note that suggests `in_use_when` |
+| A weaker sign | A create that notifies people, or answers both 200 and 201 | A note |
+
+The rules match English words in names, paths and descriptions. They miss what a document does not say, and sometimes
+withhold a good proposal. A `.json` file has no comments, so its notes go to standard error.
 """
 
 from __future__ import annotations

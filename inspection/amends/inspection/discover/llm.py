@@ -1,4 +1,13 @@
-"""Ask an LLM behind an OpenAI-compatible endpoint for suggestions. Its answer is data, which is validated later."""
+"""Ask an LLM behind an OpenAI-compatible endpoint for suggestions. Its answer is data, which is validated later.
+
+A request asks about at most 40 tools in at most 24,000 characters, so large schemas are shortened. Tools with similar
+paths or names go together, and the LLM can pair only the tools and fields of one request. It cannot name a URL or a
+function, remove a note, or bring back a withheld undo. The key is sent only to the endpoint, and is never printed.
+
+A valid suggestion replaces the proposal from names, except that a tool that seems to write cannot become `read_only`.
+Invalid output is dropped and reported on standard error. If the endpoint fails, its earlier answers and the proposals
+from names are still written, and the exit code is 1.
+"""
 
 from __future__ import annotations
 

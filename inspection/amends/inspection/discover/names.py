@@ -1,4 +1,13 @@
-"""Suggest effect classes and undos from the names of tools, or from HTTP methods and paths. No I/O."""
+"""Suggest effect classes and undos from the names of tools, or from HTTP methods and paths. No I/O.
+
+`get`, `list` and `search` suggest `read_only`, as does an MCP server's `readOnlyHint` for a name without a known verb.
+`send` and `delete` suggest `irreversible`. Opposite verbs with the same object, such as `create_issue` and
+`close_issue`, suggest an undo.
+
+An OpenAPI operation is named by its `operationId`, and its arguments are its parameters and its body's fields. `GET` is
+read-only. `POST /pets` is undone by `DELETE /pets/{id}` or `POST /pets/{id}/cancel`. `PUT`, `PATCH` and `POST
+/pets/{id}` change an existing object and get no proposal.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Validate suggestions, turn them into contracts, and choose one for each tool. It calls no tool."""
+"""Validate suggestions, turn them into contracts, and choose one for each tool. It calls no tool.
+
+The undo must exist, each of its required arguments must be supplied, each field must exist with a fitting type, and the
+contract must load. Nothing is proposed if several undos fit equally well, or if a decorator or the server's `_meta`
+already declares the tool.
+"""
 
 from __future__ import annotations
 

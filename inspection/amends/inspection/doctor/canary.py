@@ -1,4 +1,10 @@
-"""Run a workflow that fails on purpose, and confirm in the ledger that a lane's compensator undid its step."""
+"""Run a workflow that fails on purpose, and confirm in the ledger that a lane's compensator undid its step.
+
+A canary calls the built-in tool `amends.canary`, which touches no external service, and then fails. It appears in the
+console and the metrics as a rolled-back workflow of the agent `amends-doctor`. If it misses its deadline, it stays open
+until the lane works again. None runs on a paused or unserved lane, in observe mode, or while `AMENDS_KAFKA__RECORDS_OF`
+is set.
+"""
 
 from __future__ import annotations
 

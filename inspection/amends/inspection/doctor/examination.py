@@ -1,4 +1,12 @@
-"""Run all checks in order, and skip those whose preconditions have failed."""
+"""Run all checks in order, and skip those whose preconditions have failed.
+
+`amends doctor` checks the settings, Kafka and its topics, the processors, each lane's compensators, the notifier,
+pauses, open incidents, undo credentials and signing. It also checks the schema registry, Redis and the console if their
+URLs are set. For credentials and signing it reports what the running services do; otherwise it sees its own settings.
+
+It needs the ACLs of `console`, and Describe on the consumer groups of processors, compensators and notifiers. The
+canaries and the check of signing also need the ACLs of `agents`.
+"""
 
 from __future__ import annotations
 

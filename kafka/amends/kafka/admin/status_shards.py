@@ -1,4 +1,24 @@
-"""Find out whether this client can use the optional status topic, whose partitions are the status shards."""
+"""Find out whether this client can use the optional status topic, whose partitions are the status shards.
+
+Each agent process reads one random shard of `amends.status`, and processors send a workflow's status records to the
+shards of the processes that run it. With 32 shards, a process therefore receives about 1/32 of the others' records.
+After a second of idleness, it reads a shared shard only every 200 ms and before its next call. To add shards, add
+partitions to the topic, and restart the processors and then the agents.
+
+An agent falls back to `amends.workflows`, which has the status of all workflows, in these cases:
+
+- The topic or the agent's ACL on it is missing, and the agent logs a warning. Run `amends topics create`, grant the
+  ACLs from `amends acls`, and restart the processors and agents, or else set `AMENDS_KAFKA__STATUS_SHARDS=0`.
+- A processor does not write to the topic. The agent notices after one second, logs a warning, and tries its shard again
+  after five minutes. Read the processor's startup warning, or finish the upgrade.
+- `AMENDS_KAFKA__RECORDS_OF` is set.
+- An answer is more than a second late, or the process follows a workflow that it does not run. It then reads only that
+  workflow's partition, and only while needed.
+
+The console, the CLI and your own consumers read `amends.workflows`. Above about 40 status records per second, one of
+its partitions can lag the shards by about 250 ms, and then skips a workflow's intermediate records. `look_up` reads
+both topics.
+"""
 
 from __future__ import annotations
 

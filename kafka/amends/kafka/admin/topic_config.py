@@ -1,4 +1,21 @@
-"""Compare a topic's configuration with the required one, and choose what to omit if a broker forbids a setting."""
+"""Compare a topic's configuration with the required one, and choose what to omit if a broker forbids a setting.
+
+Managed services forbid or hide some topic settings. If the broker refuses one, `amends topics create` omits it, logs a
+warning and checks the value that the broker chose. It never omits compaction. A wrong value is an error, and a setting
+that the broker does not report is a warning: verify it yourself. `AMENDS_KAFKA__TOPIC_CHECK=trust` skips this check, so
+clients need no DescribeConfigs ACL, but the guarantees still depend on the settings.
+
+amends has not been run on any of these services, so check your provider's current documentation:
+
+- Provisioned Amazon MSK runs Apache Kafka. IAM authentication needs a token callback.
+- MSK Serverless requires IAM authentication, manages the durability settings itself, and accepts `cleanup.policy` only
+  when a topic is created.
+- Confluent Cloud requires replication factor 3 and restricts topic settings.
+- Redpanda replicates with Raft, so `min.insync.replicas` and `unclean.leader.election.enable` do not apply. Keep write
+  caching off.
+- On Azure Event Hubs, set retention and compaction through Azure, and use `trust`. Your tier needs transactions,
+  compaction, enough retention, and records of 1 MiB (2 MiB for dead letters).
+"""
 
 from __future__ import annotations
 
