@@ -1,105 +1,212 @@
-"""`amends up`, the long-running local development environment."""
+"""`amends up`, run as a program in a project of its own, and judged by the files that its undos change."""
 
 from __future__ import annotations
 
 import os
-import queue
 import re
-import shutil
 import signal
 import socket
 import subprocess
-import threading
-import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+import sys
+import uuid
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import httpx
+import pytest
+from tests.support.kafka_helpers import eventually
 
-from amends.local.supervision.components import AMENDS
-from amends.local.up import find_tool_lanes
+from amends.kafka.admin.cleanup import delete_topics
+from amends.kafka.settings import KafkaSettings
+from amends.local.servers import KafkaServer
+from amends.local.servers.readiness import answers
+from amends.local.supervision.components import AMENDS, ManagedProcesses
 
-ROOT = Path(__file__).parents[2]
-DEADLINE_S = 90
+DEADLINE_S = 180
+TOOLS = """
+import sys, time
+from pathlib import Path
+from amends.producers import workflow
+from amends.tools import compensable, irreversible
 
+@compensable("LANE.make")
+def make(name: str) -> str:
+    return name
 
-@contextmanager
-def up(*arguments: str) -> Iterator[tuple[subprocess.Popen[str], queue.Queue[str]]]:
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("AMENDS_")}
-    command = [*AMENDS, "up", "--embedded", *arguments]
-    process = subprocess.Popen(
-        command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-    )
-    lines: queue.Queue[str] = queue.Queue()
-    assert process.stdout is not None
-    output = process.stdout
+@make.undo(arguments={"name": "output"}, idempotency="natural", commutes=True, lease="3m")
+def remove(name: str) -> None:
+    import helper
+    Path(name + ".begun").touch()
+    while Path("hold").exists():
+        time.sleep(0.05)
+    with open(name + ".undone", "a") as file:
+        file.write(helper.VERSION)
 
-    def follow() -> None:
-        for line in output:
-            lines.put(line)
-        lines.put("")
+@irreversible("LANE.mail")
+def mail() -> None: ...
 
-    reader = threading.Thread(target=follow)
-    reader.start()
-    try:
-        yield process, lines
-    finally:
-        if process.poll() is None:
-            process.send_signal(signal.SIGTERM)
-        process.wait(30)
-        reader.join(10)
-        output.close()
-
-
-def until(lines: queue.Queue[str], text: str) -> str:
-    """Return all that was said up to the line that has `text`."""
-    said, end = "", time.monotonic() + DEADLINE_S
-    while text not in said:
-        line = lines.get(timeout=max(0.1, end - time.monotonic()))
-        assert line, f"it ended:\n{said}"
-        said += line
-    return said
+if __name__ == "__main__":
+    with workflow(sys.argv[1]):
+        make(sys.argv[1])
+        if sys.argv[2:]:
+            mail()
+        raise RuntimeError("failed on purpose")
+"""
 
 
-def test_up_serves_the_lanes_that_the_modules_name_and_ends_cleanly() -> None:
-    with up("--module", "examples.quickstart.travel") as (process, lines):
-        said = until(lines, "AMENDS_COMPENSATOR__REDIS_URL")
-        assert "Running: processor, compensator, console" in said
-        console = re.search(r"Console: (\S+)", said)
-        assert console is not None
-        assert "Overview" in httpx.get(console[1], trust_env=False, timeout=DEADLINE_S).text
-        assert "AMENDS_KAFKA__LANES=" + ",".join(find_tool_lanes(["examples.quickstart.travel"])) in said
-        process.send_signal(signal.SIGINT)
-        assert process.wait(30) == 0
+class Project:
+    """A user's directory, and the last `amends up` that was started in it."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.env = {name: value for name, value in os.environ.items() if not name.startswith("AMENDS_")}
+        self.started: list[subprocess.Popen[bytes]] = []
+        folder.mkdir()
+        self.write("shop.py", TOOLS.replace("LANE", "shop"))
+        self.write("helper.py", "VERSION = '1'")
+
+    def write(self, name: str, text: str = "") -> None:
+        (self.folder / name).write_text(text)
+
+    def read(self, name: str = "up.log") -> str:
+        return (self.folder / name).read_text()
+
+    def run(self, *command: str, **env: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            command,
+            cwd=self.folder,
+            env=self.env | env,
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+            check=False,
+        )
+
+    def fail_workflow(self, *arguments: str) -> None:
+        said = self.run(sys.executable, *arguments).stderr
+        assert "RuntimeError: failed on purpose" in said
+        assert said.count("uses the `amends up` of") == 1
+
+    def refusal(self, *arguments: str, **env: str) -> str:
+        ended = self.run(*AMENDS, "up", *arguments, **env)
+        assert (ended.returncode, len(ended.stderr.splitlines())) == (2, 1), ended.stderr
+        return ended.stderr
+
+    def up(self, *arguments: str) -> dict[str, str]:
+        with (self.folder / "up.log").open("w") as log:
+            command = [*AMENDS, "up", *arguments]
+            self.started.append(subprocess.Popen(command, cwd=self.folder, env=self.env, stdout=log, stderr=log))
+        self.wait_for("Ready.")
+        return dict(re.findall(r"export (\w+)=(\S+)", self.read()))
+
+    def wait_for(self, text: str) -> None:
+        self.until(lambda: text in self.read())
+
+    def until(self, condition: Callable[[], bool]) -> None:
+        eventually(lambda: condition() or self.started[-1].poll() is not None, DEADLINE_S)
+        assert condition(), self.read()
+
+    def stop(self, number: int = signal.SIGINT) -> int:
+        self.started[-1].send_signal(number)
+        return self.started[-1].wait(DEADLINE_S)
 
 
-def test_up_says_what_is_wrong_with_a_module_and_starts_nothing() -> None:
-    command = [*AMENDS, "up", "--embedded", "--module", "no.such.module"]
-    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=DEADLINE_S)
-    assert ended.returncode == 2
-    assert "no.such.module" in ended.stderr or "No module named 'no'" in ended.stderr
+@pytest.fixture
+def project(tmp_path: Path) -> Iterator[Project]:
+    made = Project(tmp_path / "my project")
+    yield made
+    for process in made.started:
+        process.kill()
+        process.wait()
 
 
-def test_up_has_its_parts_take_the_settings_that_are_not_of_servers_and_names_the_others() -> None:
-    command = [*AMENDS, "up", "--embedded", "--lane", "bookings"]
+@pytest.mark.timeout(600)
+def test_every_undo_runs_once_through_edits_a_syntax_error_and_a_kill(project: Project) -> None:
+    first = project.up("--module", "shop")
+    assert "Running: processor, compensator, console" in project.read()
+    (console,) = re.findall(r"Console: (\S+)", project.read())
+    assert "Overview" in httpx.get(console, trust_env=False, timeout=DEADLINE_S).text
+    assert first["AMENDS_KAFKA__LANES"] == "shop"
+    assert "already running" in project.refusal("shop", "--fresh")
+
+    project.write("hold")
+    project.fail_workflow("shop.py", "running", "mail")
+    project.until((project.folder / "running.begun").exists)
+    project.write("helper.py", "VERSION = (")
+    project.wait_for("changed   helper.py")
+    (project.folder / "hold").unlink()
+    project.wait_for("helper.py:1: SyntaxError")
+    project.wait_for("incident  running: shop.mail: irreversible")
+
+    project.write("newer.py", TOOLS.replace("LANE", "newer"))
+    project.fail_workflow("newer.py", "new-lane")
+    project.write("helper.py", "VERSION = '2'")
+    project.write("shop.py", "import newer")
+    project.wait_for("new-lane: newer.make is undone")
+    assert "Lanes no longer served: shop" in project.read()
+
+    project.write("older.py", TOOLS.replace("LANE", "shop"))
+    project.fail_workflow("older.py", "removed-lane")
+    project.wait_for("rollback  removed-lane")
+    assert project.read().count("rollback  ") == 3
+    project.stop(signal.SIGKILL)
+    assert "start `amends up`" in project.run(sys.executable, "older.py", "too-early").stderr
+
+    assert project.up("shop", "older", "--no-console") == first | {"AMENDS_KAFKA__LANES": "newer,shop"}
+    project.wait_for("removed-lane: shop.make is undone")
+    assert "irreversible" in project.run(*AMENDS, "incidents", "list", "--json").stdout
+    assert project.stop() == 0
+    assert "Stopping with 1 open incident." in project.read()
+    assert not re.search("rollback  |running:|new-lane", project.read())
+    assert [project.read(f"{name}.undone") for name in ("running", "new-lane", "removed-lane")] == ["1", "2", "2"]
+    assert not answers(int(first["AMENDS_KAFKA__BOOTSTRAP_SERVERS"].rpartition(":")[2]))
+
     given = {"AMENDS_PROCESSOR__ENGINE": "foo", "AMENDS_KAFKA__PARTITIONS": "3"}
-    ended = subprocess.run(
-        command, cwd=ROOT, env={**os.environ, **given}, capture_output=True, text=True, check=False, timeout=DEADLINE_S
-    )
-    assert ended.returncode == 1
+    ended = project.run(*AMENDS, "up", "--fresh", "--no-console", "--lane", "bookings", **given)
+    assert "Dropped: 1 open incident." in ended.stdout
+    assert "Nothing is pending" in ended.stdout
     assert "Ignored, because `amends up` configures the servers itself: AMENDS_KAFKA__PARTITIONS" in ended.stdout
+    assert ended.returncode == 1
     assert "processor exited with code 2, so everything was stopped" in ended.stderr
-    kept = re.search(r"\(logs: ([^)]+)\)", ended.stderr)
-    assert kept is not None
-    assert list(Path(kept[1]).iterdir()), "for somebody to look at"
-    shutil.rmtree(kept[1])
     assert "'transactions' or 'faust'" in ended.stderr
+    assert "'transactions' or 'faust'" in project.read(".amends/up/logs/processor.log")
 
 
-def test_up_names_a_console_port_that_is_taken_and_starts_nothing() -> None:
+@pytest.mark.timeout(600)
+def test_on_a_shared_broker_up_serves_only_a_ledger_that_is_its_own(
+    project: Project, kafka: KafkaServer, redis_url: str, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    other, prefix = Project(tmp_path / "other"), f"up-{uuid.uuid4().hex[:8]}"
+    settings = KafkaSettings(bootstrap_servers=kafka.bootstrap_servers, topic_prefix=prefix)
+    request.addfinalizer(lambda: delete_topics(settings))
+    project.env["AMENDS_KAFKA__TOPIC_PREFIX"] = other.env["AMENDS_KAFKA__TOPIC_PREFIX"] = prefix
+    options = ("--no-console", "--kafka", kafka.bootstrap_servers, "--redis", redis_url)
+    exports = project.up(*options)
+    assert exports["AMENDS_KAFKA__TOPIC_PREFIX"] == prefix
+    project.fail_workflow("shop.py", "ours")
+    assert project.stop() == 0
+
+    assert "was not created by this directory's" in other.refusal(*options)
+    same_id = exports | {"AMENDS_KAFKA__TOPIC_PREFIX": f"{prefix}-2"}
+    assert "use the application id" in other.refusal(*options, **same_id)
+    assert project.up(*options) == exports
+    assert project.stop() == 0
+
+    team = ManagedProcesses(exports, other.folder)
+    request.addfinalizer(team.stop)
+    team.amends("processor", "processor")
+    eventually(
+        lambda: "on purpose" in other.run(sys.executable, "shop.py", uuid.uuid4().hex, **exports).stderr, DEADLINE_S
+    )
+    team.stop()
+    assert "has been served by another processor" in project.refusal(*options)
+
+
+def test_up_says_what_is_wrong_with_a_module_and_starts_nothing(project: Project) -> None:
+    assert "no.such.module" in project.refusal("--module", "no.such.module")
+    assert not list((project.folder / ".amends/up/data").iterdir())
+
+
+def test_up_names_a_console_port_that_is_taken(project: Project) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        command = [*AMENDS, "up", "--embedded", "--console-port", str(taken.getsockname()[1])]
-        ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=DEADLINE_S)
-    assert ended.returncode == 2
-    assert "choose another with --console-port" in ended.stderr
+        assert "choose another with --console-port" in project.refusal("--console-port", str(taken.getsockname()[1]))

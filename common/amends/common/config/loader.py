@@ -16,8 +16,10 @@ from typing import Any, TypeVar
 
 from pydantic import BaseModel, ValidationError
 
+from amends.common.config.dev_server import DevServer, announce, find_dev_server
 from amends.common.config.names import NEAR, PREFIX, SECTIONS, SHARED, did_you_mean, is_misplaced, nearest, path_of
 from amends.common.config.secret_files import read_secret_files
+from amends.common.config.section import Section
 from amends.common.config.values import is_unset, leaves, parse_value, with_plain_options
 from amends.common.errors import SettingsMisfit, SettingsWrong
 from amends.schemas.inputs.settings_file import FILE_VARIABLE, read_tables
@@ -35,6 +37,8 @@ def load_settings(
     section: str,
     env: Mapping[str, str] | None = None,
     file: Path | str | None = None,
+    *,
+    beside: BaseModel | None = None,
     **explicit: object,
 ) -> Model:
     """Load the settings of `section` into `model`.
@@ -44,9 +48,14 @@ def load_settings(
     To read a secret from its own file, as is usual in containers, set `AMENDS_<SECTION>__<NAME>_FILE` to the path.
     An empty variable counts as not set, unless the setting documents a meaning for it.
 
+    If neither a broker nor a console URL is configured, and `amends up` runs in the working directory or above it, the
+    Kafka settings are that server's. This applies only to the process's own environment.
+
     Args:
         env: The environment. None uses `os.environ`.
         file: A TOML file with one table per section. None uses AMENDS_CONFIG_FILE, if it is set.
+        beside: The Kafka settings that the caller uses. If they are those of that `amends up`, its application id
+            and Redis are the defaults too.
 
     Raises:
         SettingsWrong: A name is unknown or a value is invalid. The message lists the problems and shows no secrets.
@@ -76,12 +85,52 @@ def load_settings(
     for source in (table, variables, {name: value for name, value in explicit.items() if value is not None}):
         given = merged(given, with_plain_options(model, source, display_name))
     given = read_secret_files(model, given, lambda name, text: parse_value(model, [name], text), display_name)
+    if section != "kafka":
+        given = from_dev_server(section, beside, env, file) | given
+    elif "bootstrap_servers" in model.model_fields.keys() - given.keys() and (server := usable_dev_server(env, file)):
+        found = server.read_section(section)
+        if given.get("topic_prefix") not in (None, found.get("topic_prefix")):
+            raise SettingsWrong(
+                f"{display_name('topic_prefix')} is {given['topic_prefix']!r}, but the `amends up` of {server.project} "
+                f"serves {found.get('topic_prefix')!r}: give both the same prefix, or configure a broker"
+            )
+        announce(server.project, found["bootstrap_servers"])
+        given |= found  # another layout of the topics was meant for another broker
     _reject_unknown(model, given, display_name, suggestion)
     _check_tls_files(given, display_name)
     try:
         return model.model_validate(given)
     except ValidationError as error:
         raise SettingsWrong(_format_errors(error, section, display_name, suggestion)) from None
+
+
+def usable_dev_server(env: Mapping[str, str], file: Path | str | None = None) -> DevServer | None:
+    """Return the running `amends up`, unless the environment or the settings file names a broker or a console."""
+    server = find_dev_server() if env is os.environ else None
+    return server if server is not None and not names_installation(env, file) and server.is_ready() else None
+
+
+def names_installation(env: Mapping[str, str], file: Path | str | None = None) -> bool:
+    """Return whether a broker or a console URL is configured. Raises SettingsWrong."""
+    return any(read_setting(*path, env, file) for path in (("kafka", "bootstrap_servers"), ("console", "url")))
+
+
+def read_setting(section: str, name: str, env: Mapping[str, str], file: Path | str | None = None) -> Any:
+    """Return one setting as it is written in the environment or the settings file, or None. Raises SettingsWrong."""
+    file = file or env.get(FILE_VARIABLE, "").strip()
+    return (from_file(file, section, Section) | from_environment(Section, section, env)).get(name)
+
+
+def from_dev_server(
+    section: str, kafka: BaseModel | None, env: Mapping[str, str], file: Path | str | None = None
+) -> dict[str, Any]:
+    """Return the values of `section` that `amends up` uses, if it is usable and `kafka` names its ledger."""
+    server = usable_dev_server(env, file) if kafka else None
+    if server is None:
+        return {}
+    its = server.read_section("kafka")
+    is_same = all(getattr(kafka, name) == its.get(name) for name in ("bootstrap_servers", "topic_prefix"))
+    return server.read_section(section) if is_same else {}
 
 
 def from_environment(model: type[BaseModel], section: str, env: Mapping[str, str]) -> dict[str, Any]:

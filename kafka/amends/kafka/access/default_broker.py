@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import logging
+import os
 import socket
 from collections.abc import Mapping
 
-from amends.common.config.loader import load_settings
+from amends.common.config.dev_server import find_dev_server
+from amends.common.config.loader import load_settings, names_installation
 from amends.common.errors import SettingsWrong
 from amends.kafka.settings import KafkaSettings
+
+log = logging.getLogger(__name__)
 
 CONNECT_S = 1.0
 
@@ -23,12 +28,31 @@ def load_kafka_settings(bootstrap_servers: str | None = None, env: Mapping[str, 
         SettingsWrong: A setting is invalid, or the bootstrap servers need to be set.
     """
     settings = load_settings(KafkaSettings, "kafka", env, bootstrap_servers=bootstrap_servers)
+    if env is None:
+        check_dev_server(settings)
     if "bootstrap_servers" not in settings.model_fields_set and not _listens(settings.bootstrap_servers):
         raise SettingsWrong(
             "AMENDS_KAFKA__BOOTSTRAP_SERVERS is not set, and no broker is listening at the default address "
             f"{settings.bootstrap_servers}: set it to the HOST:PORT of your Kafka"
         )
     return settings
+
+
+def check_dev_server(settings: KafkaSettings) -> None:
+    """Raise SettingsWrong if `settings` have no broker because this project's `amends up` is not running.
+
+    If another broker listens at the default address, it is used as in any other directory, with a warning.
+    """
+    server = None if "bootstrap_servers" in settings.model_fields_set else find_dev_server()
+    if server is None or names_installation(os.environ):
+        return
+    down = f"the `amends up` of {server.project} is not running"
+    if not _listens(settings.bootstrap_servers):
+        raise SettingsWrong(
+            f"AMENDS_KAFKA__BOOTSTRAP_SERVERS is not set, and {down}: start `amends up` there, and wait until it is "
+            "ready"
+        )
+    log.warning("amends uses the broker at the default address %s, because %s", settings.bootstrap_servers, down)
 
 
 def _listens(server: str) -> bool:

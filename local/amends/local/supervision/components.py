@@ -30,7 +30,6 @@ def environment(settings: KafkaSettings, redis_url: str) -> dict[str, str]:
         "AMENDS_KAFKA__LANES": ",".join(settings.lanes),
         "AMENDS_KAFKA__PARTITIONS": str(settings.partitions),
         "AMENDS_KAFKA__REPLICATION_FACTOR": str(settings.replication_factor),
-        "AMENDS_KAFKA__EMBEDDED": "true" if settings.embedded else "false",
         "AMENDS_COMPENSATOR__REDIS_URL": redis_url,
     }
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from amends.local.errors import ServerUnavailable
 from amends.local.supervision.child_process import can_be_bound, free_port
 from amends.local.supervision.components import ManagedProcess, ManagedProcesses
@@ -18,7 +20,7 @@ def console_port(wanted: int | None) -> int:
     return wanted
 
 
-def start_console(parts: ManagedProcesses, port: int) -> tuple[ManagedProcess, str]:
-    """Start the console with its database in the run's folder. Return its process and URL."""
-    options = ("--host", "127.0.0.1", "--port", str(port), "--database", str(parts.folder / "console.db"))
+def start_console(parts: ManagedProcesses, port: int, database: Path | None = None) -> tuple[ManagedProcess, str]:
+    """Start the console with its database, by default in the run's folder. Return its process and URL."""
+    options = ("--host", "127.0.0.1", "--port", str(port), "--database", str(database or parts.folder / "console.db"))
     return parts.amends("console", "console", *options), f"http://127.0.0.1:{port}"

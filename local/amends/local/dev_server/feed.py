@@ -1,0 +1,52 @@
+"""Follows the ledger, prints what happens from now on, and saves a note of the unfinished work for `--fresh`."""
+
+from __future__ import annotations
+
+import time
+
+from amends.kafka.consume.group_consumer import TAIL, PartitionReader
+from amends.kafka.records import TopicPartition
+from amends.kafka.schema_registry.lifecycle import open_schema_registry
+from amends.kafka.settings import KafkaSettings
+from amends.local.dev_server.activity import Activity
+from amends.local.dev_server.project import KnownLedger, Project
+from amends.local.dev_server.terminal import say_event
+
+POLL_MS = 100
+CATCH_UP_S = 1.0
+
+
+class Feed:
+    """Create it before the components start, so that it misses none of their records. Raises KafkaFault."""
+
+    def __init__(self, reader: PartitionReader, kafka: KafkaSettings, project: Project, ledger: KnownLedger) -> None:
+        self._reader, self._project, self._ledger = reader, project, ledger
+        self._activity = Activity(kafka.topics)
+        open_schema_registry(learns=False)
+        ends: dict[TopicPartition, int] = {}
+        for topic in (kafka.topics.workflows, kafka.topics.incidents):
+            ends |= reader.ends(topic, range(reader.partitions_of(topic)))
+        for records in reader.read(reader.beginnings(ends), ends):
+            for record in records:
+                self._activity.apply(record)
+        reader.add(ends | {TopicPartition(kafka.topics.ledger, number): TAIL for number in range(kafka.partitions)})
+        self._save_pending()
+
+    def poll(self) -> None:
+        """Wait briefly for records, and print their lines."""
+        records = self._reader.poll_batch(POLL_MS).records
+        for line in filter(None, map(self._activity.apply, sorted(records, key=lambda each: each.appended_at_ms))):
+            say_event(line)
+        if records:
+            self._save_pending()
+
+    def catch_up(self) -> None:
+        """Give the processor a moment to report on the last undos."""
+        until = time.monotonic() + CATCH_UP_S
+        while time.monotonic() < until:
+            self.poll()
+
+    def _save_pending(self) -> None:
+        if (pending := self._activity.describe_pending()) != self._ledger.pending:
+            self._ledger.pending = pending
+            self._project.save()

@@ -1,0 +1,114 @@
+"""One run of `amends up`, from locking the directory to reporting the unfinished work."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from amends.common.config.loader import names_installation
+from amends.kafka.client.options import logger as client_logger
+from amends.kafka.consume.group_consumer import PartitionReader
+from amends.kafka.errors import KafkaFault
+from amends.local.dev_server.feed import POLL_MS, Feed
+from amends.local.dev_server.installation import Installation, ServerOptions, keep_port, started_servers
+from amends.local.dev_server.ownership import read_changelog_ends
+from amends.local.dev_server.project import open_project
+from amends.local.dev_server.sources import Sources
+from amends.local.dev_server.supervisor import ComponentFailedError, Supervisor
+from amends.local.dev_server.terminal import StopSignals, say
+from amends.local.supervision.components import PREFIX, ManagedProcesses
+from amends.local.supervision.console import console_port
+from amends.schemas.text import shell_word
+
+SERVERS = ("AMENDS_KAFKA__", "AMENDS_COMPENSATOR__REDIS_", "AMENDS_CONFIG_FILE", "AMENDS_CONSOLE__URL")
+
+
+def run(
+    modules: Sequence[str],
+    lanes: Sequence[str],
+    options: ServerOptions,
+    *,
+    console: bool = True,
+    port: int | None = None,
+    fresh: bool = False,
+) -> str | None:
+    """Run until a signal arrives and return None, or until a component fails and return an error message.
+
+    Raises:
+        ServerUnavailable, SettingsWrong, ImportError, KafkaFault, OSError: The message names the cause.
+    """
+    signals = StopSignals()
+    client_logger.setLevel(logging.CRITICAL)  # it repeats a connection error many times a second
+    passed, ignored = split_settings_variables(os.environ)
+    with suppress(KeyboardInterrupt), ExitStack() as stack:
+        project = stack.enter_context(open_project(Path.cwd(), fresh=fresh))
+        offered = console_port(port) if console else None
+        if ignored:
+            say(f"Ignored, because `amends up` configures the servers itself: {', '.join(ignored)}")
+        if names_installation(os.environ):
+            say("A broker or console is configured here. Agents and commands with that setting do not use this server.")
+        # Run in the current directory, so that a relative path means the same file to agent and compensator.
+        processes = ManagedProcesses(passed, project.logs, where=Path.cwd())
+        sources = Sources(modules, processes)
+        sources.load(lambda: time.sleep(POLL_MS / 1000))
+        if sources.report.problem:
+            raise ImportError(sources.report.problem)
+        if fresh:
+            dropped = "; ".join(project.delete_data())
+            say(f"Starting afresh. Dropped: {dropped}. Their effects remain." if dropped else "Starting afresh.")
+        say(f"Starting. Data and logs: {project.folder}")
+        servers = stack.enter_context(started_servers(project, options))
+        signals.interrupts = False
+        first_lanes = sorted(set(lanes)) or sources.report.lanes or ["default"]
+        installation = Installation(project, servers, options, first_lanes)
+        reader = stack.enter_context(PartitionReader(installation.kafka, fetch_wait_ms=POLL_MS))
+        feed = Feed(reader, installation.kafka, project, installation.ledger)
+        if installation.ledger.pending:
+            say(f"Continuing with {installation.ledger.pending}.")
+        supervisor = Supervisor(installation, processes, sources, lanes, feed, signals)
+        stack.callback(_stop, supervisor, installation)
+        try:
+            supervisor.start((port or keep_port(project, "the console", offered)) if console else None)
+            with project.ready():
+                say(_ready_message(installation, supervisor.running))
+                supervisor.watch()
+        except ComponentFailedError as failed:
+            return f"{failed}, so everything was stopped (logs: {project.logs}):\n{failed.log_tail}"
+    return None
+
+
+def split_settings_variables(given: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
+    """Split the `AMENDS_` variables into those passed to the components and the names of those that are ignored."""
+    names = sorted(name for name in given if name.startswith(PREFIX))
+    ignored = [name for name in names if name.startswith(SERVERS) and name != "AMENDS_KAFKA__TOPIC_PREFIX"]
+    return {name: given[name] for name in names if name not in ignored}, ignored
+
+
+def _ready_message(installation: Installation, running: Iterable[str]) -> str:
+    exports = (
+        f"  # and {name}, as given with --redis"  # the URL may contain a password
+        if "@" in value or "?" in value
+        else f"  export {name}={shell_word(value)}"
+        for name, value in installation.variables().items()
+    )
+    return "\n".join(
+        [
+            f"Running: {', '.join(running)}.",
+            "Optional, only for programs in other directories:",
+            *exports,
+            "Ready. Agents and commands in this directory or below need no variables. Press Ctrl-C to stop.",
+        ]
+    )
+
+
+def _stop(supervisor: Supervisor, installation: Installation) -> None:
+    if supervisor.stop() and installation.servers.kafka.kind == "given":
+        with suppress(KafkaFault):
+            installation.ledger.changelog_ends = read_changelog_ends(installation.kafka)
+            installation.project.save()
+    pending = installation.ledger.pending
+    say(f"Stopping with {pending}. The next `amends up` continues." if pending else "Stopping. Nothing is pending.")

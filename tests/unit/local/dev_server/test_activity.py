@@ -1,0 +1,36 @@
+"""The lines that `amends up` prints."""
+
+from types import SimpleNamespace
+
+from amends.local.dev_server.activity import Activity
+from amends.schemas.commands import EndedEpoch, Phase, WorkflowEcho
+from amends.schemas.facts import Failure, UndoEvent, UndoStatus
+from amends.schemas.serialization.codec import encode
+from amends.schemas.topics import Topics
+
+TOPICS = Topics()
+
+
+def record(topic, value):
+    return SimpleNamespace(topic=topic, key=value.workflow_id.encode(), value=encode(value), headers=())
+
+
+def test_a_failed_undo_is_one_line_without_escapes_or_the_errors_message():
+    event = UndoEvent("w\x1b[2J\n", "s", 0, 0, UndoStatus.FAILED, "o", error=Failure("Denied", "key hunter2"))
+    line = Activity(TOPICS).apply(record(TOPICS.ledger, event))
+    assert "could not be undone (Denied)" in line
+    assert line.isprintable()
+    assert "hunter2" not in line
+
+
+def test_each_rollback_is_printed_once():
+    activity, partial, whole = Activity(TOPICS), (EndedEpoch(0, 3),), (EndedEpoch(1, -1),)
+    statuses = [
+        WorkflowEcho("w", 0, 0, Phase.RUNNING, 1),
+        WorkflowEcho("w", 0, 1, Phase.RUNNING, 5, turns=partial, savepoint="paid"),
+        WorkflowEcho("w", 0, 1, Phase.RUNNING, 6, turns=partial, savepoint="paid"),
+        WorkflowEcho("w", 0, 2, Phase.TURNED, 7, turns=whole),
+        WorkflowEcho("w", 0, 2, Phase.COMPENSATED, 8, turns=whole),
+    ]
+    lines = [activity.apply(record(TOPICS.workflows, status)) for status in statuses]
+    assert lines == ["", "rollback  w: to the savepoint paid", "", "rollback  w", ""]
