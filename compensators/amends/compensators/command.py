@@ -76,6 +76,7 @@ def compensator(
         settings = load_settings(
             CompensatorSettings,
             "compensator",
+            beside=cluster,
             modules=modules or None,
             lanes=lane or None,
             redis_url=redis,

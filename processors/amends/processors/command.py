@@ -47,7 +47,9 @@ def processor(
     """
     try:
         kafka = load_kafka_settings()
-        settings = load_settings(ProcessorSettings, "processor", instance_id=instance_id, health_port=health_port)
+        settings = load_settings(
+            ProcessorSettings, "processor", beside=kafka, instance_id=instance_id, health_port=health_port
+        )
         configure_logging()
     except SettingsWrong as wrong:
         typer.echo(f"amends processor: {escape_lines(wrong, '  ')}", err=True)

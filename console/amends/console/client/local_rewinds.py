@@ -58,7 +58,7 @@ def open_local_rewinds(kafka: KafkaSettings) -> Iterator[LocalRewinds]:
     # Installations often have the same prefix, and a preview must not be run on another cluster.
     cluster = digest(",".join(sorted(kafka.bootstrap_servers.split(","))).encode())[:8]
     path = Path(".amends", f"rewinds-{kafka.topic_prefix}-{cluster}.db").absolute()
-    settings, processor = load_settings(ConsoleSettings, SECTION), load_processor_settings()
+    settings, processor = load_settings(ConsoleSettings, SECTION), load_processor_settings(kafka)
     if not path.exists():
         show_note(
             f"No console is used (AMENDS_CONSOLE__URL), so rewinds and recent ledger data are kept in {path}. They "

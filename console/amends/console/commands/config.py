@@ -16,7 +16,14 @@ from typing import Annotated, Any
 import typer
 from pydantic import BaseModel, SecretBytes, SecretStr
 
-from amends.common.config.loader import FILE_VARIABLE, PREFIX, from_environment, from_file, load_settings
+from amends.common.config.loader import (
+    FILE_VARIABLE,
+    PREFIX,
+    from_environment,
+    from_file,
+    load_settings,
+    usable_dev_server,
+)
 from amends.common.config.secret_files import ENDING, is_secret, is_secret_file_setting
 from amends.common.monitoring.telemetry_settings import TelemetrySettings
 from amends.console.advisor.settings import AdvisorSettings
@@ -48,7 +55,7 @@ class Setting:
     section: str
     name: str
     value: str
-    origin: str  # the variable, the file, or "default"
+    origin: str  # the variable, the file, `amends up`, or "default"
 
 
 @app.command("show")
@@ -102,9 +109,13 @@ def effective_settings(model: type[BaseModel], section: str, env: Mapping[str, s
     file = env.get(FILE_VARIABLE, "").strip()
     variables = _named(model, from_environment(model, section, env))
     tables = _named(model, from_file(file, section, model))
-    for name, value in _flat(load_settings(model, section, env).model_dump()).items():
+    server = usable_dev_server(env)
+    kafka = load_settings(KafkaSettings, "kafka", env) if server else None
+    for name, value in _flat(load_settings(model, section, env, beside=kafka).model_dump()).items():
         spelt = _spelt(name)
         origin = _variable(section, name, env) if spelt in variables else str(file) if spelt in tables else "default"
+        if server and (section == "kafka" or origin == "default") and name in server.read_section(section):
+            origin = f"amends up ({server.file})"
         yield Setting(section, name, _shown(name, value), origin)
 
 

@@ -6,10 +6,11 @@ import os
 
 from pydantic import Field, ValidationError
 
-from amends.common.config.loader import FILE_VARIABLE, from_environment, from_file
+from amends.common.config.loader import FILE_VARIABLE, from_dev_server, from_environment, from_file
 from amends.common.config.section import Section
 from amends.common.errors import SettingsWrong
 from amends.console.views.replay import DEFAULT_CONFIG
+from amends.kafka.settings import KafkaSettings
 
 PROCESSOR_GROUP = "amends-processor"
 
@@ -21,12 +22,14 @@ class SharedProcessorSettings(Section):
     grace_ms: int = Field(default=DEFAULT_CONFIG.grace_ms, ge=0)
 
 
-def load_processor_settings() -> SharedProcessorSettings:
-    """Load them from the environment and the settings file. Raises SettingsWrong."""
+def load_processor_settings(kafka: KafkaSettings | None = None) -> SharedProcessorSettings:
+    """Load them from the environment, the settings file and the `amends up` of `kafka`. Raises SettingsWrong."""
     model, file = SharedProcessorSettings, os.environ.get(FILE_VARIABLE, "").strip()
     try:
         return model.model_validate(
-            from_file(file, "processor", model) | from_environment(model, "processor", os.environ)
+            from_dev_server("processor", kafka, os.environ)
+            | from_file(file, "processor", model)
+            | from_environment(model, "processor", os.environ)
         )
     except ValidationError as error:
         problem = error.errors()[0]

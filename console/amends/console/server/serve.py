@@ -46,7 +46,7 @@ def serve(settings: ConsoleSettings, kafka: KafkaSettings, *, rebuild: bool = Fa
     if keyring is not None and not keyring.can_sign:
         log.warning("decisions must be signed, but AMENDS_SIGNING__KEY_FILE is not set: every action will be refused")
     check_login(settings, host=settings.host, signing=signing)
-    processor = load_processor_settings()
+    processor = load_processor_settings(kafka)
     advisor = Advisor(load_settings(AdvisorSettings, "advisor"))
     # When a broker is down, the client logs the same error many times a second. The follower reports it once.
     client_logger.setLevel(logging.CRITICAL)

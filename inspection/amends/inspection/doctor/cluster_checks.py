@@ -57,7 +57,7 @@ def check_ledger(kafka: KafkaSettings) -> Finding:
 
 def check_processors(kafka: KafkaSettings) -> Finding:
     advice = "Start `amends processor`. If one runs, set AMENDS_PROCESSOR__APPLICATION_ID here as it is set there."
-    return _check_group("processors", kafka, load_processor_settings().application_id, kafka.topics.ledger, advice)
+    return _check_group("processors", kafka, load_processor_settings(kafka).application_id, kafka.topics.ledger, advice)
 
 
 def check_compensators(kafka: KafkaSettings, lane: str) -> Finding:
