@@ -1,4 +1,9 @@
 // The connection to Kafka: writes events to the ledger, and follows the status records of workflows.
+//
+// For your own cluster, add TLS and SASL to `#kafka`. With ACLs, the program needs those of an agent, and Read on the
+// groups with the prefix `amends.node.`. Joining its group takes the broker's `group.initial.rebalance.delay.ms`, three
+// seconds by default. kafkajs reads no compression but gzip without a plugin, so leave `amends.workflows` uncompressed,
+// as it is by default.
 import { randomUUID } from "node:crypto";
 import { EventEmitter, once } from "node:events";
 import kafkajs from "kafkajs";

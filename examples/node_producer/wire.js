@@ -3,16 +3,16 @@ import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import avro from "avsc";
 
-// In your own project, keep a copy of the document beside this file.
-const document = JSON.parse(readFileSync(new URL("../../docs/reference/asyncapi.json", import.meta.url), "utf8"));
+// A generated extract of the document's `components.schemas`. Each release of amends has its own.
+const SCHEMAS = JSON.parse(readFileSync(new URL("./schemas.json", import.meta.url), "utf8"));
 const SINGLE_OBJECT = Buffer.from("c301", "hex");
 
 function load(name) {
-  const { schema, "x-fingerprint": fingerprint } = document.components.schemas[name];
+  const { schema, "x-fingerprint": fingerprint } = SCHEMAS[name];
   return { type: avro.Type.forSchema(schema), fingerprint };
 }
 
-const RECORDS = Object.fromEntries(["WorkflowEvent", "StepEvent", "Contract", "WorkflowEcho"].map((n) => [n, load(n)]));
+const RECORDS = Object.fromEntries(Object.keys(SCHEMAS).map((name) => [name, load(name)]));
 
 /** Returns a record in Avro single-object encoding. Fields that are left out get their defaults. */
 export function encode(name, fields) {
@@ -25,7 +25,7 @@ export function decodeStatus({ value, headers }) {
   const { type, fingerprint } = RECORDS.WorkflowEcho;
   const isSingleObject = value.subarray(0, 2).equals(SINGLE_OBJECT);
   const found = isSingleObject ? value.toString("hex", 2, 10) : String(headers["amends-schema"]);
-  if (found !== fingerprint) throw new Error(`a status record has the unknown schema ${found}: update asyncapi.json`);
+  if (found !== fingerprint) throw new Error(`a status record has the unknown schema ${found}: update schemas.json`);
   return type.fromBuffer(value.subarray(isSingleObject ? 10 : 5));
 }
 

@@ -23,6 +23,7 @@ from amends.schemas.serialization.registry_framing import SCHEMA_HEADER
 from amends.schemas.topics import Topics
 
 COMMAND = "python -m tests.docs.asyncapi"
+NODE_SCHEMAS = ROOT / "examples" / "node_producer" / "schemas.json"
 DOCUMENT = ROOT / "docs" / "reference" / "asyncapi.json"
 TOPICS = Topics(lanes=("{lane}",))
 BINDING = {"bindingVersion": "0.5.0"}
@@ -35,7 +36,7 @@ DESCRIPTION = [
     "tagged with the component that sends or receives. The ledger is never written in a transaction.",
     "**Keys.** Unless a channel says otherwise, the key is the workflow id in UTF-8, with no framing. The partition is "
     "`(murmur2(key) & 0x7fffffff) % partitions`, as in Kafka's Java client. librdkafka needs "
-    "`partitioner=murmur2_random`. `x-test-vectors` has examples.",
+    "`partitioner=murmur2_random`. `x-test-vectors` has examples. A workflow id has 1 to 512 bytes, without NUL.",
     "**Values** are Avro binary in one of two framings, and every amends reader accepts both. Single-object encoding "
     "is the default: the bytes `C3 01`, the 8 bytes of the schema's `x-fingerprint` in the order shown, and the body. "
     "The fingerprint is the little-endian CRC-64-AVRO of the schema's parsing canonical form. With a schema registry, "
@@ -48,6 +49,11 @@ DESCRIPTION = [
     "-1 for the newest run. `epoch` starts at 0, and each rollback increments it. `timestamp_ms` is informational, "
     "because order comes from offsets and time from the broker. In JSON payloads, the key `$amends` is reserved for "
     "values that JSON cannot hold.",
+    "**Optional fields.** Without headers, `timestamp_ms`, `traceparent`, `external_resource_ids` and a workflow's "
+    "attributes `tenant` and `release`, other consumers, traces and the console have less to show. Without "
+    "`data_flow`, `uses`, `touches` and `makes`, steps are undone one at a time, in reverse order. Without `policy`, "
+    "savepoints, child workflows, approvals and before-images, every failure rolls back the whole workflow. Without "
+    "`instance`, any process that knows the run can continue or end it. docs/internals/protocol.md describes these.",
 ]
 
 EVENTS = [record.__name__ for record in typing.get_args(Fact)]
@@ -260,6 +266,13 @@ def render() -> str:
     return _format(build_document()) + "\n"
 
 
+def render_node_schemas() -> str:
+    """Return the schemas that the Node example carries, so that it runs outside the checkout."""
+    schemas = build_document()["components"]["schemas"]
+    return _format({name: schemas[name] for name in ("WorkflowEvent", "StepEvent", "Contract", "WorkflowEcho")}) + "\n"
+
+
 if __name__ == "__main__":
-    DOCUMENT.write_text(render(), "utf-8", newline="\n")
-    print(f"wrote {DOCUMENT.relative_to(ROOT)}")
+    for path, text in ((DOCUMENT, render()), (NODE_SCHEMAS, render_node_schemas())):
+        path.write_text(text, "utf-8", newline="\n")
+        print(f"wrote {path.relative_to(ROOT)}")

@@ -9,7 +9,7 @@ import fastavro
 import pytest
 from fastavro.schema import fingerprint, to_parsing_canonical_form
 from tests.architecture.source_roots import ROOT
-from tests.docs.asyncapi import COMMAND, DOCUMENT, render
+from tests.docs.asyncapi import COMMAND, DOCUMENT, NODE_SCHEMAS, render, render_node_schemas
 from tests.support.record_samples import full
 
 from amends.compensators.service.dead_letter import headers_for
@@ -133,6 +133,10 @@ def test_the_guides_formulas_give_the_test_vector():
     names = ("workflow_id", "workflow_offset", "call", "epoch", "separate", "scope")
     assert hashed("step", *(step[name] for name in names)) == step["step_id"]
     assert "amends-do-" + hashed("do", step["step_id"]) == step["idempotency_key"]
+
+
+def test_the_node_example_has_the_current_schemas():
+    assert NODE_SCHEMAS.read_text("utf-8") == render_node_schemas(), f"run `{COMMAND}`"
 
 
 def test_the_guides_contract_is_what_python_builds_from_the_same_requests():

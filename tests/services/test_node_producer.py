@@ -24,7 +24,7 @@ from amends.schemas.keys import forward_key, partition_for, step_id
 from amends.schemas.serialization.codec import decode, encode
 from amends.schemas.serialization.registry_framing import frame
 
-EXAMPLE, DOCUMENT = Path("examples/node_producer"), Path("docs/reference/asyncapi.json")
+EXAMPLE = Path("examples/node_producer")
 DEADLINE_S = 180
 PRELUDE = """
 import { once } from "node:events";
@@ -108,14 +108,12 @@ def script_command(code, given):
 
 @pytest.fixture(scope="module")
 def example(tmp_path_factory):
-    """A copy of the example with its packages."""
+    """A copy of the example with its packages, and with nothing else of the checkout."""
     packages = install(json.loads((ROOT / EXAMPLE / "package.json").read_text())["dependencies"])
-    root = tmp_path_factory.mktemp("node")
-    shutil.copytree(ROOT / EXAMPLE, root / EXAMPLE, ignore=shutil.ignore_patterns("node_modules", ".amends"))
-    (root / DOCUMENT).parent.mkdir(parents=True)
-    shutil.copy(ROOT / DOCUMENT, root / DOCUMENT)
-    (root / EXAMPLE / "node_modules").symlink_to(packages)
-    return root / EXAMPLE
+    copy = tmp_path_factory.mktemp("node") / "my producer"
+    shutil.copytree(ROOT / EXAMPLE, copy, ignore=shutil.ignore_patterns("node_modules", ".amends"))
+    (copy / "node_modules").symlink_to(packages)
+    return copy
 
 
 @pytest.fixture(scope="module")
