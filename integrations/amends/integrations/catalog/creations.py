@@ -1,11 +1,14 @@
 """Find what a call with a lost response created, at a service that takes no idempotency key. No I/O but the clock.
 
-The agent records the time of the call. An object matches if it is the only one with the call's author and content that
-was created in the following minutes. Anything else that could be the call's makes the outcome unknown.
+The agent records the time of the call, so its clock must be within ten minutes of the right time. An object matches if
+it is the only one with the call's author and content that was created in the following minutes. Anything else that
+could be the call's makes the outcome unknown: several matches, an edited object, or a match by another account. If the
+probe finds nothing, there is nothing to undo.
 
-Another process with the same token may have created the match while the call's own request was lost. So a match is
-the call's own only if its content names the workflow. Otherwise its origin is unclear, and an operator decides whether
-to undo it.
+Another process with the same token may have created the match while the call's own request was lost. So a match is the
+call's own only if its text or branch name holds the workflow's id. The id must have a digit and at least five
+characters. At GitHub, it can be in an HTML comment. Without the id, an operator decides whether to undo the match
+(`undo_withheld`).
 """
 
 from __future__ import annotations

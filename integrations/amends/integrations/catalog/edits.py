@@ -1,11 +1,18 @@
 """Undo, probe and verify a call that overwrites some fields of an object.
 
-The before-image is the object as the agent read it before the call, and the after-image is the call's response. Only
-the fields in which they differ are restored, and only if no other writer has changed one of them since. An operator
-can force the undo, which then overwrites the newer values of those fields.
+The before-image is the object as the agent read it before the call, with the caller's credentials, and the after-image
+is the call's response. Only the fields in which they differ are restored, so a call that changed nothing has nothing to
+undo. If another writer has changed one of them since, the undo restores nothing and opens a `changed_since` incident.
+An operator can force the undo, which then overwrites the newer values of those fields. A parameter that cannot be
+restored, such as a Stripe `coupon`, also opens an incident, after the other fields are restored.
 
 A field that is back at its previous value needs no restoring. If an earlier call of the workflow wrote that value,
-though, its undo would take the value for its own. So an operator decides then too.
+though, its undo would take the value for its own. So an operator decides then too, by marking the step as undone or
+undoing it anyway. amends cannot see such a write after a lost response to the undo or, except for Stripe's customers
+and subscriptions, to the call. Nor does it stop the cancellation of a payment intent that the workflow created.
+
+At GitHub and Slack, after a lost update, values that equal the call's count as its own, unless GitHub's history shows
+that another account set them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Converts the bodies of requests and responses to the values that are recorded, and back."""
+"""Converts the bodies of requests and responses to the values that are recorded, and back.
+
+Streams, binary and multipart bodies, and request bodies over 128 KiB pass intact and are recorded as truncated. An undo
+that needs a value from such a body opens an incident.
+"""
 
 from __future__ import annotations
 

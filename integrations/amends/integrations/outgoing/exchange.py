@@ -1,4 +1,26 @@
-"""Turns an HTTP request that is a step into an `OutgoingCall`."""
+"""Turns an HTTP request that is a step into an `OutgoingCall`.
+
+A request's `key_header` takes the idempotency key, and makes `idempotency` default to `key`. Its `key_field` is a form
+field that also gets the key, so that a probe can search for it. It replaces the caller's value. A body that is not a
+form in memory, or that sets the field's parent as in `metadata=`, does not get it.
+
+- Equal requests are separate steps with separate keys. Redirects and retries inside the client are part of one step.
+- A caller's own key is kept and recorded, and probes receive it. Equal requests with one key are one step. If that step
+  has succeeded, the request is answered from the record.
+- Without a key of its own, an equal request after an unknown outcome, a 429 or a failure to connect is a retry, and has
+  the same step and key. A streamed body, which includes httpx's `files`, cannot be compared, so it needs the caller's
+  key.
+- The caller's own retry with a new key, or to a service that takes none, can have a second effect, so it is a second
+  step. If the first try's probe finds the object that the retry returned, the first try counts as one without effect.
+- If a client retries a write that has no key, the outcome is left to the contract's probe. Without a probe, a rollback
+  undoes the last try and opens a `duplicate_effect` incident.
+
+On a resumed workflow, a request that has succeeded is not sent again. The caller gets a response that is rebuilt from
+the record and has the header `Amends-Replayed: true`. Its secrets read `(secret)`. If the body was not recorded, the
+request raises `AlreadyDone` or `Rejected`. A request whose outcome is unknown is sent again with its recorded key, if
+the service takes one. Requests are matched by their input and their order, so a body with a timestamp or a random id is
+a new request.
+"""
 
 from __future__ import annotations
 

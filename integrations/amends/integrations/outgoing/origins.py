@@ -6,7 +6,15 @@
     matches `existed_when`                         existed     unclear
     equals an earlier response to the same key     existed if it names a new object, and otherwise unclear
 
-This module sees the retries inside the client. The processor applies the last column to earlier attempts of the step.
+The agent sees the retries inside the client. The processor applies the last column to earlier attempts of the step.
+
+A rollback undoes an effect that is the step's own, and leaves one that existed. If it is unclear, an operator decides
+(`undo_withheld`), because either caller may have made it. That also applies if only a probe found the effect under the
+caller's key. Without `replay_header`, amends notices a replay only if the same block has already seen that response.
+
+A workflow that sent a key of its own choice and fails waits for its rollback, for at most `confirm_within`, so that a
+retry finds the effect undone. The agent logs a warning if the rollback takes longer, and when a call goes on with a
+replay.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Decides whether an HTTP request is a step, and under which contract."""
+"""Decides whether an HTTP request is a step, and under which contract.
+
+- A request to a host that no contract names passes.
+- A request that matches a contract is a step, unless the contract is `read_only`.
+- Any other GET, HEAD or OPTIONS passes, and any other write follows the `unclassified` option.
+- A request passes as part of the enclosing step inside a recorded tool, a recorder step, a check or a handler, and from
+  a hook or authentication flow of a recorded request.
+
+In observe mode and off mode, every request is sent.
+"""
 
 from __future__ import annotations
 

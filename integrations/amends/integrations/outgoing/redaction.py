@@ -1,5 +1,10 @@
 """Removes credentials and card data from requests and responses, by the names of fields and the form of values.
 
+Credentials in headers, cookies and URLs are not recorded, even in the workflow's errors. Nor are fields with names such
+as `token`, `password`, `client_secret` or `cvc`, at any depth, or values that look like card numbers or well-known API
+keys. A request's `redact` names further secret fields. Its `keep` names fields that only look secret, which an undo
+could otherwise not read.
+
 A secret is replaced by a placeholder without a digest. A card number is short enough to be found from its digest, and a
 token that changes between two runs must not make their requests differ.
 """

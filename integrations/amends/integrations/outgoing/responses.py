@@ -1,5 +1,7 @@
 """Decides what a response says about its request, and converts it to a recorded output and back.
 
+`succeeded_when`, `accepted_when`, `refused_when` and `unknown_when` are written like an undo's conditions.
+
     Response                                                    Outcome
     matches `unknown_when`, or options with different meanings  unknown
     matches one other `*_when` option                           that option
@@ -9,6 +11,13 @@
     anything else                                               unknown
 
 A refusal speaks only for the last try. After a redirect, or a retry inside the client, it makes the outcome unknown.
+
+An HTML page counts as an error report, and so does a body such as `{"ok": false}`. A failure to connect has no effect.
+The outcome is unknown if a redirect turns the write into a GET, unless that is a 303, or a 302 to another path. A 401
+or 407 that the client answers with credentials does not count as a try.
+
+`output` is the response's JSON object. `output._response` has the `status`, the `headers` `location`, `etag` and
+`content-type`, and a `body` that is not an object.
 """
 
 from __future__ import annotations

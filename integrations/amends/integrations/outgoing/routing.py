@@ -1,4 +1,19 @@
-"""Finds the contract of a request by its method and URL, and builds the input that its step records."""
+"""Finds the contract of a request by its method and URL, and builds the input that its step records.
+
+These options of `request` apply:
+
+- `method` and `url` take one value or a list. `{name}` matches within one path segment, and a final `{name...}` matches
+  the rest.
+- `when` is a JMESPath condition over `input`, such as `input.body.state == 'closed'`.
+- `headers` names the request headers to record, such as `Stripe-Account`.
+
+Matching ignores the scheme, default ports, the case of the host, percent-encoding and extra slashes. The narrower
+pattern wins, and among equal patterns the one with `when`. Any other overlap is rejected at load, with both locations.
+If two conditions hold for a request, or its body cannot be read for them, the request is unclassified.
+
+`input` has `path`, `query`, `body` and `headers` (by lowercase name). Forms and queries hold text, and `a[b][0]=x`
+nests.
+"""
 
 from __future__ import annotations
 

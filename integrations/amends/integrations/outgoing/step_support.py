@@ -1,4 +1,16 @@
-"""What `steps.py` needs beyond an ordinary tool call: reads with the caller's client, and waiting for a probe."""
+"""What `steps.py` needs beyond an ordinary tool call: reads with the caller's client, and waiting for a probe.
+
+A request's `capture` is a GET that reads the before-image with the caller's client and credentials. It takes `url`
+(`{base}/...`, by default the request's own), `query`, `output` (by default `body`), `present_when` and `absent_when`.
+
+A capture that hits a rate limit waits as `Retry-After` asks, for up to a minute in all. If it fails, the request is
+rejected. `restore` also needs a Python capture that reads the same value, because the compensator does not have the
+caller's client.
+
+If a contract has a `key_header` but is declared `idempotency: neither`, a retry under the caller's key waits for the
+probe, for up to a minute beyond `settles_in`, and is sent only if the first try had no effect. With `replay_header`, it
+asks the probe once without that delay, and is then sent with the same key.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,16 @@
 """Makes one outgoing call of any client as a step of the current workflow.
 
-The client's own result or exception always reaches the caller. The ledger receives only what `judge` returns, because a
-client's exceptions quote URLs and responses.
+The client's own result or exception always reaches the caller. The ledger receives only a classification of it, because
+a client's exceptions quote URLs and responses. If amends does not send a request, it raises one of its own errors,
+which an SDK may wrap: Stripe raises `APIConnectionError`, with that error as its `__cause__`.
+
+If a block, a protected agent's tool or an activity catches the error of a request and returns normally, the workflow
+succeeds without that request. amends probes the request after the success. If it took effect, or that cannot be found
+out, it stays in place and an `abandoned_call` incident opens, which blocks nothing. An `optional` contract opens none.
+A later rollback undoes the request like any other step.
+
+This does not apply to a declared tool, an error that a model saw, or an activity attempt that raised. A block with
+`undo_abandoned=True` undoes such a request instead.
 """
 
 from __future__ import annotations

@@ -1,4 +1,21 @@
-"""Finds what would keep a write from being undone: missing triggers, privileges and declarations."""
+"""Finds what would keep a write from being undone: missing triggers, privileges and declarations.
+
+Agents need no further privileges. `amends postgres check` and `amends doctor` name each table that is not covered, and
+print a GRANT for each privilege that the connected role lacks. Run them with the compensator's URL. Its role needs:
+
+    GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public, amends TO compensator;
+    GRANT SELECT, UPDATE ON ALL SEQUENCES IN SCHEMA public TO compensator;
+    ALTER DEFAULT PRIVILEGES FOR ROLE owner GRANT SELECT, INSERT, UPDATE, DELETE ON TABLES TO compensator;
+    ALTER DEFAULT PRIVILEGES FOR ROLE owner GRANT SELECT, UPDATE ON SEQUENCES TO compensator;
+    GRANT SET ON PARAMETER session_replication_role TO compensator;
+
+The last one lets the undo run without firing your triggers again, and only a superuser or your provider's
+administrative role can grant it. Tables with row-level security also need `BYPASSRLS`.
+
+A guard applies only to new connections. `install` and `check` name a guarded role's older sessions, if they run as a
+superuser or with `pg_read_all_stats`. Writes through `dblink` are not logged, so `check` and the agent both warn if the
+database has that extension.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,17 @@
-"""Builds the SQL that installs and removes amends in a database. No I/O but for reading `schema.sql`."""
+"""Builds the SQL that installs and removes amends in a database. No I/O but for reading `schema.sql`.
+
+Installing again changes nothing. The tables of LangGraph's checkpointer, DBOS, Django's sessions and migration tools
+are always excluded. The tables' owner can run `install` without a superuser. Logging and undos then work, but the guard
+does not, and you must run `install` again after a migration adds a table. Only DDL that locks a table exclusively is
+then noticed.
+
+The log holds whole rows, and compensators prune it every hour. It also affects backups and replication:
+
+- A dump includes the log, so `pg_dump` needs a role that can read the schema `amends`, such as one with
+  `pg_read_all_data`. It includes the guards only with `--create`, so otherwise guard the roles again after a restore.
+- Restoring a single table reports that amends' triggers already exist. Ignore that, and omit `--single-transaction`.
+- A publication `FOR ALL TABLES` includes the log. Filter out the schema `amends`, or install amends on the subscriber.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Recognises the statements that control a transaction. amends reads no other SQL. No I/O."""
+"""Recognises the statements that control a transaction. amends reads no other SQL. No I/O.
+
+The database refuses a COMMIT that follows a write in the same text, and so would bypass the ledger. Any other text that
+has a COMMIT or ROLLBACK among its statements runs, and a rollback of the workflow leaves it to an operator. Two-phase
+commit is refused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""Makes a COMMIT, or a statement that cannot be undone, as a step of its workflow."""
+"""Makes a COMMIT, or a statement that cannot be undone, as a step of its workflow.
+
+The ledger acknowledges the step just before the COMMIT. If the ledger has not answered after two seconds, the
+transaction is rolled back to release its locks, and the commit raises `LedgerUnavailable` or `LedgerUncertain`. A
+transaction that commits after its workflow has failed, or that has the writes of two workflows, is rolled back and
+raises `Rejected`. The ledger gets the tables and their row counts, which the console and `amends workflows show`
+display, and the rows stay in the database.
+
+The ledger gets the message of any exception that fails a workflow, also of a database error. amends removes the row
+that a constraint violation quotes, but not the value of a failed cast, a trigger's message or the SQL.
+"""
 
 from __future__ import annotations
 

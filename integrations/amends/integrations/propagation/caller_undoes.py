@@ -1,5 +1,12 @@
 """Keeps a service from rolling back work that its caller's undo reverts. No I/O.
 
+If the caller undoes a request, the service still records its calls and recognises retries, but in an independent
+workflow that it does not roll back. If the handler fails after an effect, or a tool passes its `failed_calls_max`, an
+incident opens. Before you revert that effect yourself, check whether the caller's undo already has. While one of the
+handler's calls has an unknown outcome, the caller gets 503, and an incident opens unless a retry arrives within the
+lease. A task whose caller is rolled back while it runs fails, with an incident, because the caller's undo may have come
+before its effect.
+
 A policy can turn a failure into an incident, but the processor always rolls back a reported success that the steps
 contradict. The service therefore reports success only when no call can still contradict it.
 """

@@ -1,4 +1,23 @@
-"""The service's side: verifies a ticket, and runs one delivery of a request or task in its workflow."""
+"""The service's side: verifies a ticket, and runs one delivery of a request or task in its workflow.
+
+A service connects to Kafka on first use, so gunicorn's `--preload` and Celery's prefork pool need nothing more. The W3C
+headers `traceparent` and `tracestate` are passed on too, with or without OpenTelemetry.
+
+A redelivery or retry resumes the same child, and so does the request of a resumed caller. If the caller had already
+succeeded, new work is refused.
+
+- If a call is still running or its outcome is unknown, a retry sends it again only if the tool is idempotent. Otherwise
+  the call raises.
+- A delivery that fails while another one of the same work is running does not fail the child. The one that finishes
+  reports success. A delivery that was killed counts as running until its lease has passed.
+- The retry of a failed child waits until that child is undone, and then runs as a new one (`ID.2`, up to `ID.100`). It
+  is refused if an effect remains, such as an irreversible call.
+- A workflow that `root` started recognises a retry only until the processor evicts it, an hour after it closes by
+  default.
+
+In observe mode nothing is refused, and each request or task is an independent workflow. In off mode no reference is
+sent or read, so a called service that stays in enforce mode needs `root=True`.
+"""
 
 from __future__ import annotations
 

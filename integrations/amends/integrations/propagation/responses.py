@@ -1,4 +1,22 @@
-"""Decides when a response may leave the service, and which response reports an error of amends. No I/O."""
+"""Decides when a response may leave the service, and which response reports an error of amends. No I/O.
+
+- A `GET`, `HEAD`, `OPTIONS`, `TRACE` or `QUERY` starts no workflow, and writes nothing to the ledger.
+- A 2xx or 3xx response is held until the processor confirms the child's success. Without a confirmation, the caller
+  gets 503 instead.
+- After a 4xx, a 5xx or an exception, the child is rolled back. The caller's workflow continues, and its code decides
+  what to do.
+- If the caller or one of its ancestors is being rolled back, or a failed try left an effect, the response is 409, and
+  the handler does not run.
+- If the ledger is unreachable, or a failed try is still being undone, the response is 503 with `Retry-After`, and the
+  handler does not run.
+- A stream is part of the child, and only its end is held. If the child fails, the connection breaks. A response counts
+  as streamed if its length is unknown or over 1 MiB.
+- If the client disconnects, a handler that finishes has succeeded, and its work stays unless the caller is rolled back.
+  A cancelled handler or unfinished stream is undone after its lease, unless a retry resumes it.
+- A background task's tool call raises `Rejected`, because the child ended with the response. Give a background task its
+  own `workflow(id, parent=reference)`, and take the reference in the handler, from
+  `scope["amends.workflow"].reference()` or the same key of the WSGI environment.
+"""
 
 from __future__ import annotations
 

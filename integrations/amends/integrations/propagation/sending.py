@@ -2,6 +2,12 @@
 
 A request that is made inside a step with an undo, or by a compensator's handler, is marked `caller_undoes`. That is
 decided before the request is sent, so a lost answer cannot lead both sides to undo it.
+
+If the service undoes a request, the caller records no step for it, and logs a warning if the service answers without
+having joined the workflow.
+
+A compensator's request carries a reference only if a Python handler sends it and its module calls `intercept`. Other
+requests to an endpoint that calls tools need `root=True`.
 """
 
 from __future__ import annotations

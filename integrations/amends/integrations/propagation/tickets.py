@@ -1,7 +1,13 @@
 """The signed header that tells a service which workflow a request or task belongs to. No I/O.
 
+The signed reference, or ticket, travels in the `Amends-Workflow` header. It is sent only to the hosts in
+`propagate_to`, also after a redirect, and to the Celery app's broker.
+
 The format is `base64url(JSON).base64url(HMAC-SHA256)`. The signature also covers an audience, so that a task's
 long-lived ticket is valid only for that task. A ticket is not encrypted, and holds no arguments.
+
+A header that is malformed, too long, repeated, expired or signed with another secret touches no workflow. The request
+gets 403, and a task fails with `Rejected`. The middleware logs each cause at most once a minute.
 """
 
 from __future__ import annotations

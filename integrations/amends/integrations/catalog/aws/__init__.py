@@ -1,4 +1,22 @@
-"""Contracts for S3, DynamoDB and EC2 calls through boto3. Their handlers need botocore only when they run."""
+"""Contracts for S3, DynamoDB and EC2 calls through boto3. Their handlers need botocore only when they run.
+
+Before each call, the agent's client reads what the call is about to change. If that fails, the call is rejected. Both
+the agent and the compensator therefore need these IAM actions:
+
+- S3: `ListBucket`, `ListBucketVersions`, `ListBucketMultipartUploads`, `GetBucketVersioning`; to compare objects,
+  `GetObject`, `GetObjectVersion` and `GetObjectTagging`.
+- DynamoDB: `DescribeTable` and `GetItem`.
+- EC2: `Describe*`.
+
+The compensator also needs these:
+
+- S3: `DeleteObject`, `DeleteObjectVersion`, `AbortMultipartUpload`; for a new bucket, `DeleteBucket`, `GetBucket*`,
+  `GetLifecycleConfiguration` and `GetEncryptionConfiguration`.
+- DynamoDB: `PutItem`, `UpdateItem`, `DeleteItem`; for a new table, `DeleteTable`, `Scan`, `ListTagsOfResource` and
+  `DescribeTimeToLive`.
+- EC2: `CreateTags`, `DeleteTags`, `TerminateInstances`, `StartInstances`, `StopInstances`, `DeleteSecurityGroup`,
+  `RevokeSecurityGroupIngress`, `RevokeSecurityGroupEgress`, `DeleteVolume` and `ReleaseAddress`.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """Send a handler's requests to the region, endpoint and account of the call that it is about.
 
+An undo goes to the call's region. It is sent only if the compensator's own endpoint and account are those of the call;
+otherwise an incident names the difference. For an emulator or another provider, give the compensator the agent's
+endpoint, spelled the same, in `AWS_ENDPOINT_URL`.
+
 A capture in the agent uses the application's own client. Every other handler uses its process's AWS configuration, and
 takes only the region from the ledger, so a ledger record cannot direct credentials to another host.
 """

@@ -1,4 +1,9 @@
-"""The checks of the AWS contracts: AWS accepts the agent's credentials, and the compensator's."""
+"""The checks of the AWS contracts: AWS accepts the agent's credentials, and the compensator's.
+
+With a pre-flight gate, the check `credentials` makes one read, or an EC2 dry run, with the client of the first call. If
+that call is not to AWS, it asks STS with the default credentials. It cannot test the compensator's credentials, so each
+compensator checks its own identity.
+"""
 
 from __future__ import annotations
 

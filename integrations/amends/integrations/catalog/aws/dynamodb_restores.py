@@ -1,6 +1,16 @@
 """Build the conditional writes that undo a write of one DynamoDB item. No I/O.
 
-Each write is conditional on the attributes that it changes, so it cannot overwrite a change made after they were read.
+Each write of an undo is conditional on the attributes that it changes, so it cannot overwrite a change made after they
+were read.
+
+A batch or transaction is restored in one transaction. The undo of a put or delete restores the whole item. That of an
+update restores the attributes or set members that it names, also inside maps. If any of those has changed, a
+`changed_since` incident opens. PartiQL writes are unclassified. A call is rejected if what it is about to change takes
+more than 256 KiB.
+
+Except for a batch, amends works out the written values before the call. So an overwrite whose response was lost is
+restored if the item holds exactly those values. An operator decides if that call created or deleted an item, changed a
+counter or was a batch.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Handlers for creating a DynamoDB table."""
+"""Handlers for creating a DynamoDB table.
+
+The undo deletes the table. It opens `changed_since` instead if the table has items, or new indexes, tags, streams,
+replicas or an expiry attribute.
+"""
 
 from __future__ import annotations
 

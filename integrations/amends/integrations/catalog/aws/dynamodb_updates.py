@@ -5,6 +5,20 @@ An update is undone attribute by attribute, so that other writers' changes to th
 - A counter, as in `ADD n :one` or `SET n = n + :one`, is undone by subtracting.
 - A set to which the update adds members, or from which it deletes some, is compared and restored only in those members.
 - Any other attribute is compared and restored whole. So is a list, because its indexes shift.
+
+DynamoDB shows a counter's value, but not whether another writer added to it or set it. So the undo reverses the call's
+difference even if the value comes from a reset or a recreated item. It opens `changed_since` in these cases:
+
+- The counter is gone or is no longer a number.
+- The call raised it, and it is now lower than the call left it, even through a decrement or another workflow's
+  rollback. After a reset, mark the call as undone; after a decrement, `undo-anyway` subtracts.
+- Others have raised a serial or version number: a counter that the call raised, and read with `ReturnValues` or
+  compared with `=`.
+- The update also set an attribute, such as a timestamp, which another writer has changed since.
+
+A counter is never subtracted from twice: if the undo's own response is lost, an operator decides. A counter that the
+call created is removed if it still has the call's value. Otherwise it keeps the starting value that `if_not_exists`
+gave it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""Handlers for launching, starting, stopping and terminating EC2 instances."""
+"""Handlers for launching, starting, stopping and terminating EC2 instances.
+
+The undo of a launch terminates the instances, and waits until that has finished. It opens `changed_since` instead if
+others have stopped, resized or tagged an instance, or given it a volume, address or network interface.
+
+The undo of a start or stop switches back the instances whose state the call changed. It opens that incident if others
+have made the same change again, reverted one that followed the workflow's own launch, start or stop, or terminated an
+instance that is to be started. Because EC2 does not show who made a change, a workflow that both starts and stops an
+instance needs a note: the first undo marks the instance with the tag `amends:switched-back`, and the last one removes
+it.
+
+After a lost response, a launch is found by the client token that amends sent. For any other EC2 call that may have
+taken effect, and for a launch with your own token, an operator decides.
+"""
 
 from __future__ import annotations
 

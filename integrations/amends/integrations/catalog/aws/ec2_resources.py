@@ -1,4 +1,12 @@
-"""Handlers for creating EC2 volumes, security groups and their rules, and Elastic IP addresses."""
+"""Handlers for creating EC2 volumes, security groups and their rules, and Elastic IP addresses.
+
+An undo removes the new resource, unless others have built on it, which opens `changed_since`:
+
+- A security group is kept if they have added rules or tags, referred to the group, or used it.
+- New rules are kept if they have modified or tagged one.
+- A volume is kept if they have attached, resized or tagged it, or taken a snapshot.
+- An address is kept if they have associated or tagged it.
+"""
 
 from __future__ import annotations
 

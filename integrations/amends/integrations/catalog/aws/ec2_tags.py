@@ -1,5 +1,8 @@
 """Handlers for creating and deleting EC2 tags.
 
+The undo restores the earlier values. It opens `changed_since` instead if others have changed one, or reverted one after
+an earlier call of the workflow on that resource.
+
 A listing may lag behind a write, so the values after the call are computed and not read.
 """
 

@@ -1,4 +1,24 @@
-"""What the handlers share to tell a call's own work from that of others."""
+"""What the handlers share to tell a call's own work from that of others.
+
+A rollback removes only what its own calls made. In these cases it leaves the resource alone and opens an incident, and
+the decision `undo-anyway` overrules it:
+
+- The undo could delete the last copy of some data (`undo_withheld`), as after a copy whose original was deleted from a
+  bucket without versioning. This applies to the undos that delete objects, uploads, buckets, items, tables, volumes or
+  instances, whichever service lost the data.
+- A response was lost, and another caller may have done the same (`undo_withheld`). S3 does not show who put an object.
+- Others have changed the resource or built on it (`changed_since`).
+- Another writer has reverted the later of two calls on one resource (`changed_since`), for example by deleting the
+  second of two versions to get the first back.
+
+A call that finds its effect already there has nothing to undo. Examples are creating a bucket that you own, starting a
+running instance, and sending a client token that was used before. If the instance, volume or transaction of that token
+has since been undone, the call raises `Rejected`, and you need a new token.
+
+AWS does not show every use. amends cannot see that another caller has read a resource or received its id for a reused
+token, or a write between the call and the read just before it. Nor does it notice a write that changes nothing, such as
+an `if_not_exists` that finds the call's value, or that another caller has deleted the source of a copy.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Handlers for creating an S3 bucket, and for the calls that prepare a multipart upload."""
+"""Handlers for creating an S3 bucket, and for the calls that prepare a multipart upload.
+
+A rollback aborts an unfinished upload and deletes a new bucket. The bucket is kept if it has objects, unfinished
+uploads, or new settings for its policy, tags, versioning, lifecycle, CORS, website, notifications, logging or KMS
+encryption. Even `undo-anyway` does not empty a bucket.
+"""
 
 from __future__ import annotations
 

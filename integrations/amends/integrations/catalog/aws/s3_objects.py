@@ -1,8 +1,16 @@
 """Handlers for calls that write or delete one S3 object.
 
-An undo removes what the call added to the key's history: a version or a delete marker. Without versioning, a key has
-only the version "null", and writing it destroys its content. Bodies are never recorded, so an operator must restore
-that content, and the undo then removes nothing.
+An undo removes what the call added to the key's history: a version or a delete marker. Later versions stay. An object
+is kept if others have added or changed its tags. Unless versioning is enabled, a write goes to the version "null", and
+its undo depends on what the key held:
+
+- If the key was new, the object is deleted, unless it has been written again.
+- If it had the same content and metadata, the object is left alone.
+- If it had other content, that is destroyed. Bodies are never recorded, so an incident opens and an operator must
+  restore the content. The undo removes nothing.
+
+Deleting a specific version also opens an incident. The agent logs a warning for each call that destroys data. Directory
+buckets cannot list versions, so writes to them are rejected.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Allow for listings that show a new resource only after a delay, so that "not found" is not taken for "deleted"."""
+"""Allow for listings that show a new resource only after a delay, so that "not found" is not taken for "deleted".
+
+EC2 lists a new resource only after a delay, so an undo waits until 15 seconds after the call before it takes "not
+found" for "already deleted". The contracts are tested against moto, which has no such delays, and not against AWS.
+"""
 
 from __future__ import annotations
 

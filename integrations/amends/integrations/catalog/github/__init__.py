@@ -1,4 +1,8 @@
-"""The ready-made contracts "github": issues, comments, pull requests and branches. GitHub takes no idempotency key."""
+"""The ready-made contracts "github": issues, comments, pull requests and branches. GitHub takes no idempotency key.
+
+`git_objects.create` covers blobs, trees, commits and tag objects. `harmless` covers rendering Markdown and creating an
+app's tokens.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Restore the fields of GitHub's issues, comments and pull requests."""
+"""Restore the fields of GitHub's issues, comments and pull requests.
+
+An operator decides if someone has changed one of the call's fields, even to the same value again, or commented on what
+the call reopened.
+"""
 
 from __future__ import annotations
 

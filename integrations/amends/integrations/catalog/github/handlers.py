@@ -1,7 +1,15 @@
 """Find and undo the issues, comments and pull requests that calls created, and probe the irreversible calls.
 
 An undo runs after those of the workflow's later steps. Whatever it then finds on the object is someone else's work,
-even if it comes from the same account, because other workflows use the same token.
+even if it comes from a bot or from the same account, because other workflows use the same token. The undo then changes
+nothing and opens a `changed_since` incident, for which earlier steps in the same repository wait. A check is not a
+lock, so it misses work that arrives between it and the undo.
+
+- An issue is closed, because the REST API cannot delete it. It is kept open if it has comments, edits, new labels or
+  assignees, or sub-issues, or someone's open issue or pull request refers to it.
+- A pull request is closed. It is kept open for the same reasons, or if it has reviews or new commits, or was made from
+  an issue. A merged one needs an operator.
+- A comment is deleted, unless it was edited or has reactions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Restore GitHub's branches and tags."""
+"""Restore GitHub's branches and tags.
+
+A new branch or tag is deleted, unless it has moved, a pull request from or to it is open, or the tag has a release. One
+that the call moved or deleted is moved back or created again, unless it has moved, or the pushed commit has a review or
+a new pull request.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 GitHub's times are whole seconds, so such an object looks as if it had never been edited. A new title leaves an event,
 but the REST API shows no history of a body. So the agent notes which bodies its workflow has just sent, and any other
 object that the call's account created at the time of the call is in doubt.
+
+The outcome is therefore unknown if the call's account created another comment on that issue, or another issue with that
+title, between the call and the probe.
 """
 
 from __future__ import annotations

@@ -1,4 +1,14 @@
-"""The Python handlers of Slack's messages. Slack reports most errors with status 200 and `ok: false`."""
+"""The Python handlers of Slack's messages. Slack reports most errors with status 200 and `ok: false`.
+
+- A posted message is deleted. If it has replies, reactions, a pin or someone else's edit, an operator decides. Earlier
+  steps in the same channel wait for that decision.
+- An updated message gets its text, blocks and attachments back.
+- A scheduled message is deleted. From a minute before it is due, that needs an operator.
+
+A response with `ok: false` is a refusal, except for errors such as `internal_error`, after which the outcome is
+unknown. A probe needs the channel's id rather than its name. The contract `slack.reads` lets the methods that read
+pass, because `slack_sdk` sends them by POST.
+"""
 
 from __future__ import annotations
 

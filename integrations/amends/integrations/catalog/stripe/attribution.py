@@ -1,6 +1,18 @@
 """Find out whether a call made an effect: by its key in an object's metadata, or in the account's events.
 
 An object's state does not show who changed it, but each event names the idempotency key of the request that caused it.
+
+- amends adds `metadata[amends_key]` to the objects that a call creates. It holds the idempotency key, by which a probe
+  finds the object after a lost response. It counts towards Stripe's limit on metadata keys, and Stripe refuses the call
+  if a request without it has used the same key. A lost response needs an operator if the call had `metadata=""`, or if
+  someone has removed the key since.
+- For a confirmation, capture or update, the probe looks for the key in Stripe's events. An update of a payment intent
+  has no event, so after a lost response an operator decides whether to undo it.
+- After a lost response, the SDK's retry first asks the probe, and is sent with the same key only if that finds nothing.
+  A rollback probes after 90 seconds (`settles_in`), which covers the 80 seconds that the SDK allows a request. Stripe
+  keeps a key for 24 hours, and amends does not rely on an older one.
+- If the caller chose the `idempotency_key`, Stripe may replay another caller's response. Such a step has nothing to
+  undo, and the call raises an error if that object has been undone since. If the response is lost, an operator decides.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""The handlers that create and remove customers and subscriptions."""
+"""The handlers that create and remove customers and subscriptions.
+
+A new customer is deleted. An operator decides (`changed_since`) if it was edited, or has a subscription, payment,
+invoice, payment method or balance that the workflow did not undo.
+
+A new subscription is cancelled at once. Its first invoice is refunded in full, or voided if it is unpaid, and any
+credit that it used is returned. An operator decides if it was renewed or changed, or if its first invoice bills other
+items, has a credit note, or was paid later by another request.
+
+Saving a card is not a step, so the card stays saved. amends puts a prefix before that request's idempotency key, so
+that Stripe's events show which workflow saved the card. If you choose that key yourself, or a child workflow or a
+browser saves the card, it counts as someone else's, unless an undone payment used it or an undone update made it the
+default.
+"""
 
 from __future__ import annotations
 

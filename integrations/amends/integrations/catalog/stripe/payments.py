@@ -3,6 +3,22 @@
 A payment has up to three steps, and each can be another caller's: creation, confirmation and capture. An undo reverts
 only those that its call made. If money from a later step is still there, the payment is in use. The workflow's own
 later steps have been undone by then, so they leave none.
+
+- Undoing a creation cancels the payment, or refunds what is left of it. An operator decides (`changed_since`) if
+  another request has confirmed or captured it, or changed its amount.
+- Undoing a confirmation refunds the payment or releases its hold, which ends the intent. One that waits for the
+  customer has to be confirmed again. An operator decides if another request has captured it.
+- Undoing a capture refunds its amount, and other captures stay. An operator decides if the payment has several captures
+  and someone else's refund.
+- A disputed payment always needs an operator.
+- A declined payment counts as refused. Its failed payment intent stays.
+- With Connect, handlers act on the call's `Stripe-Account`. A refund also reverses the charge's transfer and
+  application fee.
+- A payment that is processing is retried for about seven hours. A pending refund is followed for ten days, and one that
+  fails opens an incident.
+
+A gate's limit on amounts works for `payment_intents.create` and `charges.create`. Stripe names the amount or currency
+of other payments only in its response, so such a limit rejects a workflow that starts with one.
 """
 
 from __future__ import annotations

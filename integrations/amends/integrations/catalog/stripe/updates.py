@@ -1,4 +1,8 @@
-"""The handlers that restore the updated fields of customers, subscriptions and payment intents."""
+"""The handlers that restore the updated fields of customers, subscriptions and payment intents.
+
+The restored fields include a subscription's prices and quantities. An operator decides if the update issued an invoice,
+or if the new value has been changed, spent, paid or billed.
+"""
 
 from __future__ import annotations
 

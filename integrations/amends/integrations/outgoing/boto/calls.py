@@ -1,4 +1,21 @@
-"""Match a botocore call to a contract by its name, `aws.<service>.<method>`, and make it as a step."""
+"""Match a botocore call to a contract by its name, `aws.<service>.<method>`, and make it as a step.
+
+Clients and resources from any session are covered, even those created earlier, and so are `upload_file` and
+`batch_writer`. Transfers do not use the native CRT client while AWS is intercepted. aiobotocore, on which aioboto3 and
+s3fs are built, has the same contracts. It may need an older botocore than the extra `aws` allows, so install
+`amends[overlay]` in such an agent.
+
+- A contract's name is `aws.<service>.<method>`, or a pattern such as `aws.sqs.*`.
+- Reads, dry runs and requests for credentials pass. So do calls that only compute or receive something, such as KMS
+  encryption, Bedrock inference and `receive_message`. A `read_only` contract lets any other call pass.
+- Any other call without a contract follows the `unclassified` option. So does a write that another client signs for AWS
+  or a compatible service, such as minio's or one to a presigned URL.
+- Outside a workflow, a write of another client, or to a service that no contract names, passes with a warning.
+- botocore's retries and redirects are one step. A failed call has no effect only if AWS rejected every try with a 4xx
+  error, or the try was never sent. Otherwise its outcome is unknown.
+- If an operation takes an idempotency token and you pass none, amends sends the step's key, or a UUID derived from it
+  where the key does not fit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Find out where a client's calls go: the region, the endpoint and the account."""
+"""Find out where a client's calls go: the region, the endpoint and the account.
+
+amends takes the account from the credentials, as set by `AWS_ACCOUNT_ID`, or asks STS once per access key. If neither
+works, calls to DynamoDB and EC2 on AWS are rejected. S3 needs no account, because bucket names are unique across them.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,12 @@
 """Convert a call's parameters and response to what the ledger records, guided by botocore's models.
 
-Secrets and bodies are left out. DynamoDB's attribute values are kept whole, because an undo must restore them.
+A handler's `input` holds the parameters as a low-level client sends them, and `input.aws` holds `region`, `endpoint`
+and `account`. `output` is the response. `output._response.uncertain_tries` counts earlier tries that may also have
+taken effect.
+
+Bodies are recorded as their size and MD5. Credentials, SSE keys, user data, fields that AWS marks as sensitive and
+values that look secret are not recorded, so the response that a resumed workflow gets lacks them. DynamoDB items,
+object keys, names and EC2 tags are recorded whole, because the undo needs them.
 """
 
 from __future__ import annotations

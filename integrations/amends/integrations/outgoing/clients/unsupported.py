@@ -1,7 +1,8 @@
 """Warns of the clients that amends cannot intercept.
 
-A known library is reported when it is loaded, before or after `intercept`. `http.client` is always loaded, so it is
-reported when it writes to an intercepted host. That also covers the libraries built on it, such as httplib2.
+A known library, such as pycurl, curl_cffi or Tornado's client, is reported when it is loaded, before or after
+`intercept`. `http.client` is always loaded, so it is reported when it writes to an intercepted host. That also covers
+the libraries built on it, such as httplib2.
 """
 
 from __future__ import annotations

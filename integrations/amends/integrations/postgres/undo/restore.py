@@ -1,4 +1,22 @@
-"""Undoes the logged transactions of a tag, newest first, inside the caller's transaction. Rows stay in the database."""
+"""Undoes the logged transactions of a tag, newest first, inside the caller's transaction. Rows stay in the database.
+
+The undo restores a transaction's net effect, all or nothing, and the newest transaction first. It compares only the
+columns that the transaction changed. A conflict opens a `changed_since` incident, which takes these decisions:
+
+- `retry` checks again.
+- `undo-anyway` overwrites the other writer's values. It does not bring back rows that they deleted, or break a
+  constraint.
+- `edit-args` with `{"skip_conflicts": true}` restores only the rows without a conflict. A new incident reports the
+  rest, which you accept or repair. Check any totals that counted them.
+- `accept-loss` leaves the whole transaction in place.
+
+If the transaction updated or deleted rows, an earlier one may hold their last copy, so it gets an `undo_withheld`
+incident. That closes by itself once the conflict is undone. After `accept-loss`, it needs a decision of its own.
+
+If a written table has since been dropped, or any of its columns dropped or renamed, nothing is restored and an incident
+opens. So it does if a column that would be restored has been altered, until you use `undo-anyway`. Triggers and rules
+with `ENABLE ALWAYS` or `ENABLE REPLICA` would run during the undo, so it needs `undo-anyway`.
+"""
 
 from __future__ import annotations
 

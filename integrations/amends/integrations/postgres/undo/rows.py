@@ -1,6 +1,13 @@
 """Restores the net effect of a transaction on one table: first deletes, then updates, then inserts, each as a set.
 
-A statement changes only the rows that are still as the transaction left them, and gives the others a `problem`.
+Each statement of an undo changes only the rows that are still as the transaction left them, and marks the others as
+conflicts.
+
+- Any later change to a row is a conflict if the transaction inserted it or changed its key, or if its table has no
+  primary key. `skip_conflicts` restores all of a table's rows whose key changed, or none. Without a primary key, that
+  applies to its updated rows, and `undo-anyway` cannot tell which row to overwrite.
+- If rows have swapped a key, a child row that the transaction did not visibly move with them is a conflict.
+  `undo-anyway` lets it follow the key. In a partitioned table, deleting a key and inserting it again counts as a swap.
 """
 
 from __future__ import annotations
