@@ -60,9 +60,9 @@ def link(label: str, heading: str) -> str:
 
 
 def escaped(text: str) -> str:
-    """Escape what Markdown would take for HTML or emphasis, except inside backticks."""
-    parts = re.split(r"(`[^`]*`)", text)
-    return "".join(part if part[:1] == "`" else re.sub(r"([<*]|(?<!\w)_)", r"\\\1", part) for part in parts)
+    """Escape what Markdown would take for HTML or emphasis, except in backticks and around *emphasised words*."""
+    kept = r"`[^`]*`|(?<!\S)(\*\*?)[A-Za-z][A-Za-z -]*[a-z.]\1(?![\w*])"
+    return re.sub(rf"{kept}|([<*]|(?<!\w)_)", lambda found: f"\\{found[2]}" if found[2] else found[0], text)
 
 
 def from_docstring(text: str | None, *, without: str = "") -> list[str]:

@@ -57,6 +57,10 @@ def test_a_docstring_becomes_markdown() -> None:
     ]
 
 
+def test_emphasis_is_kept_and_other_asterisks_are_escaped() -> None:
+    assert from_docstring("A *skip* is **lost**: *args, write_*.") == [r"A *skip* is **lost**: \*args, write_\*."]
+
+
 def test_a_table_in_a_docstring_keeps_its_rows() -> None:
     assert from_docstring("Limits.\n\n| Name |\n|---|\n| <a> |") == ["Limits.", "| Name |\n|---|\n| \\<a> |"]
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.docs.markdown import page, paragraph
-from tests.docs.topics import sections
+from tests.docs.markdown import from_docstring, page, paragraph
+from tests.docs.topics import read_docstring
 
 INTRODUCTION = """
 [The protocol](../internals/protocol.md) gives the main rules and their reasons. This page has their corner cases and
@@ -85,5 +85,6 @@ def render() -> str:
     for heading, sources in SOURCES.items():
         blocks.append(f"## {heading}")
         for title, source in sources.items():
-            blocks += [*sections({title: source}, level=3), f"Source: `{source}`."]
+            # The summary lines stay, because the rules refer to them.
+            blocks += [f"### {title}", *from_docstring(f"`{source}`: {read_docstring(source)}")]
     return page("Protocol details", blocks)

@@ -1,6 +1,6 @@
 """Describe a run's calls and undos from its events, without relying on offsets or append times. No I/O.
 
-An operator acts on this by hand. An undo is therefore due (`not_started` or `failed`) only if nothing suggests that the
+An operator acts on the export by hand, so an undo is due (`not_started` or `failed`) only if nothing suggests that the
 effect is gone or that undoing it would do harm. Every other open undo is `uncertain` or `withheld`, with the reason.
 
 A call is `took_effect`, `no_effect` or `unknown`. Its `call key` is the idempotency key that the tool was given.

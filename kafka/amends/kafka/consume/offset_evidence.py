@@ -21,6 +21,8 @@ The check has these limits:
 - A workflow that runs through a failover checks the ledger before its calls once it has noticed a lost connection,
   which can take a quarter of a second. If that check gets no answer, the call is made and appears in the export.
 
+Redis plays no part in the check, and may be kept or flushed.
+
 | Component | On a ledger with other offsets |
 |---|---|
 | Processor | Exits with 65 instead of taking over the partition. `--refold` does not help on a mirror. |

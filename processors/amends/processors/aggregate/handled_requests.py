@@ -1,6 +1,6 @@
 """Follow up the requests whose errors a successful workflow has handled.
 
-The success does not wait for such a request, and stands whatever became of it. The request is probed afterwards. If it
+The success does not wait for a handled request, and stands whatever became of it. It is probed afterwards. If it
 took effect, or if that cannot be found out, it is kept and gets an `abandoned_call` incident, which blocks nothing. A
 request whose contract is `optional` is neither probed nor reported. A rollback treats these requests like any other.
 """

@@ -9,17 +9,17 @@ the schemas are compatible. During an upgrade, `AMENDS_KAFKA__RECORDS_OF` makes 
 - A feature that the user asked for is never dropped silently. A record with a newer tool option, a policy or an
   approval raises `NewerThanRelease` before the call is made.
 - So does an enum value that the older release does not know, because it would find the whole record unreadable.
+- The `SAFEGUARDS` of a contract are dropped, so its calls are undone as in the older release. The success of a call
+  that may have found its effect already there has no undo arguments, so that an operator usually decides.
+
+The conversion costs about 60 µs per record. For 0.2.0 and earlier, these rules also apply:
+
 - A workflow starts without a salt, so that agents of both releases derive the same step ids and idempotency keys.
-- Undo arguments with a `Reference` stay unresolved, as they did in 0.2.0, whose compensators cannot read them.
+- Undo arguments over 4 kB stay unresolved, as they did in 0.2.0, whose compensators cannot read them.
 - A workflow with `undo_abandoned` cannot start. Processors of 0.2.0 would keep its abandoned calls, or roll it back.
 - `NO_EFFECT` is never written. Processors of 0.2.0 ignore it, so after a handover the two releases could each run the
   undo, with different keys. It is dropped from an undo's outcome, and an operator's retry with it is rejected.
-- The `SAFEGUARDS` of a contract are dropped, so its calls are undone as in the older release. The success of a call
-  that may have found its effect already there has no undo arguments, so that an operator usually decides.
 - A pause, a resume, "retry now" and the redrive of a lane are rejected, because processors of 0.2.0 would skip them.
-
-The conversion costs about 60 µs per record. With `RECORDS_OF=0.2.0`, these rules also apply:
-
 - Calls are not compared by annotation, where `"3"` equals `3` for an `int`. An old agent that resumed the workflow
   could repeat a call with a converted argument.
 - A call with a probe for someone else's tool that has no undo is rejected. An old processor might send the probe to a
@@ -43,7 +43,7 @@ No format makes up for what a processor of 0.2.0 lacks:
 - It treats `wf.pause` as `leave_open`: it shows no reason, gives no undo window warning, and reports an expired pause
   as a silent agent. Pausing then waits for `confirm_within`. Its report of a full rollback has text but no `steps`.
 
-With `RECORDS_OF=0.3.0`, these rules also apply:
+For 0.3.0 and earlier, these rules also apply:
 
 - "Undo anyway" is rejected. So is a call whose contract has `in_use_when`, `unclear_when` or a probe's `written`.
 - The status records of rolled-back workflows are not archived, so `look_up` may lose them after the eviction.

@@ -4,6 +4,9 @@ amends ignores Faust's environment variables, such as `PROCESSING_GUARANTEE` and
 concurrency 1, because with more, offsets would be committed past events that were not applied. It acknowledges events
 after each checkpoint, because Faust commits on a timer, even past a changelog write that the broker rejected. It uses
 no `@app.timer`, which would run in every worker, and no `group_by`, because the ledger is already keyed by workflow.
+
+Processing is at least once, with no standby replicas and no local store, and Faust creates no topics.
+`processors/engines/faust/app_options.py` lists every setting, with the reasons.
 """
 
 from __future__ import annotations
