@@ -9,18 +9,16 @@ import asyncio
 import itertools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from tests.support.compensator_harness import CompensatorHarness
 from tests.support.processed_ledger import ProcessedLedger
 
-from amends.compensators.core import effects
-from amends.compensators.core.execute_command import decide
+from amends.compensators.core.idempotency_registry import MemoryRegistry
 from amends.compensators.declarative.connections import Connection
 from amends.compensators.execution.decryption import Decrypter
-from amends.compensators.execution.handler_input import Invocation
-from amends.compensators.execution.handler_runner import Handlers, PastStep, build_past_step
+from amends.compensators.execution.handler_runner import Handlers
 from amends.compensators.execution.invocation import invoke
 from amends.console.decisions.incidents import IncidentDecision, build_resolutions
 from amends.console.views.steps import LedgerEntry
@@ -30,8 +28,10 @@ from amends.producers.callbacks.events import CallbackAnswer
 from amends.producers.callbacks.settings import CallbackSettings
 from amends.producers.execution import clock
 from amends.producers.standalone import use
-from amends.schemas.facts import Decision, Fact, Party, Resolution, StepEvent
+from amends.schemas.commands import Command
+from amends.schemas.facts import Decision, Fact, Party, Resolution
 from amends.schemas.serialization.codec import decode
+from amends.testing._executor import CommandExecutor
 from amends.tools import HandlerRegistry
 
 SECRET = "of the tokens of this test"
@@ -67,12 +67,28 @@ class MemoryPipeline(ProcessedLedger):
         until_ms = self.now_ms + seconds * 1_000
         while self.now_ms < until_ms:
             while compensator and self._waiting:
-                command = self._waiting.pop(0)
-                _Compensator(self, command.workflow_id).play(decide(command, f"o{next(self._owners)}", "c"))
+                asyncio.run(self._execute(self._waiting.pop(0)))
             self.pass_by(TICK_MS)
             for proposed in self.partition.timeouts(self.now_ms):
                 self.add(cast("Fact", decode(proposed.value)))
             self._send(self.now_ms)
+
+    async def _execute(self, command: Command) -> None:
+        """Run the sandbox's executor with an empty registry, so that only the ledger can prevent a second undo."""
+
+        async def sleep(duration_ms):
+            self.pass_by(duration_ms)
+
+        async def run(invocation):
+            if invocation.connection is not None:  # as in a process of the pool, no loop runs around it
+                return await asyncio.to_thread(invoke, self.tools, invocation)
+            return invoke(self.tools, invocation)
+
+        ledger = SimpleNamespace(append=self._append, event=self._facts.__getitem__, history=self.history)
+        time = SimpleNamespace(wall_ms=lambda: self.now_ms, elapsed_ms=lambda: self.now_ms)
+        handlers = Handlers(self.tools, SimpleNamespace(run=run), None, self.decrypter, self.connections)
+        executor = CommandExecutor(ledger, time, sleep, MemoryRegistry(time.elapsed_ms), handlers)
+        await executor.execute(command, f"o{next(self._owners)}", "c")
 
     def pass_by(self, duration_ms: int) -> None:
         self.now_ms += duration_ms
@@ -85,12 +101,12 @@ class MemoryPipeline(ProcessedLedger):
         asyncio.run(CallbackDoor(cast("Any", self), settings).settle(token, answer))
 
     def retry_all(self) -> None:
-        """A person has everything tried again that was given up on."""
+        """Retry every abandoned undo, as an operator."""
         for step_id in dict.fromkeys(fact.step_id for fact in reversed(self.steps("w"))):
             self.add(Resolution("w", Decision.RETRY, Party.PERSON, "ann", step_id=step_id))
 
     def rule(self, kind: str, decision: Decision, *, by: str = "ann", arguments: bytes | None = None) -> None:
-        """A person decides on the first open incident of a kind, as the command line has it."""
+        """Decide the first open incident of a kind, as the CLI does."""
         incident = next(each for each in self.incidents.values() if each.kind == kind and each.closed_at_ms is None)
         placed = [LedgerEntry(offset, 0, fact) for offset, fact in enumerate(self.all_facts())]
         ruling = IncidentDecision(decision, by, "looked", arguments=arguments)
@@ -104,48 +120,6 @@ class MemoryPipeline(ProcessedLedger):
         held = self.partition.workflow("w")
         assert held is not None
         return [held.header.phase.value, *(incident.kind for _, incident in held.list_open_incidents())]
-
-
-class _Compensator(CompensatorHarness):
-    """Handles one delivery. It also acts as the handlers' process pool and step source."""
-
-    def __init__(self, pipeline: MemoryPipeline, workflow_id: str) -> None:
-        super().__init__()
-        self._whole, self._workflow_id = pipeline, workflow_id
-        handlers = Handlers(
-            pipeline.tools, cast("Any", self), cast("Any", None), pipeline.decrypter, pipeline.connections
-        )
-        self._asks: dict[type, Callable[..., Any]] = {
-            effects.CallUndo: handlers.call_undo,
-            effects.AskVerify: handlers.ask_verify,
-            effects.Compare: handlers.compare,
-            effects.AskProbe: handlers.ask_probe,
-            effects.CallForward: handlers.call_forward,
-        }
-
-    def do(self, effect: effects.Effect) -> object:
-        self.now_ms = self._whole.now_ms
-        if type(effect) in self._asks:
-            return asyncio.run(self._asks[type(effect)](effect, self))
-        if isinstance(effect, effects.ReadBack):
-            read = self._whole.history(self._workflow_id, effect.from_offset, effect.to_offset)
-            return tuple(effects.LedgerEvent(offset, fact) for offset, fact in read)
-        if isinstance(effect, effects.Wait):
-            self._whole.pass_by(effect.duration_ms)
-        return super().do(effect)
-
-    def _append(self, fact: Fact) -> effects.Written:
-        return effects.Written(self._whole.add(fact))
-
-    async def run(self, invocation: Invocation) -> object:
-        if invocation.connection is not None:  # as in a process of the pool, no loop runs around it
-            return await asyncio.to_thread(invoke, self._whole.tools, invocation)
-        return invoke(self._whole.tools, invocation)
-
-    async def past_step(self, started_offset: int, outcome_offset: int, key: str) -> PastStep:
-        facts = cast("list[StepEvent]", self._whole.all_facts())
-        started, outcome = facts[started_offset], None if outcome_offset < 0 else facts[outcome_offset]
-        return build_past_step(started, outcome, key)
 
 
 def memory_pipeline(monkeypatch: pytest.MonkeyPatch) -> Iterator[MemoryPipeline]:

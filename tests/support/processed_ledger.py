@@ -20,8 +20,9 @@ from amends.producers.settings import ProducerSettings
 from amends.producers.standalone import use
 from amends.producers.testing import MemoryLedger
 from amends.schemas.commands import Command, Incident, Phase, UndoCommand, WorkflowEcho
-from amends.schemas.facts import Fact, StepEvent, Timeout, UndoEvent, UndoStatus, WorkflowEvent
+from amends.schemas.facts import Fact, StepEvent, UndoEvent, UndoStatus, WorkflowEvent
 from amends.schemas.serialization.codec import decode, encode
+from amends.testing._processor import take_outputs
 
 
 class ProcessedLedger(MemoryLedger):
@@ -32,7 +33,7 @@ class ProcessedLedger(MemoryLedger):
         self.partition = Partition(0, PartitionConfig(lanes=frozenset({"default", "shop"})))
         self.undoing = True
         self.undone: list[str] = []  # step ids, in the order they were undone
-        self.incidents: dict[str, Incident] = {}  # as they were told last
+        self.incidents: dict[str, Incident] = {}  # the latest version of each
         self._waiting: list[Command] = []
         self._entries: list[Entry] = []
 
@@ -42,41 +43,30 @@ class ProcessedLedger(MemoryLedger):
         return found.header.phase
 
     def add(self, fact: Fact, key: bytes | None = None) -> int:
-        """Append any fact, as any part would. The key defaults to the workflow id."""
+        """Append an event of any component. The key defaults to the workflow id."""
         with self._lock:
             offset, now_ms = len(self._facts), clock.wall_ms()
             record = decode(encode(fact))
             self._facts.append(record)  # type: ignore[arg-type]
             self._entries.append(Entry(offset, now_ms, key or fact.workflow_id.encode(), encode(fact)))
             self.partition.apply_record(self._entries[-1])
-            self._fold_again()
             self._send(now_ms)
             if self.undoing:
                 self.compensate()
         return offset
 
     def _send(self, now_ms: int) -> None:
-        """Bring what the fold has to say to whom it is for."""
-        of_the_family: list[WorkflowEvent | Timeout] = []
-        for emission in self.partition.outputs(now_ms):
-            sent = None if emission.value is None else decode(emission.value)
-            if isinstance(sent, WorkflowEcho) and self.answering:
-                self.echo(sent)
+        """Deliver the processor's outputs."""
+        for sent in take_outputs(self.partition, self._entries, now_ms):
+            if isinstance(sent, WorkflowEcho):
+                if self.answering:
+                    self.echo(sent)
             elif isinstance(sent, Incident):
                 self.incidents[sent.incident_id] = sent
             elif isinstance(sent, Command):
                 self._waiting.append(sent)
-            elif isinstance(sent, WorkflowEvent | Timeout):
-                of_the_family.append(sent)
-        for event in of_the_family:
-            self.add(event)
-
-    def _fold_again(self) -> None:
-        """Read what the fold wants read, as an engine does."""
-        while (stretch := self.partition.refolding()) is not None:
-            for entry in self._entries[stretch.from_offset : stretch.to_offset + 1]:
-                stretch.take(entry)
-            self.partition.refolded(stretch)
+            else:
+                self.add(sent)
 
     def compensate(self) -> None:
         """Do every undo that was commanded and is not done."""
@@ -106,7 +96,7 @@ class ProcessedRuntime:
 
 @contextmanager
 def processed_runtime(**settings: int) -> Iterator[ProcessedRuntime]:
-    """Make such a ledger the one of this process, for the time of the block."""
+    """Use such a ledger in this process during the block."""
     waits = {"standing_within_ms": 500, "owed_within_ms": 500, "confirm_within_ms": 500, **settings}
     ledger = ProcessedLedger()
     runtime = Runtime(ProducerSettings(**waits), ledger)

@@ -13,24 +13,23 @@ from itertools import count
 from typing import Any, cast
 
 from amends.compensators.clock import lease_clock_ms
-from amends.compensators.core import effects
-from amends.compensators.core.execute_command import decide
 from amends.compensators.core.handler_results import Answer, uncertain
 from amends.compensators.core.idempotency_registry import MemoryRegistry
 from amends.compensators.declarative.connections import Connection
 from amends.compensators.execution.decryption import Decrypter, NotDecrypted
 from amends.compensators.execution.handler_input import Invocation
-from amends.compensators.execution.handler_runner import Handlers, PastStep, StepGone, build_past_step
+from amends.compensators.execution.handler_runner import Handlers
 from amends.compensators.execution.invocation import invoke
 from amends.compensators.execution.process_pool import ProcessPool
 from amends.compensators.execution.watchdog import LoopWatchdog
 from amends.schemas.commands import Command
 from amends.schemas.contract import PYTHON
-from amends.schemas.facts import Fact, Failure, Resolution, StepEvent
+from amends.schemas.facts import Failure
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.payload.encrypted import EncryptionContext
 from amends.testing._clock import SkippingClock
-from amends.testing._faults import OF_UNDOS, Fault, FaultPlan
+from amends.testing._executor import CommandExecutor
+from amends.testing._faults import FaultPlan
 from amends.testing._processor import Processor
 from amends.tools.definition.tool import Tool
 from amends.tools.registry import HandlerRegistry
@@ -99,11 +98,10 @@ class Compensator:
         connections: Mapping[str, Connection],
     ) -> None:
         self.errors: list[Exception] = []
-        self._processor, self._clock, self._faults = processor, clock, faults
-        self._registry = MemoryRegistry(clock.elapsed_ms)
+        self._clock = clock
         self._watchdog = LoopWatchdog(on_stuck=lambda why: log.error("a real compensator would now exit: %s", why))
         pool = cast("ProcessPool", _HandlerThreads(tools))
-        self._handlers = Handlers(tools, pool, self._watchdog, _SecretDecoder(), connections)
+        handlers = Handlers(tools, pool, self._watchdog, _SecretDecoder(), connections)
         self._deliveries = count(1)
         self._changed = threading.Condition()
         self._busy = 0
@@ -111,6 +109,8 @@ class Compensator:
         self._tasks: set[asyncio.Task[None]] = set()
         self._stopped = False
         self._stop = asyncio.Event()
+        registry = MemoryRegistry(clock.elapsed_ms)
+        self._executor = CommandExecutor(processor, clock, self._sleep, registry, handlers, faults, self._stop.is_set)
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, name="amends-sandbox-compensator", daemon=True)
         self._thread.start()
@@ -167,60 +167,12 @@ class Compensator:
         task.add_done_callback(self._tasks.discard)
 
     async def _execute(self, command: Command) -> None:
-        steps = decide(command, f"{NAME}-{next(self._deliveries)}", NAME)
-        sent: list[effects.Written] = []
-        answer: Any = None
         try:
-            while not self._stop.is_set():
-                answer = await self._perform(steps.send(answer), command.workflow_id, sent)
-        except StopIteration:
-            pass
+            await self._executor.execute(command, f"{NAME}-{next(self._deliveries)}", NAME)
         except Exception as error:
             self.errors.append(error)
         finally:
-            steps.close()
             self._count(-1)
-
-    async def _perform(self, effect: effects.Effect, workflow_id: str, sent: list[effects.Written]) -> object:
-        match effect:
-            case effects.Claim():
-                return self._registry.claim_now(effect.requests)
-            case effects.Renew():
-                return self._registry.renew_now(effect.key, effect.attempt, effect.fence, effect.lease_ms)
-            case effects.Settle():
-                return self._registry.settle_now(effect.key, effect.attempt, effect.fence, effect.state, effect.closing)
-            case effects.Write():
-                return self._write(effect.facts)
-            case effects.Send():
-                sent += self._write(effect.facts)
-                return None
-            case effects.AwaitSent():
-                answers = tuple(sent)
-                sent.clear()
-                return answers
-            case effects.ReadBack():
-                history = self._processor.history(workflow_id, effect.from_offset, effect.to_offset)
-                return tuple(effects.LedgerEvent(offset, event) for offset, event in history)
-            case effects.ReadClock():
-                return self._clock.elapsed_ms()
-            case effects.ReadWallClock():
-                return self._clock.wall_ms()
-            case effects.CallUndo():
-                return await self._call_undo(effect)
-            case effects.AskVerify():
-                return await self._handlers.ask_verify(effect, self)
-            case effects.Compare():
-                return await self._handlers.compare(effect, self)
-            case effects.AskProbe():
-                return await self._handlers.ask_probe(effect, self)
-            case effects.CallForward():
-                return await self._handlers.call_forward(effect, self)
-            case effects.Wait():
-                await self._sleep(effect.duration_ms)
-                return None
-
-    def _write(self, events: tuple[Fact, ...]) -> tuple[effects.Written, ...]:
-        return tuple(effects.Written(self._processor.append(event).offset) for event in events)
 
     async def _sleep(self, duration_ms: int) -> None:
         woken = asyncio.Event()
@@ -228,20 +180,3 @@ class Compensator:
             self._sleeping.append((self._clock.wall_ms() + duration_ms, woken))
             self._count(-1)
         await woken.wait()
-
-    async def _call_undo(self, effect: effects.CallUndo) -> effects.CallAnswer:
-        fault = self._faults.take(effect.entry.tool_name, OF_UNDOS)
-        if fault is Fault.FAILED_UNDO:
-            return effects.Refused(Failure("amends.InjectedFault", "the sandbox failed this undo"), retryable=True)
-        answer = await self._handlers.call_undo(effect, self)
-        if fault is Fault.LOST_UNDO_ANSWER:
-            return effects.Uncertain(Failure("TimeoutError", "the sandbox lost the answer of this undo"))
-        return answer
-
-    async def past_step(self, started_offset: int, outcome_offset: int, key: str) -> PastStep:
-        """Return a recorded step for its handlers (`StepSource`)."""
-        started = None if started_offset < 0 else self._processor.event(started_offset)
-        outcome = None if outcome_offset < 0 else self._processor.event(outcome_offset)
-        if not isinstance(started, StepEvent) or not isinstance(outcome, StepEvent | Resolution | None):
-            raise StepGone(f"there is no step at the offsets {started_offset} and {outcome_offset}")
-        return build_past_step(started, outcome, key)

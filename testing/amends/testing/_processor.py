@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import cast
 
@@ -15,6 +15,7 @@ from amends.producers.extension.model import Acknowledged, History, Listener
 from amends.schemas.commands import Command, Incident, WorkflowEcho
 from amends.schemas.facts import Fact
 from amends.schemas.serialization.codec import decode, encode
+from amends.schemas.topics import Topics
 from amends.testing._clock import SkippingClock
 
 
@@ -35,6 +36,27 @@ class _EveryLane(frozenset[str]):
         return True
 
 
+def take_outputs(
+    partition: Partition, records: Sequence[Record], now_ms: int
+) -> Iterator[WorkflowEcho | Incident | Command | Fact]:
+    """Serve the partition's replays from `records`, as an engine does, and yield its decoded outputs.
+
+    Events for the ledger come last, because appending them produces newer outputs.
+    """
+    while (replay := partition.refolding()) is not None:
+        for record in records[replay.from_offset : replay.to_offset + 1]:
+            replay.take(record)
+        partition.refolded(replay)
+    events: list[Fact] = []
+    for output in partition.outputs(now_ms):
+        sent = None if output.value is None else decode(output.value)
+        if isinstance(sent, WorkflowEcho | Incident | Command):
+            yield sent
+        elif sent is not None and output.topic == Topics().ledger:
+            events.append(cast("Fact", sent))
+    yield from events
+
+
 class Processor:
     """Applies each event, and delivers what follows from it, before the write returns. Thread-safe.
 
@@ -45,8 +67,7 @@ class Processor:
     def __init__(self, clock: SkippingClock) -> None:
         self.on_command: Callable[[Command], None] = lambda _: None
         self._clock = clock
-        self._config = PartitionConfig(lanes=_EveryLane())
-        self._partition = Partition(0, self._config)
+        self._partition = Partition(0, PartitionConfig(lanes=_EveryLane()))
         self._lock = threading.RLock()
         self._records: list[Record] = []
         self._statuses: dict[str, WorkflowEcho] = {}
@@ -72,13 +93,7 @@ class Processor:
             self._deliver()
 
     def _deliver(self) -> None:
-        while (replay := self._partition.refolding()) is not None:
-            for record in self._records[replay.from_offset : replay.to_offset + 1]:
-                replay.take(record)
-            self._partition.refolded(replay)
-        for_the_ledger: list[Fact] = []
-        for output in self._partition.outputs(self._clock.wall_ms()):
-            sent = None if output.value is None else decode(output.value)
+        for sent in take_outputs(self._partition, self._records, self._clock.wall_ms()):
             if isinstance(sent, WorkflowEcho):
                 self._statuses[sent.workflow_id] = sent
                 for listener in tuple(self._listeners[sent.workflow_id]):
@@ -87,10 +102,8 @@ class Processor:
                 self._incidents[sent.incident_id] = sent
             elif isinstance(sent, Command):
                 self.on_command(sent)
-            elif sent is not None and output.topic == self._config.topics.ledger:
-                for_the_ledger.append(cast("Fact", sent))
-        for event in for_the_ledger:
-            self.append(event)
+            else:
+                self.append(sent)
 
     def follow(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
         """Subscribe to a workflow's status records, and return a function that unsubscribes."""
