@@ -2,13 +2,16 @@
 PYTHON ?= python3
 VENV   := .venv
 BIN    := $(VENV)/bin
-# The demo needs only the product; the tests and checks also need the development tools.
+# The demo needs only the extra `local`; the tests and checks also need the other extras and the development tools.
 PRODUCT := $(VENV)/.product-installed
 STAMP  := $(VENV)/.installed
 
 .PHONY: demo test test-slow test-frameworks lock-frameworks test-all test-docker check bench simulate differential killing chaos proof upgrades helm three-services chat-service up clean install
 
 demo: $(PRODUCT)
+ifneq ($(findstring trip,$(ARGS)),)
+	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable ".[local,langchain]"
+endif
 	$(BIN)/amends demo $(ARGS)
 
 # Suites that start servers mostly wait, so they run two files at once, each process with its own servers.
@@ -118,7 +121,7 @@ install: $(STAMP)
 $(PRODUCT): pyproject.toml constraints.txt
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade "pip>=25.1"
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable ".[all]"
+	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable ".[local]"
 	touch $(PRODUCT)
 
 $(STAMP): $(PRODUCT)

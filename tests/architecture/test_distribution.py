@@ -157,7 +157,7 @@ def test_an_adapter_without_its_library_says_what_to_install(base: Path, name: s
     extra = name.replace("_", "-")
     assert extra in PROJECT["optional-dependencies"]
     said = run([str(base / "python"), "-c", f"import amends.integrations.{name}"], tmp_path, status=1)
-    assert said.endswith(f"pip install 'amends[{extra}]'\n"), said
+    assert said.endswith(f".whl[{extra}]'\n"), said
 
 
 @pytest.mark.parametrize("name", READY_MADE)
@@ -169,7 +169,7 @@ def test_the_wheel_holds_the_ready_made_contracts(cli_only: Path, name: str, tmp
 
 def test_the_command_without_its_extra_says_what_to_install(base: Path, tmp_path: Path) -> None:
     said = run([str(base / "amends"), "--help"], tmp_path, status=1)
-    assert "pip install 'amends[console]'" in said
+    assert ".whl[console]'" in said
     assert "Traceback" not in said
 
 
@@ -182,8 +182,14 @@ def test_the_console_extra_runs_the_operators_commands_and_names_the_extra_for_t
     assert "advisor" in run([amends, "config", "show"], tmp_path)
     assert run([amends, "tokens", "create", "robot", "--role", "viewer", "--file", "tokens.json"], tmp_path)
     said = run([amends, "console"], tmp_path, status=1)
-    assert "pip install 'amends[web]'" in said
+    assert ".whl[web]'" in said
     assert "Traceback" not in said
+
+
+@pytest.mark.parametrize(("command", "extra"), [("up", "up"), ("demo", "local"), ("compensator", "compensators")])
+def test_a_command_names_its_extra_and_the_wheel_that_amends_came_from(cli_only, dist, command, extra, tmp_path):
+    (wheel,) = dist.glob("*.whl")
+    assert f"pip install '{wheel}[{extra}]'" in run([str(cli_only / "amends"), command], tmp_path, status=1)
 
 
 def test_every_command_of_the_whole_installation_helps(whole: Path, tmp_path: Path) -> None:

@@ -14,6 +14,8 @@ from tests.console.deployment import AMENDS, component, running_console
 from tests.support.kafka_helpers import eventually
 from tests.support.remote_services import dead_remote
 
+from amends.common.extras import install_command
+
 pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 
 
@@ -78,7 +80,7 @@ def test_without_the_web_extra_it_says_what_to_install(headless_deployment):
     script = f"import sys; sys.modules.update(dict.fromkeys({blocked.split()}))\n"
     script += "from amends.console.main import main; main()"
     code, err = start(headless_deployment, program=(sys.executable, "-c", script))
-    assert (code, "pip install 'amends[web]'" in err) == (1, True)
+    assert (code, install_command("web") in err) == (1, True)
     listed = subprocess.run(
         [sys.executable, "-c", script, "incidents", "list"],
         env=headless_deployment.env,

@@ -10,6 +10,8 @@ import sys
 import pytest
 from tests.support.processes import left_running, new_mark
 
+from amends.common.extras import install_command
+
 
 def trip(*options, before="pass"):
     program = f"import sys; {before}; from amends.console.main import main; main()"
@@ -38,7 +40,7 @@ def test_the_flight_and_the_hotel_are_cancelled_when_no_car_is_left(kafka, redis
 def test_without_langchain_the_extra_is_named():
     done = trip(before="sys.modules['langchain'] = None")
     assert (done.returncode, done.stdout) == (2, "")
-    assert "pip install '.[langchain]'" in done.stderr
+    assert install_command("langchain") in done.stderr
 
 
 def test_the_trip_cannot_be_attached():

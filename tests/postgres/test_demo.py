@@ -8,6 +8,7 @@ import sys
 import pytest
 from tests.support.processes import left_running, new_mark
 
+from amends.common.extras import install_command
 from amends.local.scenarios.rewind import audit_charges
 from amends.local.scenarios.sql import audit_rows
 from amends.local.story.audit import ServiceEffect
@@ -69,4 +70,4 @@ def test_a_row_that_differs_is_a_problem():
 def test_without_psycopg_the_extra_is_named():
     done = demo(before="sys.modules['psycopg'] = None")
     assert (done.returncode, done.stdout) == (2, "")
-    assert "pip install '.[postgres]'" in done.stderr
+    assert install_command("postgres") in done.stderr

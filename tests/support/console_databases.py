@@ -7,27 +7,20 @@ import functools
 import uuid
 
 import psycopg
-import pytest
 
-from amends.local.errors import ServerUnavailable
 from amends.local.servers.postgres import PostgresServer, start_postgres
 
 
 @functools.cache
-def _start_server() -> PostgresServer | str:
-    try:
-        server = start_postgres()
-    except ServerUnavailable as error:
-        return str(error)
+def _start_server() -> PostgresServer:
+    server = start_postgres()
     atexit.register(server.stop)
     return server
 
 
 def new_postgres_url() -> str:
-    """Return the URL of a new, empty database. Skip the test if PostgreSQL cannot be started."""
+    """Return the URL of a new, empty database."""
     server, name = _start_server(), f"console_{uuid.uuid4().hex[:12]}"
-    if isinstance(server, str):
-        pytest.skip(server)
     with psycopg.connect(server.url(), autocommit=True) as connection:
         connection.execute(f"CREATE DATABASE {name}")
     return server.url(name)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import gc
 import sys
 
+from amends.common.extras import install_command
+
 _NEEDS = ("typer", "rich")
 
 
@@ -16,7 +18,10 @@ def main() -> None:
     except ModuleNotFoundError as missing:
         if missing.name is None or missing.name.split(".")[0] not in _NEEDS:
             raise
-        sys.exit(f"amends: the command line needs {missing.name}: pip install 'amends[console]', or 'amends[all]'")
+        sys.exit(
+            f"amends: the command line needs {missing.name}: {install_command('console')}\n"
+            "To run amends itself, install the extra `up` (development) or `serve` (production) instead."
+        )
     sys.exit(run(sys.argv[1:]))
 
 

@@ -9,6 +9,8 @@ from contextlib import contextmanager, suppress
 from importlib import import_module, metadata
 from typing import Any
 
+from amends.common.extras import install_command
+
 
 @contextmanager
 def needs_extra(extra: str) -> Iterator[None]:
@@ -26,7 +28,7 @@ def needs_extra(extra: str) -> Iterator[None]:
             raise
         is_absent = isinstance(missing, ModuleNotFoundError)
         if is_absent and not (dot and _is_installed(extra)):
-            message = f"{missing}. This integration needs an extra: pip install 'amends[{extra}]'"
+            message = f"{missing}. This integration needs an extra: {install_command(extra)}"
         else:
             message = f"{missing}. {_describe_versions(extra)}"
         raise (ModuleNotFoundError if is_absent else ImportError)(message, name=missing.name) from missing

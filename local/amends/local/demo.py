@@ -11,6 +11,7 @@ from typing import Annotated
 
 import typer
 
+from amends.common.extras import install_command
 from amends.kafka.access.default_broker import load_kafka_settings
 from amends.local.errors import ServerUnavailable
 from amends.local.scenarios import outage, trip
@@ -162,9 +163,7 @@ def run_rewind(port: int, attended: bool, *, kafka: str | None, redis: str | Non
 
 def _require_psycopg(scene: str) -> None:
     if importlib.util.find_spec("psycopg") is None:
-        raise ServerUnavailable(
-            f"the scenario {scene} needs the `postgres` extra: run pip install '.[postgres]' in your clone of amends"
-        )
+        raise ServerUnavailable(f"the scenario {scene} needs the `postgres` extra: {install_command('postgres')}")
 
 
 def run_console(port: int, *, kafka: str | None, redis: str | None, embedded: bool) -> list[str]:

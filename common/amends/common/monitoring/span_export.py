@@ -15,6 +15,7 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
+from amends.common.extras import install_command
 from amends.common.monitoring.telemetry_settings import load_telemetry_settings
 from amends.common.monitoring.tracing import find_tracer
 
@@ -32,7 +33,7 @@ def exported_spans(service: str) -> Iterator[Any]:
         try:
             provider = _install_provider(service)
         except ImportError:
-            log.warning("an OTLP endpoint is set, but exporting spans needs an extra: pip install 'amends[otel]'")
+            log.warning("an OTLP endpoint is set, but exporting spans needs an extra: %s", install_command("otel"))
         except Exception as error:
             log.warning("spans are not exported; check the OTEL_* variables: %s", error)
     try:

@@ -15,6 +15,7 @@ import typer
 import typer.core
 import typer.main
 
+from amends.common.extras import install_command
 from amends.console.cli.exit_codes import Stop
 
 GROUP = "amends.commands"
@@ -41,7 +42,15 @@ OWN = {
     "workflows": "amends.console.commands.workflows:app",
 }
 
-_EXTRAS = frozenset({"compensators", "console", "local", "processors"})
+_EXTRAS = {
+    "compensator": "compensators",
+    "demo": "local",
+    "mcp-proxy": "mcp",
+    "postgres": "postgres",
+    "processor": "processors",
+    "up": "up",
+}
+"""The extra that each command needs. `serve` covers the other commands of amends."""
 
 
 def commands() -> dict[str, str]:
@@ -76,9 +85,10 @@ def _missing_module_texts(name: str, module: str, missing: str) -> tuple[str, st
     """Return the help text and the error message for a command that needs the uninstalled module `missing`."""
     if missing.startswith("amends."):
         return "Failed to load.", f"`amends {name}` failed to load: no module {missing}"
-    part = module.split(".")[1] if module.startswith("amends.") else ""
-    extra = part if part in _EXTRAS else "all"
-    message = f"`amends {name}` needs amends[{extra}] ({missing} is not installed): pip install 'amends[{extra}]'"
+    if not module.startswith("amends."):
+        return f"Not installed: requires {missing}.", f"`amends {name}` needs {missing}, which is not installed"
+    extra = _EXTRAS.get(name, "serve")
+    message = f"`amends {name}` needs amends[{extra}] ({missing} is not installed): {install_command(extra)}"
     return f"Not installed: requires amends[{extra}].", message
 
 

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from amends.common.config.loader import load_settings
+from amends.common.extras import install_command
 from amends.common.monitoring.logs import configure_logging
 from amends.console.cli.exit_codes import Stop
 from amends.console.cli.options import Kafka
@@ -45,7 +46,8 @@ def console(
         if str(missing.name).startswith("amends."):
             raise
         raise Stop(
-            f"`amends console` needs amends[web] ({missing.name} is not installed): pip install 'amends[web]'"
+            f"`amends console` needs amends[web] ({missing.name} is not installed; the extra `console` is only the "
+            f"command line): {install_command('web')}"
         ) from None
     settings = load_settings(ConsoleSettings, SECTION, host=host, port=port, database=database)
     configure_logging()

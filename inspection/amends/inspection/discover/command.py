@@ -13,6 +13,7 @@ from typing import Annotated
 
 import typer
 
+from amends.common.extras import install_command
 from amends.console.advisor.chat import Endpoint
 from amends.console.cli.exit_codes import FAILED, USAGE
 from amends.console.cli.options import AsJson
@@ -91,7 +92,7 @@ def from_mcp(
         try:
             from amends.inspection.discover.mcp_tools import read_mcp_tools
         except ModuleNotFoundError:
-            raise DiscoveryError("listing an MCP server needs an extra: pip install 'amends[mcp]'") from None
+            raise DiscoveryError(f"listing an MCP server needs an extra: {install_command('mcp')}") from None
         token = "" if token_env is None else _credential(token_env, "--token-env")
         passed = {name: _variable(name, "--env") for name in env or ()}
         try:

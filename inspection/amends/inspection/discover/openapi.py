@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from amends.common.extras import install_command
 from amends.inspection.discover.model import DiscoveryError, FoundTool, HttpOperation
 from amends.inspection.discover.schemas import SCALARS, Schema, dereference, mapping, read_schema, sequence
 from amends.schemas.inputs.text_files import UnreadableFileError, read_text
@@ -47,7 +48,7 @@ def _parsed(path: Path) -> object:
     try:
         import yaml
     except ImportError:
-        raise DiscoveryError(f"reading {path} needs PyYAML: pip install 'amends[overlay]'") from None
+        raise DiscoveryError(f"reading {path} needs PyYAML: {install_command('overlay')}") from None
     try:
         return yaml.safe_load(text)
     except (yaml.YAMLError, ValueError, RecursionError) as error:

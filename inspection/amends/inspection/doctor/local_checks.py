@@ -8,6 +8,7 @@ import os
 
 from amends.common.config.loader import load_settings
 from amends.common.errors import SettingsWrong
+from amends.common.extras import install_command
 from amends.common.http_requests import NoResponseError, send_request
 from amends.console.commands.config import sections
 from amends.console.settings import SECTION as CONSOLE
@@ -60,7 +61,7 @@ def check_redis() -> Finding:
         from amends.compensators.redis.registry import RedisRegistry, RegistryUnusable
         from amends.compensators.settings import CompensatorSettings
     except ModuleNotFoundError:
-        return Finding("redis", Status.SKIPPED, "the check needs an extra: pip install 'amends[compensators]'")
+        return Finding("redis", Status.SKIPPED, f"the check needs an extra: {install_command('compensators')}")
     settings = load_settings(CompensatorSettings, "compensator")
     address = parse_redis_address(settings) if "redis_url" in settings.model_fields_set else None
     if address is None:

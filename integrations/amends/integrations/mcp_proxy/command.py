@@ -12,6 +12,7 @@ from typing import Annotated, NoReturn
 import typer
 
 from amends.common.errors import SettingsWrong
+from amends.common.extras import install_command
 from amends.integrations._unclassified import Unclassified
 from amends.schemas.inputs.durations import parse_duration
 from amends.schemas.text import escape_lines
@@ -72,7 +73,7 @@ def mcp_proxy(
     if url is not None and _URL.fullmatch(url) is None:
         _refuse("--url takes http[s]://HOST[:PORT][/PATH], without user, password or query")
     if url is not None and importlib.util.find_spec("mcp") is None:
-        _refuse("--url needs an extra: pip install 'amends[mcp]'")
+        _refuse(f"--url needs an extra: {install_command('mcp')}")
     try:
         idle_seconds = parse_duration(idle_timeout) / 1000
     except ValueError as error:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from pydantic import TypeAdapter, ValidationError
 
 from amends.common.errors import SettingsWrong
+from amends.common.extras import install_command
 from amends.kafka.signing.settings import KEY_FILE, TRUST_FILE
 from amends.schemas.inputs.text_files import UnreadableFileError, read_text
 from amends.schemas.signing.trust import Trust
@@ -26,7 +27,7 @@ PUBLIC_KEY_BYTES = 32
 def require_cryptography() -> None:
     """Raise SettingsWrong if the `signing` extra is not installed."""
     if importlib.util.find_spec("cryptography") is None:
-        raise SettingsWrong("signed decisions need an extra: pip install 'amends[signing]'")
+        raise SettingsWrong(f"signed decisions need an extra: {install_command('signing')}")
 
 
 def read_trust(path: str, ledger: str | None) -> Trust:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 
+from amends.common.extras import install_command
 from amends.local.errors import ServerUnavailable
 from amends.local.scenarios.orchestrator import ScenarioResult
 from amends.local.scenarios.run import LONGER_TIMEOUTS, own_topics, require_running, running_components
@@ -31,9 +32,7 @@ NO_TELEMETRY = dict.fromkeys(
 def require_langchain() -> None:
     """Raise ServerUnavailable, naming the extra to install, if LangChain is missing."""
     if not all(importlib.util.find_spec(name) for name in ("langchain", "langgraph")):
-        raise ServerUnavailable(
-            f"the scenario {NAME} needs the `langchain` extra: run pip install '.[langchain]' in your clone of amends"
-        )
+        raise ServerUnavailable(f"the scenario {NAME} needs the `langchain` extra: {install_command('langchain')}")
 
 
 def run_trip(servers: Servers, timeline: Timeline) -> ScenarioResult:

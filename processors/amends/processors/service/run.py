@@ -14,6 +14,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from amends.common.errors import SettingsWrong
+from amends.common.extras import install_command
 from amends.common.monitoring.gc_tuning import tune_garbage_collector
 from amends.common.monitoring.logs import faust_log_options
 from amends.kafka.access.default_broker import load_kafka_settings
@@ -98,8 +99,8 @@ def faust_app(
         from amends.processors.engines.faust.worker import make_app
     except ModuleNotFoundError as missing:
         raise NoFaustError(
-            f"the faust engine needs the module {missing.name}, which is not installed. Install amends[faust], or "
-            "unset AMENDS_PROCESSOR__ENGINE"
+            f"the faust engine needs the module {missing.name}, which is not installed. "
+            f"Unset AMENDS_PROCESSOR__ENGINE, or add amends[faust]: {install_command('faust')}"
         ) from missing
 
     shards, retention = WritableShards(kafka), _retention_reader(kafka)

@@ -51,7 +51,7 @@ def test_help_lists_every_command_whatever_state_it_is_in(capsys: pytest.Capture
 @pytest.mark.parametrize(
     ("command", "words"),
     [
-        ("lacking", "pip install 'amends[all]'"),
+        ("lacking", "needs a_package_nobody_has"),
         ("broken", "oh no"),
         ("gone", "no module amends.gone"),
     ],

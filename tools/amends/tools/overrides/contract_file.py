@@ -50,6 +50,6 @@ def _parse(text: str, path: Path, what: str) -> ContractFile:
     try:
         from amends.tools.overrides.yaml_file import parse_yaml
     except ImportError:
-        raise ContractError(f"reading {what} {path} needs PyYAML: pip install 'amends[overlay]'") from None
+        raise ContractError(f"reading {what} {path} needs PyYAML: pip install '/path/to/amends[overlay]'") from None
     lines: dict[tuple[str, ...], int] = {}
     return ContractFile(parse_yaml(text, lines) or {}, lines)

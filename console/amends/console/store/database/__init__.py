@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from amends.common.extras import install_command
 from amends.console.store.database.base import (
     Database,
     Reader,
@@ -32,6 +33,6 @@ def open_database(location: str | Path, topic_prefix: str) -> Database:
         from amends.console.store.database.postgres import PostgresDatabase
     except ImportError as missing:
         raise StoreError(
-            f"a PostgreSQL database for the console needs psycopg ({missing}): pip install 'amends[web,postgres]'"
+            f"a PostgreSQL database for the console needs psycopg ({missing}): {install_command('web,postgres')}"
         ) from None
     return PostgresDatabase(str(location), topic_prefix)
