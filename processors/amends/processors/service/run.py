@@ -117,7 +117,7 @@ def faust_app_from_environment() -> ProcessorApp:
     """Build the app for `faust -A` from the environment. On invalid settings, print the error and exit."""
     try:
         kafka = load_settings(KafkaSettings, "kafka")
-        settings = load_settings(ProcessorSettings, "processor", engine=FAUST)
+        settings = load_settings(ProcessorSettings, "processor", beside=kafka, engine=FAUST)
         app = faust_app(kafka, settings)
     except SettingsWrong as wrong:
         sys.stderr.write(f"amends processor: {escape_lines(wrong, '  ')}\n")
