@@ -1,7 +1,7 @@
 """Finds `helm` for the chart tests: on the PATH, or else a pinned version built with Go.
 
 `python -m tests.deploy.helm` (`make helm`) builds it into the user's cache folder. That takes minutes of CPU, so the
-tests never build it themselves.
+tests never build it themselves. To render the chart with that build, pass `--kube-version` to `helm template`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Send one MCP `tools/call`, exactly once, in a new HTTP or stdio session. Requires the `mcp` extra."""
+"""Send one MCP `tools/call`, exactly once, in a new HTTP or stdio session. Requires the `mcp` extra.
+
+Redirects, environment proxies and follow-up calls are disabled, so a tool that asks for input ends as unknown.
+"""
 
 from __future__ import annotations
 
