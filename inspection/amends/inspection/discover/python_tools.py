@@ -25,13 +25,17 @@ _OBJECT = frozenset({"object"})
 
 
 def read_python_tools(sources: Sequence[str]) -> list[FoundTool]:
+    return [describe_tool(tool) for tool in find_python_tools(sources)]
+
+
+def find_python_tools(sources: Sequence[str]) -> list[FrameworkTool]:
     """Return the tools of modules, and of agents or lists that are given as `module:attribute`."""
     found: dict[str, FrameworkTool] = {}
     for source in sources:
         for tool in _tools_of(source):
             if found.setdefault(tool.name, tool).function is not tool.function:
                 raise DiscoveryError(f"two tools are called {tool.name!r}; discover their modules separately")
-    return [_described(tool) for tool in found.values()]
+    return list(found.values())
 
 
 def _tools_of(source: str) -> list[FrameworkTool]:
@@ -59,13 +63,13 @@ def _attribute(owner: object, path: str) -> Any:
     return functools.reduce(lambda value, name: getattr(value, name, None), path.split("."), owner)
 
 
-def _described(tool: FrameworkTool) -> FoundTool:
+def describe_tool(tool: FrameworkTool) -> FoundTool:
     function, is_declared = tool.function, decorated_tool(tool.function) is not None
     skip = "its decorator declares it" if is_declared else "it is not a local tool" if tool.is_opaque else ""
     hints = _type_hints(function)
     return FoundTool(
         tool.name,
-        PythonFunction("" if function is None or is_declared else _reference(function)),
+        PythonFunction("" if function is None or is_declared else find_reference(function)),
         _signature(function, hints) if tool.schema is None else read_schema(tool.schema),
         _result(function, hints),
         (function and inspect.getdoc(function)) or str((tool.schema or {}).get("description", "")),
@@ -73,7 +77,7 @@ def _described(tool: FrameworkTool) -> FoundTool:
     )
 
 
-def _reference(function: AnyCallable) -> str:
+def find_reference(function: AnyCallable) -> str:
     """Return where a compensator finds the function. A framework's decorator may have put its own object there."""
     module, name = inspect.getmodule(function), getattr(function, "__qualname__", "")
     for path in (name, *(f"{name}.{inner}" for inner in ("func", "coroutine", "function", "__wrapped__"))):

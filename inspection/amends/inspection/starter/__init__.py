@@ -1,0 +1,1 @@
+"""`amends init`: the first files of a project that adopts amends."""

@@ -1,0 +1,86 @@
+"""Find out what a starter must say about the user's project. Modules are imported, but no tool is called."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from amends.inspection.discover.model import DiscoveryError, Findings
+from amends.inspection.discover.proposals import propose
+from amends.inspection.discover.python_tools import describe_tool, find_python_tools, find_reference
+from amends.schemas.contract import Effect, lane_of
+from amends.tools.contracts.catalog import Catalog
+from amends.tools.definition.handlers import Role
+from amends.tools.registry import HandlerRegistry
+
+CONTRACTS = "contracts.yaml"
+
+
+@dataclass(frozen=True, slots=True)
+class SampleCall:
+    """A call for the user to complete. `reference` is "module:function", or "" if the tool cannot be imported."""
+
+    tool: str
+    reference: str
+    parameters: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Project:
+    """A project as it will be once its proposals are accepted.
+
+    Attributes:
+        sources: The modules and the contract file, for agents and compensators.
+        calls: One call of each tool that has an undo or may need one.
+        dependency_file: The name of the file that lists the project's dependencies, or "".
+        ignored: The lines of its `.dockerignore`, which may be what keeps its secrets out of images.
+    """
+
+    sources: tuple[str, ...]
+    findings: Findings
+    lanes: tuple[str, ...]
+    calls: tuple[SampleCall, ...]
+    dependency_file: str
+    ignored: tuple[str, ...]
+
+
+def inspect_project(sources: Sequence[str]) -> Project:
+    """Inspect the project in the current directory. Raises DiscoveryError or ContractError."""
+    tools = find_python_tools(sources)
+    if not tools:
+        raise DiscoveryError(
+            f"found no tool in {', '.join(sources)}: name the module that defines your tools' functions, or an agent "
+            "or a list of tools as module:attribute"
+        )
+    modules = list(dict.fromkeys(source.partition(":")[0] for source in sources))
+    existing = [*modules, CONTRACTS] if Path(CONTRACTS).exists() else modules
+    catalog = Catalog(existing)
+    declared = {tool.name for tool in tools if catalog.resolve(tool.name, tool.schema, tool.function).has_contract}
+    found = [describe_tool(tool) for tool in tools]
+    findings = propose([replace(each, skip="it has a contract") if each.name in declared else each for each in found])
+
+    proposed = {"tools": {each.name: each.contract for each in findings.proposals}}
+    catalog, registry = Catalog([*existing, proposed]), HandlerRegistry()
+    registry.load([*existing, proposed])
+    handlers = [handler.function for tool in registry for role in Role if (handler := registry.find(role, tool.name))]
+    lanes, calls = set(registry.lanes), []
+    for tool, described in zip(tools, found, strict=True):
+        contract = catalog.resolve(tool.name, tool.schema, tool.function).contract
+        if contract.undo is not None:
+            lanes.add(lane_of(contract))
+        if contract.undo is not None or (contract.effect is Effect.UNCLASSIFIED and tool.function not in handlers):
+            required = tuple(name for name in described.parameters if name in described.input.required)
+            calls.append(SampleCall(tool.name, find_reference(tool.function) if tool.function else "", required))
+    dependency_file = next((name for name in ("requirements.txt", "pyproject.toml") if Path(name).is_file()), "")
+    served = tuple(sorted(lanes)) or ("default",)
+    return Project((*modules, CONTRACTS), findings, served, tuple(calls), dependency_file, _read_dockerignore())
+
+
+def _read_dockerignore() -> tuple[str, ...]:
+    try:
+        return tuple(Path(".dockerignore").read_text("utf-8-sig", errors="replace").splitlines())
+    except FileNotFoundError:
+        return ()
+    except OSError as error:
+        raise DiscoveryError(f"cannot read .dockerignore: {error.strerror}") from None
