@@ -70,3 +70,9 @@ assert threading.active_count() == 1, "an import started a thread"
     arguments = json.dumps([EXTRAS, modules])
     run = subprocess.run([sys.executable, "-c", program, arguments], capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
+
+
+def test_up_imports_neither_the_demo_nor_its_dependencies() -> None:
+    absent = ["stripe", "localstripe", "psycopg", "amends.local.demo", "amends.local.scenarios", "amends.local.story"]
+    program = f"import sys; sys.modules.update(dict.fromkeys({absent})); import amends.local.up"
+    subprocess.run([sys.executable, "-c", program], check=True)

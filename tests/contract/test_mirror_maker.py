@@ -52,7 +52,7 @@ status.storage.partitions = 1
 def fetch_jars(folder: Path) -> Path:
     """Fetch MirrorMaker in the version of the local broker, by changing the artifact in that broker's pom."""
     pom = (resources.files("amends.local") / "apache_kafka" / "pom.xml").read_text()
-    broker = pom[pom.index("<dependency>") : pom.index("</dependencies>")]
+    broker = pom[pom.index("<dependency>") : pom.index("</dependency>") + len("</dependency>")]
     mirror_maker = "".join(broker.replace("kafka_2.13", name) for name in ("connect-mirror", "connect-runtime"))
     (folder / "pom.xml").write_text(pom.replace(broker, mirror_maker))
     goal = "dependency:copy-dependencies", "-DincludeScope=runtime", f"-DoutputDirectory={folder / 'jars'}"
@@ -67,7 +67,14 @@ def mirror_maker(source: KafkaSettings, target: KafkaSettings, folder: Path) -> 
     properties.write_text(
         PROPERTIES.format(source=source.bootstrap_servers, target=target.bootstrap_servers, topics=topics)
     )
-    java = kafka_jars.resolve().java, "-Xmx384m", "-XX:TieredStopAtLevel=1", "-cp", str(fetch_jars(folder) / "*")
+    java = (
+        kafka_jars.resolve().java,
+        kafka_jars.LOG_ONLY_ERRORS,
+        "-Xmx384m",
+        "-XX:TieredStopAtLevel=1",
+        "-cp",
+        str(fetch_jars(folder) / "*"),
+    )
     command = *java, "org.apache.kafka.connect.mirror.MirrorMaker", str(properties), "--clusters", "target"
     with (folder / "mirror.log").open("wb") as log, subprocess.Popen(command, stdout=log, stderr=log) as process:
         try:

@@ -44,6 +44,12 @@ def broker() -> Iterator[KafkaServer]:
     server.stop()
 
 
+def warm_up(settings):
+    """Write once, because a new broker's first write can take longer than these tests' deadlines."""
+    with Publisher(settings, deadline_ms=60_000) as publisher:
+        publisher.publish_sync(settings.topics.ledger_dead_letters, key=b"k", value=b"")
+
+
 def test_a_publisher_made_before_a_fork_writes_in_parent_and_child(kafka: KafkaServer, topic_prefix: str) -> None:
     settings = with_topics(kafka, topic_prefix)
     command = [sys.executable, "-c", FORKING, settings.model_dump_json()]
@@ -69,6 +75,7 @@ def write_while_frozen(broker: KafkaServer, prefix: str) -> list[bytes | None]:
     """Write before, during and after a freeze of the broker, and return what its topic holds."""
     settings = with_topics(broker, prefix)
     topic = settings.topics.ledger
+    warm_up(settings)
     with Publisher(settings, deadline_ms=DEADLINE_MS) as publisher:
         assert publisher.publish_sync(topic, key=b"k", value=b"before", partition=0).offset == 0
         os.kill(broker.pid, signal.SIGSTOP)
@@ -108,6 +115,7 @@ def test_a_broker_that_is_gone_leaves_nothing_in_doubt_and_nothing_unanswered(
 def test_a_publisher_goes_on_when_the_broker_is_back(broker: KafkaServer, topic_prefix: str) -> None:
     # This broker comes back without memory: it does not know the client's producer id any more.
     settings = with_topics(broker, topic_prefix)
+    warm_up(settings)
     with Publisher(settings, deadline_ms=3_000) as publisher:
         publisher.publish_sync(settings.topics.ledger, key=b"k", value=b"before")
         broker.kill()

@@ -23,7 +23,7 @@ from amends.local.supervision.child_process import Child, free_port, make_folder
 START_DEADLINE_MS = 120_000
 JAVA_OPTIONS = (
     "-Xmx256m", "-Xms64m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData",
-    "-Djava.awt.headless=true",
+    "-Djava.awt.headless=true", kafka_jars.LOG_ONLY_ERRORS,
 )  # fmt: skip
 
 

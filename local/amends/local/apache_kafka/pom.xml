@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The Apache Kafka that `amends up`, `amends demo` and the tests start where Java 17 and Maven are there. -->
+<!-- The Apache Kafka that `amends up`, `amends demo` and the tests start. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>amends.local</groupId>
@@ -11,6 +11,12 @@
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka_2.13</artifactId>
       <version>4.1.1</version>
+    </dependency>
+    <!-- Without a logger, a broker that cannot start does not say why. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-simple</artifactId>
+      <version>1.7.36</version>
     </dependency>
   </dependencies>
   <build>

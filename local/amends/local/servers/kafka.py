@@ -172,6 +172,7 @@ def _apache(apache: kafka_jars.ApacheKafka, *, quick_start: bool, setup: BrokerS
             "-XX:+UseSerialGC",
             "-XX:-UsePerfData",
             "-Djava.awt.headless=true",
+            kafka_jars.LOG_ONLY_ERRORS,
         ]
         if quick_start:
             options.append("-XX:TieredStopAtLevel=1")

@@ -50,6 +50,7 @@ class BrokerSetup:
 
 
 USUAL = BrokerSetup()
+LOG_ONLY_ERRORS = "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"
 
 
 def why_not() -> str | None:
@@ -137,7 +138,7 @@ def _fetch(target: Path, java: str, *, downloaded: bool) -> None:
     goal = ["dependency:copy-dependencies", "-DoutputDirectory=jars", "-DincludeScope=runtime"]
     settings = server_properties(broker_port=9092, controller_port=9093, data=Path("formatted"))
     (target / "server.properties").write_text(settings, encoding="ascii")
-    tool = [java, "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", "jars/*", "kafka.tools.StorageTool"]
+    tool = [java, "-Xmx256m", LOG_ONLY_ERRORS, "-XX:TieredStopAtLevel=1", "-cp", "jars/*", "kafka.tools.StorageTool"]
     formatting = [*tool, "format", "-t", "YW1lbmRzLWxvY2FsLWthZg", "-c", "server.properties"]
     run_maven(goal, target, "Maven could not download Apache Kafka", downloaded=downloaded)
     run_tool(formatting, target, "Kafka's storage could not be formatted")

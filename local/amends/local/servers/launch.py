@@ -66,7 +66,8 @@ def launch(
             return child
         cause = f"no answer for {deadline_ms // 1000} s" if child.alive else f"exit code {child.exit_code}"
         lines = log.read_bytes()[begins_at:].decode(errors="replace").splitlines()
-        last = [line for line in lines if not line.startswith(("SLF4J", "\t")) and "overcommit" not in line][-3:]
+        # Stack frames and Redis's usual advice on memory would hide the cause.
+        last = [line for line in lines if not line.startswith("\t") and "overcommit" not in line][-3:]
         raise ServerUnavailable("\n  ".join([f"{title} did not start ({cause}).", *last]))
     except BaseException:
         child.kill()
