@@ -1,9 +1,10 @@
-# One image for every component: `docker run amends processor`, `… compensator MODULE…` or `… topics create`. See
-# docs/operations/deployment.md.
+# One image for every component: `docker run amends serve MODULE…`, `… processor` or `… topics create`. It can serve the
+# ready-made contracts as it is: `… compensator stripe aws`. See docs/operations/deployment.md. Building needs BuildKit.
 #
 #   docker build -t amends .                              the production image
 #   docker build -t amends-examples --target examples .   the same, plus the demo's dependencies
 #
+# For a smaller image, list fewer extras, as in --build-arg EXTRAS=serve.
 # To pin the base image by digest, pass --build-arg PYTHON=python:…@sha256:….
 # To use your own package index, pass --secret id=pip.conf,src=FILE. If it has a private CA, also pass --secret
 # id=ca.crt,src=FILE and refer to /run/secrets/ca.crt in pip.conf. Neither file is stored in a layer.

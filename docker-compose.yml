@@ -7,6 +7,8 @@
 #   docker compose --profile faust up -d             add a second installation that uses the Faust engine
 #
 # For development only: there is one broker, one Redis and no password for either. Ports are published on loopback only.
+# Kafka is on 9092 (KAFKA_PORT), the console on 8470 (CONSOLE_PORT), and the example services, which accept injected
+# faults, on 8421 to 8423. From the host, use the settings under x-kafka with the address 127.0.0.1:9092.
 # The file works with docker-compose 1.29 and with docker compose 2.
 
 x-limits: &limits

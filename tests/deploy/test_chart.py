@@ -287,8 +287,10 @@ def test_the_values_of_the_page_make_what_it_says(helm: Helm) -> None:
     page = (CHART.parents[2] / "docs" / "operations" / "deployment.md").read_text("utf-8")
     (block,) = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)
     made = helm.template(yaml.safe_load(textwrap.dedent(block)))
-    lanes = {found["metadata"]["labels"]["amends/lane"] for found in made.of("Deployment")}
-    assert lanes == {"payments", "shipping"}
+    deployed = {found["metadata"]["name"].rpartition("-")[2]: found for found in made.of("Deployment")}
+    assert deployed.keys() == {"payments", "shipping", "console", "notifier"}
+    [compensator] = deployed["payments"]["spec"]["template"]["spec"]["containers"]
+    assert environment(compensator)["AMENDS_COMPENSATOR__REDIS_URL"] == ""
     for _, template in made.pods():
         secrets = {volume["secret"]["secretName"] for volume in template["spec"]["volumes"] if "secret" in volume}
         named = {*secrets, *(pull["name"] for pull in template["spec"]["imagePullSecrets"])}
@@ -483,7 +485,6 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
     "an unknown value inside": ({"processors": {"replica": 3}}, "replica"),
     "an unknown value of a lane": ({"compensators": {"payments": {"moduls": ["a"]}}}, "moduls"),
     "no brokers": ({"kafka": {"bootstrapServers": ""}}, "kafka.bootstrapServers is required"),
-    "no Redis": ({"redis": {"url": ""}}, "redis.url or redis.existingSecret is required"),
     "a lane without modules": ({"compensators": {"crm": {}}}, "compensators.crm.modules is required"),
     "a password in a URL": ({"redis": {"url": "redis://:pw@redis:6379"}}, "/redis/url"),
     "a password as an option": ({"kafka": {"options": {"sasl.password": "pw"}}}, "sasl.password"),

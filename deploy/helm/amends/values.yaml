@@ -73,7 +73,7 @@ schemaRegistry:
 
 redis:
   # redis://HOST:PORT/DB or redis+sentinel://HOST:PORT,HOST:PORT/SERVICE/DB; use rediss for TLS. The URL must not
-  # contain a password.
+  # contain a password. Leave it and existingSecret empty to run without Redis.
   url: ""
   user: ""
   passwordSecret: {name: "", key: password}
@@ -245,6 +245,7 @@ podSecurityContext:
 
 health:
   # The address to listen on. The default is "::" (IPv4 and IPv6), or 0.0.0.0 while kafka.recordsOf is 0.2.0 or older.
+  # An image of 0.2.0 cannot listen on "::", so set 0.0.0.0 to run one without kafka.recordsOf.
   host: ""
   # The port on which each pod serves /healthz, /livez and /metrics.
   port: 8080

@@ -56,7 +56,7 @@
       name: {{ .existingSecret }}
       key: {{ .urlKey }}
 {{- else }}
-  value: {{ required "redis.url or redis.existingSecret is required" .url | quote }}
+  value: {{ .url | quote }}
 {{- end }}
 {{- with .user }}
 - name: AMENDS_COMPENSATOR__REDIS_USER
@@ -93,9 +93,11 @@
   value: /etc/amends/redis-tls/{{ .tls.privateKeyKey }}
 {{- end }}
 {{- end }}
+{{- if or .url .existingSecret }}
 - name: AMENDS_COMPENSATOR__REDIS_CLUSTER
   value: {{ .cluster | quote }}
 - name: AMENDS_COMPENSATOR__REDIS_CHECK
   value: {{ .check | quote }}
+{{- end }}
 {{- end }}
 {{- end }}

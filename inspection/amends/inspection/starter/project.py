@@ -63,7 +63,7 @@ def inspect_project(sources: Sequence[str]) -> Project:
     proposed = {"tools": {each.name: each.contract for each in findings.proposals}}
     catalog, registry = Catalog([*existing, proposed]), HandlerRegistry()
     registry.load([*existing, proposed])
-    handlers = [handler.function for tool in registry for role in Role if (handler := registry.find(role, tool.name))]
+    handlers = [each.shape.function for tool in registry for role in Role if (each := registry.find(role, tool.name))]
     lanes, calls = set(registry.lanes), []
     for tool, described in zip(tools, found, strict=True):
         contract = catalog.resolve(tool.name, tool.schema, tool.function).contract

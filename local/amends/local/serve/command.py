@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from amends.common.extras import install_command
 from amends.common.monitoring.health_server import HealthServer
 from amends.common.monitoring.logs import configure_logging
 from amends.console.cli.exit_codes import Stop
@@ -52,7 +53,7 @@ def serve(
     except ModuleNotFoundError as missing:
         if str(missing.name).startswith("amends."):
             raise
-        raise Stop(f"`amends serve` needs the extra amends[serve] ({missing.name} is not installed)") from None
+        raise Stop(f"`amends serve` needs {missing.name}: {install_command('serve')}") from None
     configure_logging()
     services = prepare(modules or (), lane or (), kafka)
     health = HealthServer(lambda: check_health(services), host=health_host, port=health_port).start()
