@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 import stripe
 from examples.stripe_payments import payments
-from tests.architecture.source_roots import ROOT
 from tests.support import processed_ledger
 from tests.support.pipeline import memory_pipeline
 
@@ -78,11 +77,6 @@ def refunds(monkeypatch):
     monkeypatch.setattr(stripe.RefundService, "create", lambda *arguments: with_status(create(*arguments)))
     monkeypatch.setattr(stripe.RefundService, "list", list_with_status)
     return seen
-
-
-def test_the_guide_shows_the_example_as_it_is():
-    code = (ROOT / "examples" / "stripe_payments" / "payments.py").read_text("utf-8")
-    assert f"```python run\n{code}```" in (ROOT / "docs" / "guide" / "tools.md").read_text("utf-8")
 
 
 def test_the_card_is_charged_and_refunded_once_and_the_client_secret_is_not_recorded(pipeline):

@@ -4,6 +4,18 @@ The checks are not here. A producer knows only the `Gate` protocol, which `amend
 
 The gate runs once, in its own thread, so that cancelling the call that started it does not affect the calls that wait
 with it. A rejection is recorded as a rollback request, because a policy can turn a failure into an incident instead.
+
+- Compensable, reversible, irreversible and unclassified calls start the gate. Read-only calls do not. Parallel first
+  calls wait for the same run.
+- A child workflow in the same process passes its parent's gate first. `wf.reference()` starts the gate too, because the
+  gate cannot delay the calls of a child in another process.
+- A resumed workflow skips the gate if one of its calls may have taken effect, or if it has started a child.
+- All checks share two seconds (`within`). A check that takes longer, or raises an exception, has failed.
+- In observe mode, the checks run in the background and failures are logged. In off mode, they do not run.
+
+Later calls and the end of the workflow raise `GateRejected` too, so an agent that swallows it cannot succeed. `amends
+workflows show` and the console display the reasons. No incident opens, whatever the workflow's policy. An SDK may wrap
+the error.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from amends.producers.model.ledger import ChecksOffsets, Ledger
 from amends.producers.model.rollback_report import WorkflowReport, build_workflow_report, is_rollback_over
 from amends.schemas.commands import WorkflowEcho
 from amends.tools.definition.durations import Duration, duration_ms
-from amends.tools.errors import LedgerUnavailable
+from amends.tools.errors import wrong_ledger
 
 
 def look_up(id: str, *, within: Duration | None = None, runtime: Runtime | None = None) -> WorkflowReport | None:
@@ -37,7 +37,7 @@ def look_up(id: str, *, within: Duration | None = None, runtime: Runtime | None 
     ledger = chosen.ledger
     status = ledger.last_status(id) if within is None else _after_rollback(ledger, id, duration_ms(within))
     if status is None and isinstance(ledger, ChecksOffsets) and (problem := ledger.find_offset_problem(id)):
-        raise LedgerUnavailable(f"workflow {id!r}: its status may be missing, because {problem}.")
+        raise wrong_ledger(f"workflow {id!r}: its status may be missing, because {problem}.")
     return None if status is None else build_workflow_report(status)
 
 

@@ -6,6 +6,8 @@
 
 If the block raises an exception, the outcome is UNKNOWN, or FAILED if the contract lists the exception in `refused_by`.
 If the block ends without calling `succeed` or `refuse`, the outcome is also UNKNOWN. `async with` works the same way.
+
+If the contract says `idempotency: key`, the block must send `step.key` to the service.
 """
 
 from __future__ import annotations

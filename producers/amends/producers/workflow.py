@@ -48,6 +48,25 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     the block raises an exception, the workflow fails. If the agent exits, is cancelled or is killed, it reports
     neither, and the workflow fails when the lease expires.
 
+    `sys.exit()`, even with status 0, does not count as success, because signal handlers exit that way too. Like Ctrl-C,
+    a cancelled task or a closed generator, it leaves the workflow open. amends logs a warning and records the cause.
+    The work is undone when the lease expires, unless an agent resumes the workflow first. An exception that stands for
+    status 0, such as `typer.Exit()`, fails the workflow at once, also with a warning. Exit after the `with` block
+    instead.
+
+    A new workflow first waits for the processor at its first tool call, so a model's first response hides that latency.
+    Workflows can stay open for longer than the ledger's retention, because the processor writes snapshots of them, but
+    they can then no longer be resumed. The processor evicts a closed workflow from its state after an hour by default,
+    which frees the id for reuse. It replays the workflow from the ledger if a later event refers to it.
+
+    A task that outlives its `with` block, as the siblings in a failed `asyncio.gather` do, can neither call tools nor
+    start a child; give it a workflow with `detached=True`. A forked process cannot call tools in the workflow that it
+    inherited. A workflow that it starts is independent unless you pass `parent=`.
+
+    A child inherits `tenant` and `release`, also through `reference()`, but a `detached` workflow does not. A resumed
+    workflow keeps its first tenant. It is found under every release that started or resumed it, and lists show one of
+    them.
+
     Args:
         id: The workflow's id: a non-empty string of at most 512 bytes in UTF-8.
         agent: The agent's name. Defaults to the `agent_id` setting.
@@ -163,6 +182,24 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
 
         For a generator, the workflow lasts from its first step to its end, and excludes the code that reads it.
 
+        A generator that is closed before its end, as when a client disconnects, has not succeeded.
+
+        In FastAPI, put `@workflow.run` below the route's. An `async def` dependency can open a workflow too. Declare
+        that with `Depends(..., scope="function")`, or the response is sent before the success is confirmed.
+
+        With Django, give the compensator a module that calls `django.setup()` first: `amends compensator mysite.wsgi
+        shop.tools`.
+
+        - Put `transaction.atomic` inside the workflow, so that a failed commit fails the workflow. `ATOMIC_REQUESTS`
+          commits after the view's workflow has succeeded, so mark such views `transaction.non_atomic_requests`.
+        - Writes that the transaction rolls back need not be tools. If they are, their undo still runs, and must accept
+          a missing row. Identify the row by a UUID, because SQLite gives a rolled-back integer key to the next row.
+        - A call with a `timeout` runs in another thread, and therefore outside the transaction.
+        - Handler processes are long-lived. Call `django.db.close_old_connections()` at the start of an undo.
+
+        In a notebook, each run of a cell needs a new workflow id. A compensator cannot import an undo that is defined
+        in a cell, so amends logs a warning; write the tools to a module, for example with `%%writefile`.
+
         Args:
             id: A format string filled in from the function's arguments, such as `"order-{order_id}"`, or a function
                 that takes the same arguments and returns the id.
@@ -248,8 +285,25 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     def reference(self) -> str:
         """Return a string with which any process can start a child of this workflow: `workflow(id, parent=...)`.
 
-        In `observe` and `off` mode the string is empty, and a workflow started with it is independent. In async code,
-        use `reference_async`.
+        In `observe` and `off` mode `reference()` is empty, and a workflow started with it is independent. In async
+        code, use `reference_async`.
+
+        A parent undoes its children in reverse order among its own calls. `undo_to` undoes the children started since
+        the savepoint. If a child needs an operator, the parent undoes the rest and stays open with a `child_waits`
+        incident.
+
+        If a failed child has a naturally idempotent undo, or sent a request with your or an SDK's idempotency key, the
+        exception is delayed until the rollback ends, for at most `confirm_within`, so that the undo does not revert
+        what the parent does next. A cancelled child does not wait. A parent's success never waits for a child.
+
+        - A parent that is rolling back cannot start a child (`WorkflowTurned`), and a child that races with the
+          rollback is rejected before its first call. A child also fails to start if registering it takes half of the
+          parent's lease.
+        - A running child stops as soon as the enclosing block learns of the rollback, and waits up to a day to be
+          undone. A child started with `parent=` stops only when the rollback reaches it. No fence is strict across
+          workflows, so put a call that must never race with the parent's rollback in the parent.
+        - A workflow cannot change its parent. Resuming it inside another one raises `Rejected`, unless it is
+          `detached`.
 
         Raises:
             LedgerUnavailable: No processor has confirmed the start of this workflow.
@@ -296,6 +350,13 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         an operator, and the report says which. Until then, new calls are rejected. Calls already running in other
         threads or tasks are undone when they finish. In async code, use `undo_to_async`.
 
+        - A workflow keeps 64 savepoints and can roll back 64 times; any further rollback undoes everything.
+        - If an operator rolls the workflow back to a savepoint, the agent's next call raises `EpochEnded`. Call
+          `undo_to` to get the report, and continue.
+        - If the agent repeats a call whose naturally idempotent undo is still outstanding, that undo would revert the
+          new call too, so amends opens an incident instead. For an undo without `arguments`, any call of its tool
+          counts as a repeat.
+
         Args:
             savepoint: The name of one of this workflow's savepoints. If the name was used twice, the later one applies.
             reason: An explanation for operators, recorded with the request.
@@ -330,6 +391,16 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         Neither success nor failure is reported, however the block ends. Use this when the agent stops to wait, for
         example for an approval, and is resumed later under the same id.
 
+        An exception that leaves the block starts the rollback, even Celery's `Retry`, and that workflow cannot be
+        resumed. To start over, give each attempt its own id, such as `"trip-{self.request.id}-{self.request.retries}"`;
+        the new attempt may then overlap the rollback of the previous one. To keep the completed calls instead, catch
+        the exception inside the block, call `leave_open` with a lease longer than the retry delay, raise again, and open
+        the workflow with `on_existing="resume"`.
+
+        With Celery's `acks_late`, `reject_on_worker_lost` and `on_existing="resume"`, a task whose worker process was
+        killed continues if it is delivered again within the lease. Later, it raises `WorkflowTurned`. `propagate(app,
+        root=True)` does all of this, and starts again after a rollback.
+
         Raises:
             ValueError: The workflow's start would leave the ledger before the lease ends.
         """
@@ -340,6 +411,11 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
 
         Operators see the pause and its reason. A workflow that is not resumed in time fails. A warning is logged if the
         pause outlasts the undo window of one of its calls. The workflow's `deadline` still applies.
+
+        A paused child does not pause its parent. Resuming reads the workflow's history, so a pause must end before the
+        workflow's start leaves the ledger: by default, 29 days and 18 hours after that start, however many pauses there
+        were. A protected agent's run that cannot pause fails with a `ValueError`, and a task that cannot be kept open
+        ends. The limit follows the ledger's retention, which the processor reports to the agent.
 
         Args:
             reason: What the workflow is waiting for.
@@ -413,7 +489,19 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     def abandon(self, step_id: str) -> None:
         """Leave a call out of the success, unless it is repeated later. Needs `undo_abandoned=True`.
 
-        Use this if amends cannot see that the result was lost, as when you stop waiting for another thread's call.
+        Call `wf.abandon` if amends cannot see that the result was lost, as when you stop waiting for another thread's
+        call. What follows depends on the abandoned call:
+
+        - Had no effect: The workflow succeeds.
+        - Took effect: That call alone is undone, and then the workflow succeeds.
+        - May have taken effect, but has no undo, or a later call uses or overwrites its resource: The call stays, an
+          `abandoned_call` incident opens, and the workflow succeeds.
+        - Needs an operator, because its undo fails or its outcome cannot be found: The usual incident opens, and the
+          success waits for the decision.
+
+        A later call conflicts if it receives an id that the abandoned call returned, names it in `after`, shares one of
+        its `resources`, or names everything that its undo receives. Declare `resources` on tools that overwrite data.
+        Finding the outcome takes at least the tool's `settles_in`, so allow for that in `confirm_within`.
 
         Raises:
             ValueError: The workflow has no such step.

@@ -13,6 +13,7 @@ from amends.producers.extension import HostedRuntime, HostedWorkflow, SharedCond
 from amends.producers.extension.model import Acknowledged, History, Listener, OnWritten, Unwritten, Write
 from amends.producers.settings import ProducerSettings
 from amends.schemas.commands import WorkflowEcho
+from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, WorkflowEvent
 from amends.schemas.rules.approvals import ApprovalState
 from amends.testing._clock import SkippingClock
@@ -21,6 +22,7 @@ from amends.testing._faults import OF_CALLS, AgentKilled, Fault, FaultPlan
 from amends.testing._processor import Processor
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import LedgerUnavailable
+from amends.tools.lanes import find_needed_lane
 
 T = TypeVar("T")
 
@@ -121,6 +123,7 @@ class SandboxRuntime(HostedRuntime):
     Attributes:
         down: Set while the agents cannot reach the ledger.
         leases_ms: The lease with which each workflow id was last opened.
+        lanes: The tools that were called, by the lane that they need.
     """
 
     def __init__(
@@ -135,6 +138,7 @@ class SandboxRuntime(HostedRuntime):
     ) -> None:
         self.down = threading.Event()
         self.leases_ms: dict[str, int] = {}
+        self.lanes: dict[str, set[str]] = {}
         super().__init__(settings, lambda: _Connection(processor, self.down), connections)
         self.encrypter = encode_secret
         self._compensator, self._clock, self._faults = compensator, clock, faults
@@ -151,6 +155,10 @@ class SandboxRuntime(HostedRuntime):
     def on_entered(self, workflow: HostedWorkflow) -> None:
         self.leases_ms[workflow.config.workflow_id] = workflow.config.lease_ms
         self._open[workflow] = workflow.wrap_waits(lambda inner: _TimedCondition(inner, self._clock))
+
+    def on_call(self, contract: Contract) -> None:
+        if lane := find_needed_lane(contract):
+            self.lanes.setdefault(lane, set()).add(contract.tool_name)
 
     def on_left(self) -> None:
         self._compensator.wait_until_idle(LEAVING_WAITS_S)

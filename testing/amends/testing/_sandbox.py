@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -25,11 +26,14 @@ from amends.testing._agents import SandboxRuntime
 from amends.testing._clock import SkippingClock
 from amends.testing._compensator import Compensator, SeenTools
 from amends.testing._faults import Fault, FaultPlan
+from amends.testing._lanes import list_doubts, list_missing
 from amends.testing._processor import Processor
 from amends.testing._scheduler import Scheduler
 from amends.testing._state import SandboxState
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.definition.tool import Tool
+
+logger = logging.getLogger(__name__)
 
 ToolName = str | Callable[..., Any]
 
@@ -49,15 +53,21 @@ class Sandbox:
 
     Inside its `with` block, every workflow of the process is recorded in memory and rolled back for real. Time runs
     normally, and is skipped while an agent waits for amends. Methods can be called from any thread or coroutine. They
-    block, and handlers do not run on the caller's event loop.
+    block, and handlers do not run on the caller's event loop. If a handler calls a server on the test's loop, use
+    `await asyncio.to_thread(sandbox.settle)`.
+
+    Time is never skipped while a handler runs, and a live agent keeps its lease. `time.time()`, `asyncio.sleep` and a
+    call's `timeout` use real time. A fault names its tool by the decorated function or by its name in the ledger.
 
     Args:
         contracts: What to `load` at the start. A tool that an agent calls is known without it.
         settings: The agents' settings. By default, a call waits half a second for an approval.
         connections: The connections of HTTP and MCP handlers, by name, as in a compensator's settings.
+        lanes: The lanes of your installation. Without them, the sandbox logs a warning on exit for a lane that
+            `AMENDS_KAFKA__LANES` lacks or, if that is not set, for one that looks misspelt.
 
     Raises:
-        AssertionError: On exit, if an injected fault never happened. The test did not test what it meant to.
+        AssertionError: On exit, if an injected fault never happened, or a call needed a lane that `lanes` lacks.
     """
 
     def __init__(
@@ -66,7 +76,9 @@ class Sandbox:
         contracts: Iterable[Any] = (),
         settings: ProducerSettings | None = None,
         connections: Mapping[str, Connection | Mapping[str, Any]] | None = None,
+        lanes: Iterable[str] | None = None,
     ) -> None:
+        self._lanes = None if lanes is None else lanes.replace(",", " ").split() if isinstance(lanes, str) else [*lanes]
         self._settings = settings or ProducerSettings(approval_within_ms=APPROVAL_WITHIN_MS)
         if settings is None:  # it counts as a default, so that a protected agent still pauses at once
             self._settings.model_fields_set.discard("approval_within_ms")
@@ -108,6 +120,11 @@ class Sandbox:
         if unused := self._faults.unused():
             called = ", ".join(tool.name for tool in self._tools) or "none"
             raise AssertionError(f"these faults never happened: {'; '.join(unused)}. Known tools: {called}")
+        if self._lanes is None:
+            for doubt in list_doubts(self.used_lanes()):
+                logger.warning("%s", doubt)
+        elif missing := list_missing(self.used_lanes(), self._lanes):
+            raise AssertionError("\n".join(missing))
 
     @property
     def _parts(self) -> _Running:
@@ -227,6 +244,10 @@ class Sandbox:
         self.status(id)
         undos = (event for event in self.events(id) if isinstance(event, UndoEvent))
         return list({undo.step_id: undo.tool_name for undo in undos if undo.status is UndoStatus.UNDONE}.values())
+
+    def used_lanes(self) -> dict[str, list[str]]:
+        """Return the lanes that the calls so far need for their undos and probes, each with its tools."""
+        return {lane: sorted(tools) for lane, tools in sorted(self._parts.runtime.lanes.items())}
 
     def events(self, id: str | None = None) -> list[Fact]:
         """Return the ledger's events, or those of one workflow, in order."""

@@ -30,3 +30,7 @@ def test_the_entry_point_adds_only_a_fixture_that_needs_no_extra(tmp_path):
     command = [sys.executable, "-m", "pytest", "-q", "--disable-plugin-autoload", "-p", "amends", "-W", "error"]
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
     assert "2 passed" in run.stdout, run.stdout + run.stderr
+    assert "need these lanes: lamp." in run.stdout
+    command += ["-o", "amends_lanes=default lamps"]
+    run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
+    assert (run.returncode, "Did you mean 'lamps'?" in run.stdout) == (1, True), run.stdout

@@ -49,6 +49,7 @@ from amends.tools.errors import (
     Rejected,
     WorkflowTurned,
 )
+from amends.tools.http_errors import HttpRefusal
 from amends.tools.registry import HandlerRegistry, needs_step
 from amends.tools.runner import BoundCall, CallOptions, Runner, RunningStep, current_step, set_outside, set_testing
 from amends.tools.step import Step, step_from_facts
@@ -69,6 +70,7 @@ __all__ = [
     "GateRejected",
     "Handler",
     "HandlerRegistry",
+    "HttpRefusal",
     "InUse",
     "LedgerUnavailable",
     "LedgerUncertain",

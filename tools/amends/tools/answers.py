@@ -122,6 +122,11 @@ class Accepted:
 
     Until `done_within` has passed, amends waits for `verify` or a callback to report the result. Without either, an
     undo that has an idempotency key is polled by repeating the request, which fails if the service replays responses.
+
+    An undo that returns `Accepted` uses up no attempts during its `done_within`, and an incident follows if that time
+    runs out. A lost response of an undo that declares `done_within`, or is annotated to return `Accepted`, counts as
+    accepted, unless the service takes a key. amends logs a warning for such an undo with neither `verify` nor a
+    callback.
     """
 
     evidence: str = ""
@@ -131,6 +136,24 @@ class Accepted:
 @dataclass(frozen=True, slots=True)
 class NotUndone:
     """An undo's answer that it definitely had no effect.
+
+    A retry normally sends the same key, so that the undo cannot happen twice. However, services such as Stripe save
+    their first answer to a key, even an error, and replay it. The undo takes a new key only if the old one is known to
+    have had no effect:
+
+    - All earlier attempts were refused, and a response below 500 matches `key_refused_when`, the undo sets
+      `key_refused`, or an operator retries it.
+    - An attempt may have taken effect, the repeated request gets a saved error, and `verify` still finds the effect
+      after `settles_in`.
+    - An attempt was accepted for later, and a callback reports `not_undone` with `key_refused`.
+    - An operator has checked the service, and runs `amends incidents resolve ID --decision retry --no-effect --reason
+      TEXT`.
+
+    A saved error is status 500, a match of `key_refused_when`, an answer with `key_refused=True` (`NotUndone` or
+    `Unknown`), or an exception whose `http_status`, `status_code` or `status`, or that of its `response`, is 500. Make
+    `settles_in` longer than the service can take to show an undo, because only `verify` prevents a second one under the
+    new key. If an undo makes several requests with its key, `verify` must answer `Unknown` when only some of them took
+    effect.
 
     Attributes:
         reason: Why the undo failed.

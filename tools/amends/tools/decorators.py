@@ -9,6 +9,8 @@ from __future__ import annotations
 import dataclasses
 import functools
 import inspect
+import logging
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from types import MethodType
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
@@ -19,7 +21,9 @@ from amends.tools.calling.call import NO_OPTIONS, CallOptions
 from amends.tools.calling.outer_options import ToolAttributes, holding, pending, through
 from amends.tools.definition.agent_rules import parse_agent_rules
 from amends.tools.definition.declared import remember
+from amends.tools.definition.decorator_order import check_decorator_order
 from amends.tools.definition.durations import Duration, duration_ms
+from amends.tools.definition.expression_checks import find_resource_error
 from amends.tools.definition.handlers import Exceptions, Handler, Role
 from amends.tools.definition.options import (
     CaptureOptions,
@@ -37,6 +41,8 @@ from amends.tools.definition.signature import AnyCallable, inspect_callable, sou
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import ContractError
 from amends.tools.overrides.checks import parse_checks
+
+logger = logging.getLogger(__name__)
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -162,8 +168,11 @@ def _decorator(effect: Effect, name: str, options: ToolOptions) -> Callable[[Cal
     def declare(function: Callable[P, R]) -> DeclaredTool[P, R]:
         if isinstance(getattr(function, "tool", None), Tool):
             raise ContractError(f"{source_location(function)}: this is already an amends tool; use only one decorator.")
+        check_decorator_order(function, sys._getframe(1), HANDLER_DECORATORS)
         shape = inspect_callable(function)
         contract = build_contract(effect, name, shape, options)
+        for wrong in filter(None, map(find_resource_error, contract.resources)):  # released versions accept them
+            logger.warning("%s: %s counts as touching every resource, because %s", shape.location, name, wrong)
         tool = Tool(shape=shape, terms=contract, refused_by=options.get("refused_by", ()))
         tool.optional, tool.alternatives = parse_end_of_run(f"{shape.location}: {name!r}", options)
         tool.rules = parse_agent_rules(f"{shape.location}: {name!r}", options, effect)

@@ -69,7 +69,11 @@ class AmendsError(Exception):
 
 
 class LedgerUnavailable(AmendsError):
-    """The STARTED event could not be written to the ledger, so the tool was not called."""
+    """The STARTED event could not be written, or no processor confirmed it in time, so the tool was not called.
+
+    It is also raised if the process paused for half a lease just before the call, which includes time that a Linux
+    machine spent suspended.
+    """
 
     whose_fault = Fault.LEDGER
     effect = CallEffect.NOT_CALLED
@@ -87,6 +91,20 @@ class LedgerUncertain(AmendsError):
     effect = CallEffect.NOT_CALLED
     retry_safe = True
     what_to_do = "Try again when Kafka is reachable; the tool was not called."
+
+
+def still_waiting(message: str) -> LedgerUnavailable:
+    """Return the error for a wait that ran out although Kafka answered, with advice that does not blame Kafka."""
+    error = LedgerUnavailable(message)
+    error.what_to_do = "It is safe to try again."
+    return error
+
+
+def wrong_ledger(message: str) -> LedgerUnavailable:
+    """Return the error for a ledger that is reachable, but has been replaced or has lost records."""
+    error = LedgerUnavailable(message)
+    error.what_to_do = "Try again when an operator has recovered the ledger."
+    return error
 
 
 class WorkflowTurned(AmendsError):

@@ -37,6 +37,7 @@ from amends.tools.contracts.catalog import Catalog
 from amends.tools.contracts.ready_made import ready_made_among
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import ContractError, NoHandler
+from amends.tools.http_errors import find_http_status
 from amends.tools.overrides.checks import UNDO_CREDENTIALS, CheckSpec
 from amends.tools.overrides.request_spec import parse_handler_name
 from amends.tools.registry import HandlerRegistry
@@ -118,20 +119,10 @@ def run_check(check: Check, tools: HandlerRegistry) -> Outcome:
     try:
         return check(tools)
     except BaseException as error:
-        status, reason = _find_status(error), describe_exception(error)
+        status, reason = find_http_status(error), describe_exception(error)
         if status in (401, 403):
             return Outcome("failed", f"{reason}, with the status {status}")
         return Outcome("unknown", reason, is_harmless=status == 429)
-
-
-def _find_status(error: BaseException) -> object:
-    """Return the HTTP status in the exception of a common client or SDK, or None."""
-    with contextlib.suppress(Exception):
-        for holder in (error, getattr(error, "response", None)):
-            for name in ("status_code", "http_status", "status"):
-                if isinstance(status := getattr(holder, name, None), int):
-                    return status
-    return None
 
 
 def find_checks(tools: HandlerRegistry, settings: CompensatorSettings) -> Iterator[tuple[Tool, Check | Outcome]]:

@@ -4,6 +4,29 @@ The undo restores the before-image only if the resource still holds what the cal
 lost. The after-image comes from the call's SUCCEEDED event, a probe, or the tool's `writes` function or expression. If
 the call was interrupted and none is available, a changed value could have come from the call or from another writer, so
 an operator decides.
+
+`capture` runs before the call with the arguments that it names, and must be a quick read. If it raises, or returns
+anything but plain data of at most 256 KiB, the call is rejected. Any undo can read the before-image through `captured`
+or `step.captured`.
+
+If the current value is the before-image, there is nothing to undo once the call's `settles_in` has passed. Any third
+value opens a `changed_since` incident. The operator sees the old, expected and current values, and can choose restore
+anyway. Until then, earlier writes to the same record wait behind that one incident.
+
+- Without `writes`, amends runs `capture` again after the call. That read can race with other writers or hit a lagging
+  replica, and a call interrupted after its write needs an operator.
+- Capture only what the call writes, from the store that it writes to. Tools that write the same record should declare
+  it in `resources`, and a tool that writes a part of a record should declare the whole record too.
+- The comparison is not a lock. If the service has ETags, let the undo read the value and version, compare, and write
+  conditionally. Keep versions out of the before-image, because they are never restored.
+- A compensator never re-sends a call whose undo compares before it restores, because the re-send could overwrite a
+  newer value.
+
+A workflow may write a record twice, and another writer may then put back the first value. If your undo finds the value
+from before its call, although the call changed it, return `InUse` when `current_step().follows_own_write` is set: the
+undo of the earlier call then waits for the operator, instead of overwriting that value. This needs a tool with a
+capture, and `resources` to say which record each call writes; an undo that compares before it restores does it for you.
+If the earlier call is in a parent or child workflow, the incident opens, but that call's undo does not wait.
 """
 
 from __future__ import annotations

@@ -2,11 +2,24 @@
 
 Only a declared failure counts as "had no effect". Anything unexpected means that the outcome is unknown: an undeclared
 exception, `sys.exit`, a generator, an awaitable instead of a value, or an answer meant for another kind of handler.
+
+| The undo | Meaning |
+|---|---|
+| Returns an ordinary value, `Undone`, `AlreadyUndone` or `NothingToUndo` | It succeeded. |
+| Returns `StillThere` or `Unknown` | It is not confirmed; check again. |
+| Returns `Accepted` | The service will complete it later. |
+| Returns `NotUndone("why")`, or raises one of its `refused_by` | It had no effect; retry. |
+| Returns `InUse("why")` | Others use the effect; an operator decides. |
+| Raises one of its `refused_for_good_by` | It had no effect and never will. |
+| Raises anything else, or returns an error | The outcome is unknown; `verify` decides. |
+
+A plain function runs in its own process, which is killed when its `lease` expires, on Linux even if the compensator is
+frozen. A coroutine can only be cancelled at its next `await`. If an `asyncio.to_thread` call outlasts the lease, the
+whole compensator exits. Other threads and shielded tasks are invisible to amends and can cause a second undo.
 """
 
 from __future__ import annotations
 
-import contextlib
 import inspect
 from datetime import UTC, datetime
 
@@ -49,6 +62,7 @@ from amends.tools.arguments.expressions import MISSING
 from amends.tools.definition.handlers import Handler, is_one_of, qualified_name
 from amends.tools.definition.retry_after import delay_ms
 from amends.tools.errors import ArgumentsDoNotFit, CannotResend, NoHandler
+from amends.tools.http_errors import HTTP_REFUSAL, TRY_LATER, HttpRefusal, find_http_status
 
 Answer = CallAnswer | VerifyAnswer | Comparison | ProbeAnswer
 
@@ -56,8 +70,6 @@ MESSAGE_CHARACTERS_MAX = 500
 EVIDENCE_CHARACTERS_MAX = 1_000
 OUTPUT_BYTES_MAX = 8_192
 """The limit on an undo's recorded return value, which is kept only for operators to read."""
-
-_STATUS_ATTRIBUTES = ("http_status", "status_code", "status")
 
 
 def to_bounded_text(value: object, characters_max: int) -> str:
@@ -156,18 +168,13 @@ def undo_error(handler: Handler, error: BaseException) -> CallAnswer:
     if isinstance(error, ArgumentsDoNotFit):
         return NotDeployed(exception_to_failure(error))
     if is_one_of(error, handler.refused_for_good_by):
-        return Refused(exception_to_failure(error), retryable=False)
+        classes = tuple(kind for kind in handler.refused_for_good_by if kind not in (HttpRefusal, HTTP_REFUSAL))
+        is_temporary = find_http_status(error) in TRY_LATER and not is_one_of(error, classes)
+        return Refused(exception_to_failure(error), retryable=is_temporary)
     if is_one_of(error, handler.refused_by):
         return Refused(exception_to_failure(error), retryable=True)
-    return Uncertain(exception_to_failure(error), key_refused=_is_http_500(error))
-
-
-def _is_http_500(error: BaseException) -> bool:
-    """Return whether an exception reports HTTP status 500, which services such as Stripe save for the key."""
-    with contextlib.suppress(Exception):  # an attribute may be a property
-        holders = (error, getattr(error, "response", None))
-        return any(getattr(each, name, None) == 500 for each in holders for name in _STATUS_ATTRIBUTES)
-    return False
+    # Services such as Stripe save a 500 as the answer to the key.
+    return Uncertain(exception_to_failure(error), key_refused=find_http_status(error) == 500)
 
 
 # --- verify, probe, call --------------------------------------------------------------------------------------------

@@ -3,6 +3,19 @@
 JMESPath treats a missing field as null, so `body.state != 'open'` and `!body[?id == 'a']` would be true of any
 unrelated response. Here, a condition is false if the response lacks a field that it reads. An explicit null counts as a
 value.
+
+Each `*_when` option takes one condition or a list:
+
+- A status, such as `404`, matches any response with that status except an HTML page, which may come from a gateway or a
+  login page. 3xx and 408 are not allowed, and 5xx only in `key_refused_when`.
+- An expression, such as `"body.state == 'closed'"`, matches only a success: 200, 201, 204, or an MCP result without
+  `isError`. It does not match if a field that it names is missing, except for the conditions that hold an undo back.
+  For MCP, `body` is the structured content, or else the text, parsed as JSON if possible.
+- Both: `{status: 400, if: "body.code == 'already_refunded'"}`, or for MCP `{status: error, if: "contains(body, 'no such
+  order')"}`.
+
+An expression can also read the step, except inside a filter, so write `contains(body.orders[*].ref, input.ref)`. amends
+does not follow pagination; request the specific item.
 """
 
 from __future__ import annotations

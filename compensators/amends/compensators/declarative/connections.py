@@ -2,6 +2,14 @@
 
 A contract contains only a connection's name, so no ledger record can send the credentials to another host or
 choose a program to run.
+
+`TOKEN`, or `TOKEN_FILE`, which is read for each request, is sent as `Authorization: Bearer ...` unless you set `HEADER`
+and `SCHEME`. `SSL_CA_LOCATION` names your own certificate authorities. Proxies are not used. Never put a secret in the
+URL or in a contract. A compensator reports a missing connection at startup if commands are waiting for it. After that,
+the affected undos fail without effect until an incident opens.
+
+A contract cannot leave the connection's path, or set credential or routing headers. An MCP connection has `KIND=mcp`,
+and needs the extra `mcp`.
 """
 
 from __future__ import annotations

@@ -12,6 +12,16 @@
 
 The evidence names the status and the matching option. It quotes the text of an MCP error, but no other part of a
 response, which may contain secrets. An answer that leads to another request carries the response's `Retry-After`.
+
+`refused_when` means that the undo had no effect and is retried, and `key_refused_when` that the retry needs a new key.
+A probe's `output` and `written` are expressions over `body` for the call's result and the value that it wrote. A body
+over 512 KiB is unknown, 1xx responses are skipped, and at most 300 characters of an MCP error are quoted, without the
+connection's token. For a service that answers 202, declare `done_within`, so that a lost response also counts as
+accepted.
+
+A plain success has an empty body, or JSON with no `error` or `errors`, no false `ok` or `success`, and no `status` such
+as `failed` or `pending`. The same test applies to a nested `result`, even one encoded as a JSON string. Free text is
+not interpreted, so an MCP tool that answers "Error: ..." without `isError` counts as successful.
 """
 
 from __future__ import annotations

@@ -3,6 +3,23 @@
 The values come from agents and external services, so they must not change the request's structure: a value stays within
 one path segment or one header line. Nothing is guessed. A value that is missing, or is invalid in its position, raises
 `Unfit`.
+
+An `http` request has `method`, `url`, `query`, `headers`, and `json` or `form`. An `mcp` request has `tool` and
+`arguments`. Their strings can contain placeholders:
+
+- `{output.id}`: A JMESPath expression over `input`, `output`, `captured` and `external_resource_ids`. Secret arguments
+  are not available.
+- `{base}`: The connection's URL.
+- `{key}`: The idempotency key. A probe gets the call's key. A verify handler gets the undo's key, so the undo must send
+  that key.
+- `{{`: A literal brace.
+
+A string that is exactly one placeholder keeps the value's type. Values are escaped, including `/`. If a value is null,
+is empty outside a body, or would escape the path, amends sends nothing and opens an incident. An operator can supply
+another value with `--decision edit-args --arguments '{"output.number": 7}'`.
+
+An undo that sends `{key}` defaults to `idempotency: key` and may be re-sent. Declare `neither` if the service does not
+deduplicate by it. A compensator never re-sends a call whose undo is a request, so give its tool a probe.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Run an HTTP or MCP handler. Like a synchronous handler, it runs in a pool process that is killed at lease end."""
+"""Run an HTTP or MCP handler. Like a synchronous handler, it runs in a pool process that is killed at lease end.
+
+Each attempt sends one request, from a process that is killed when the lease expires. `AMENDS_COMPENSATOR__PROCESSES`
+limits how many run at once. Before an MCP call, amends lists the server's tools, to send arguments marked
+`x-mcp-header` as headers too. That needs version 2 of the `mcp` package; version 1 speaks only the protocol revisions
+before 2026, which have no such headers.
+"""
 
 from __future__ import annotations
 

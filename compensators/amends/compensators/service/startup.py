@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 from amends.common.errors import SettingsWrong
+from amends.common.extras import install_command
 from amends.compensators.core.handler_inventory import find_sync_handlers
 from amends.compensators.core.idempotency_registry import NoRegistry, Registry
 from amends.compensators.declarative.allowed_requests import SETTING as ALLOWED_SETTING
@@ -31,6 +32,7 @@ from amends.tools.contracts.ready_made import find_ready_made, ready_made_among
 from amends.tools.contracts.sources import is_file
 from amends.tools.definition.handlers import qualified_name
 from amends.tools.errors import NoHandler
+from amends.tools.lanes import describe_missing_lane, find_needed_lane
 from amends.tools.overrides.contract_file import read_contract_file
 from amends.tools.registry import HandlerRegistry
 
@@ -93,9 +95,7 @@ def lanes_to_serve(kafka: KafkaSettings, settings: CompensatorSettings, tools: H
         )
     for lane in lanes:
         if lane not in kafka.lanes:
-            raise SettingsWrong(
-                f"the lane {lane!r} does not exist: lanes are {', '.join(kafka.lanes)} (AMENDS_KAFKA__LANES)"
-            )
+            raise SettingsWrong(describe_missing_lane(lane, _list_tools_on(lane, tools), kafka.lanes, lanes))
         if lane not in tools.lanes and not settings.connections:  # an HTTP or MCP undo can arrive on any lane
             raise SettingsWrong(
                 f"no loaded tool is undone on the lane {lane!r} (modules: {modules}; their lanes: "
@@ -107,7 +107,17 @@ def lanes_to_serve(kafka: KafkaSettings, settings: CompensatorSettings, tools: H
         raise SettingsWrong(
             f"the undo of {', '.join(needing)} reads a secret, but no decryption key is configured: set {SETTING}"
         )
+    for lane in sorted(set(tools.lanes) - set(lanes)) if settings.lanes else ():
+        names = _list_tools_on(lane, tools)
+        if lane in kafka.lanes:
+            log.info("another compensator must serve the lane %r, for %s", lane, ", ".join(names))
+        else:
+            log.warning("%s", describe_missing_lane(lane, names, kafka.lanes))
     return lanes
+
+
+def _list_tools_on(lane: str, tools: HandlerRegistry) -> list[str]:
+    return [tool.name for tool in tools if find_needed_lane(tool.contract) == lane]
 
 
 def _default_lanes(kafka: KafkaSettings, settings: CompensatorSettings, tools: HandlerRegistry) -> tuple[str, ...]:
@@ -188,5 +198,5 @@ def _checked_connections(settings: CompensatorSettings) -> tuple[str, ...]:
     if all(connection.kind != MCP for connection in settings.connections.values()):
         return ()
     if importlib.util.find_spec("mcp") is None:
-        raise SettingsWrong("a connection of kind mcp needs an extra: pip install 'amends[mcp]'")
+        raise SettingsWrong(f"a connection of kind mcp needs an extra: {install_command('mcp')}")
     return ("amends.compensators.execution.mcp_transport",)

@@ -13,6 +13,7 @@ import typer
 
 from amends.console.cli.options import AsJson
 from amends.console.cli.output import show_json, show_table
+from amends.inspection.check.lanes import LaneReport, report_on_lanes
 from amends.inspection.check.protected_agents import CheckedAgent, inspect_agents
 from amends.inspection.check.report import (
     Stopped,
@@ -46,8 +47,17 @@ def check(
 ) -> None:
     """Report which tools can be undone, probed and verified, and which would need an operator. No tool is called.
 
+    With an agent, it lists the tools of that agent and its sub-agents, without a framework's control tools, and names
+    the contracts that match none. A protected agent is judged by its own contracts, and any other is protected first.
+    It cannot see an agent that a tool builds while it runs. A tool that the provider hosts, or a toolset that lists its
+    tools only at run time, is unclassified unless a contract under the name shown declares it read_only. Without an
+    agent, it lists the declarations, whose arguments cannot be checked.
+
+    It needs no server. If a broker or the lanes are configured, it warns of lanes that are missing or not served, which
+    does not change the exit code. The JSON keys are tools, unclassified, unused_contracts, stopped and lanes.
+
     Exit codes: 0 every tool is classified, 1 a tool is unclassified or `protect` would stop a tool or an agent, 2 a
-    source or a contract is invalid.
+    source or a contract is invalid, or a module's own call of `protect` raises.
     """
     sys.path.insert(0, "")
     try:
@@ -60,10 +70,20 @@ def check(
     rows = [each for each in findings if isinstance(each, ToolReport)]
     stopped = [each for each in findings if isinstance(each, Stopped)]
     unclassified = [row.name for row in rows if row.effect == Effect.UNCLASSIFIED]
+    lanes = report_on_lanes(rows)
     if as_json:
-        show_json({"tools": rows, "unclassified": unclassified, "unused_contracts": unused, "stopped": stopped})
+        show_json(
+            {
+                "tools": rows,
+                "unclassified": unclassified,
+                "unused_contracts": unused,
+                "stopped": stopped,
+                "lanes": lanes,
+            }
+        )
     else:
         _show(rows, unclassified, unused, stopped)
+        _show_lanes(lanes)
     raise typer.Exit(1 if unclassified or stopped else 0)
 
 
@@ -156,6 +176,15 @@ def _show(rows: list[ToolReport], unclassified: list[str], unused: list[str], st
         typer.echo("\n".join(f"- {escape_line(f'{each.name}: {each.reason}')}" for each in stopped))
     if unclassified:
         typer.echo(f"\nUnclassified: {escape_line(', '.join(unclassified))}. Give each of them a contract.")
+
+
+def _show_lanes(lanes: list[LaneReport]) -> None:
+    for problem in filter(None, (lane.problem for lane in lanes)):
+        typer.echo(f"\nWarning: {escape_line(problem)}")
+    if unchecked := [lane for lane in lanes if lane.unchecked]:
+        names, why = ", ".join(lane.name for lane in unchecked), escape_line(str(unchecked[0].unchecked))
+        typer.echo(f"\nThese lanes must be in AMENDS_KAFKA__LANES and have a compensator: {escape_line(names)}.")
+        typer.echo(f"Whether they are served was not checked: {why}")
 
 
 def _tested(row: ToolReport) -> str:

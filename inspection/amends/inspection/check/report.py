@@ -10,11 +10,12 @@ from amends.integrations.agents import Protection
 from amends.integrations.agents.delegation import is_from_framework
 from amends.integrations.agents.subagents.tools import is_stand_in
 from amends.integrations.agents.toolbox import KnownTool, Route
-from amends.schemas.contract import COMPARE, NO_RESEND, Effect, Idempotency, lane_of
+from amends.schemas.contract import COMPARE, NO_RESEND, Effect, Idempotency
 from amends.tools.contracts.catalog import Catalog, ToolEntry
 from amends.tools.contracts.patterns import is_pattern
 from amends.tools.contracts.ready_made import ready_made_among
 from amends.tools.definition.tool import Tool
+from amends.tools.lanes import find_needed_lane
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +118,7 @@ def _row(entry: ToolEntry, name: str | None = None) -> ToolReport:
         undo=contract.undo is not None,
         probe=contract.probe is not None,
         verify=contract.verify is not None or compares,
-        lane=lane_of(contract) if contract.undo is not None or contract.probe is not None else None,
+        lane=find_needed_lane(contract),
         declared_at=entry.tool.location,
         needs_operator=tuple(problems),
     )

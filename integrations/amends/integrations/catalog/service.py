@@ -13,11 +13,10 @@ from urllib.parse import quote, urlencode
 
 from amends.integrations.outgoing.redaction import redact
 from amends.tools.answers import REVERTED as REVERTED
+from amends.tools.http_errors import is_refusal
 from amends.tools.step import Step
 
 Json = dict[str, Any]
-
-_MAY_HAVE_RUN = (408, 409, 499)
 
 
 class NoEffectError(Exception):
@@ -86,7 +85,7 @@ class Service:
         status = int(reply.status)
         if reply.is_page or reply.is_unread:
             raise UnclearError(f"{what} got status {status} with a body that is not JSON")
-        if 400 <= status < 500 and status not in _MAY_HAVE_RUN:
+        if is_refusal(status):
             raise NoEffectError(f"{what} got status {status}", status, reply.body)
         if status not in (200, 201, 204):
             raise UnclearError(f"{what} got status {status}", status)

@@ -9,7 +9,7 @@ from amends.integrations.durable.reports import end_workflow
 from amends.producers import Runtime
 from amends.producers.extension.model import TURNED_PHASES, is_rollback_over
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.tools.errors import LedgerUnavailable
+from amends.tools.errors import still_waiting
 
 ROLLBACK_WITHIN_S = 60
 POLL_S = 0.5
@@ -28,7 +28,7 @@ def await_rollback(runtime: Runtime, failed_id: str) -> None:
         end_workflow(failed_id, Execution(State.FAILED, "it failed, and the engine runs it again"), runtime)
     while status is not None and _is_in_progress(status):
         if time.monotonic() > deadline:
-            raise LedgerUnavailable(f"workflow {failed_id!r}, an earlier run of this work, is still being rolled back.")
+            raise still_waiting(f"workflow {failed_id!r}, an earlier run of this work, is still being rolled back.")
         time.sleep(POLL_S)
         status = runtime.ledger.last_status(failed_id)
 

@@ -1,6 +1,15 @@
 """The check that no other workflow holds the same resources.
 
 It is advisory: it takes no lock, and the console lags behind the ledger, so two workflows can both pass it.
+
+The gate asks the console at `AMENDS_CONSOLE__URL`, with `AMENDS_CONSOLE__TOKEN`, which workflows have named the same
+resources or recorded them as external resource ids. `Gate(resources=["in_123"])` asks about further ids. Such a
+workflow holds the resource while it is open and for five minutes afterwards (`recent`). A workflow that was rolled back
+completely does not count, and neither do the workflow's own parents, children and siblings.
+
+The check fails if there is no console, or the console has not caught up. Give agents only a `viewer` token, and note
+that it can read every workflow. Each console answers up to 1,000 of these checks a second for one token, which is 50
+times its usual rate limit.
 """
 
 from __future__ import annotations

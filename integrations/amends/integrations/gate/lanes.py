@@ -14,9 +14,9 @@ from amends.integrations.gate.console import Console
 from amends.integrations.gate.outages import console_outages
 from amends.integrations.gate.parallel import CheckFailed
 from amends.integrations.gate.undo_checks import start_reading
-from amends.kafka.admin.groups import describe_group
 from amends.kafka.errors import KafkaFault
 from amends.kafka.settings import KafkaSettings
+from amends.producers.extension.kafka import is_lane_served
 from amends.schemas.undo_checks import UndoCheck, why_undos_fail
 
 logger = logging.getLogger(__name__)
@@ -92,9 +92,7 @@ def _ask_console(console: Console, lane: str, tools: Collection[str], kafka: Kaf
 
 
 def _ask_kafka(lane: str, kafka: KafkaSettings, within_ms: int) -> str | None:
-    group = describe_group(kafka, kafka.topics.lane_group(lane), within_ms / 1000)
-    is_served = group.members and (not group.topics or kafka.topics.undo(lane) in group.topics)
-    return None if is_served else _not_served(lane)
+    return None if is_lane_served(kafka, lane, within_ms) else _not_served(lane)
 
 
 def _paused(scope: str, name: str) -> str:

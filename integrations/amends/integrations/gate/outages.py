@@ -1,4 +1,15 @@
-"""Remembers that a console is down, so that later lane checks go to Kafka without waiting for it."""
+"""Remembers that a console is down, so that later lane checks go to Kafka without waiting for it.
+
+With `AMENDS_CONSOLE__URL`, the gate asks the console, and also fails if an operator has paused the lane or the tool.
+Without it, the gate asks Kafka for the members of the lane's consumer group, and cannot see pauses. That needs the ACL
+`Describe` on the group, which `amends acls` grants to agents.
+
+The gate also asks Kafka, and logs a warning, if the console is down, lags, rejects the request or takes more than a
+quarter of `within`. The process then stays with Kafka until the console answers in the background, so later workflows
+do not wait for it.
+
+A compensator that was killed counts until its session expires. Lanes count as served in a sandbox.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,11 @@
 
 Each check has a daemon thread, and a coroutine also has an event loop of its own. A check that hangs, blocks or ignores
 its cancellation is therefore left behind without holding up the agent's event loop or the process's exit.
+
+Create asynchronous clients inside the check. If a check raises an exception, only its type and line are reported.
+
+A gate reuses a pass of `reachable`, `credentials`, `undo_credentials` or `lane` for five seconds (`cache`), unless the
+check reads a call's arguments. Create the gate once to benefit from that. Nothing else is cached.
 """
 
 from __future__ import annotations

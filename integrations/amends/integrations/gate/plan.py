@@ -1,4 +1,9 @@
-"""What a gate knows about a workflow before its first effect: its tools, and some of its calls. No I/O."""
+"""What a gate knows about a workflow before its first effect: its tools, and some of its calls. No I/O.
+
+`quota`, `limits` and `resources` count the first call and those in the gate's `plan`. If the first call matches a
+planned call's arguments, it counts once. Amounts come from each tool's `amount` option. An amount that is not known
+before the call, or is in a currency without a limit, fails the check.
+"""
 
 from __future__ import annotations
 

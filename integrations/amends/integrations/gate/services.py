@@ -1,4 +1,23 @@
-"""The checks that send a read-only request to a service: reachable, credentials, undo_credentials and quota."""
+"""The checks that send a read-only request to a service: reachable, credentials, undo_credentials and quota.
+
+A request is a `GET` or `HEAD`, written as for an undo, and is sent without a proxy. It uses the undo's connection
+unless its own `credentials` key names another. It succeeds with a 2xx status, unless the body is an HTML page or does
+not satisfy `passes_when`. Without that option, a body that reports an error fails too, such as `{"error":
+"invalid_token"}` or `{"ok": false}`. A request that reads `{input...}` is sent for each known call that has those
+arguments, and so may not be sent at all.
+
+The checks use these credentials:
+
+- `credentials`, `quota`: If the first call is an intercepted request with a `credentials` check, its own
+  `Authorization` header. Otherwise `Gate(connections=...)`, or `AMENDS_PRODUCER__GATE_CONNECTIONS__<NAME>__URL` and
+  `__TOKEN`.
+- `undo_credentials`: `AMENDS_COMPENSATOR__CONNECTIONS__<NAME>__...` as the agent's process reads them, or a sandbox's
+  `connections`.
+
+amends cannot see the credentials inside a Python tool. Give the gate's connection the same ones, or write the check as
+a function that uses the tool's own client. A read-only request proves a permission to write only if the service reports
+it, so use `passes_when` where it does.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,21 @@
-"""The part of the lane check that asks whether the compensators' own credentials work for a workflow's tools."""
+"""The part of the lane check that asks whether the compensators' own credentials work for a workflow's tools.
+
+Each compensator runs the `undo_credentials` check of the modules and contract files that it was started with, at its
+start and every five minutes (`AMENDS_COMPENSATOR__UNDO_CHECK_MS`), in a separate process. The lanes page and `amends
+doctor` show each tool's result:
+
+| Result | Meaning |
+|---|---|
+| `passed` | The check succeeded on every compensator that runs it. |
+| `failed` | On some compensator it was refused twice in a row, or has had no answer for ten minutes. |
+| `unknown` | It timed out, crashed, or met a server error or a rate limit. It runs again every minute. |
+| `unchecked` | There is no check, or it needs a call's arguments, a `Plan` or a connection that only agents have. |
+
+A failure opens one `undo_check_failed` incident for the lane, and fails the `lane` check of workflows that use the
+tool. Both end when the check passes, also on a compensator that has replaced the failing one, or when no check has
+confirmed the failure for up to 15 minutes. A gate without a console needs the ACL `Read` on the incidents topic for
+this, and otherwise only logs a warning.
+"""
 
 from __future__ import annotations
 

@@ -31,6 +31,7 @@ from typing import Any
 from amends.compensators.declarative.conditions import holds
 from amends.schemas.payload.codec import Cut, SecretDigest
 from amends.tools.arguments.error_results import Source, reported_error
+from amends.tools.http_errors import is_refusal as is_refusal
 from amends.tools.overrides.request_spec import BODY, ResponseCase
 
 RESPONSE = "_response"
@@ -38,7 +39,6 @@ RESPONSE = "_response"
 REPLAYED_HEADER = "Amends-Replayed"
 
 _RECORDED_HEADERS = ("content-type", "etag", "location")
-_INCONCLUSIVE = (408, 409, 499)  # 409 may mean that an earlier try with the same key is still running
 
 
 class Verdict(Enum):
@@ -75,11 +75,6 @@ class Response:
     def is_page(self) -> bool:
         """Whether it is an HTML page, which may come from a gateway or a login form."""
         return "html" in self.headers.get("content-type", "") and (self.body or b"").lstrip().startswith(b"<")
-
-
-def is_refusal(status: int) -> bool:
-    """Return whether a status means by default that the request had no effect."""
-    return status // 100 == 4 and status not in _INCONCLUSIVE
 
 
 def classify(

@@ -34,7 +34,7 @@ from amends.producers.extension.model import (
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent
 from amends.schemas.rules.shared_work import SHARED
-from amends.tools.errors import LedgerUnavailable, Rejected, WorkflowTurned
+from amends.tools.errors import Rejected, WorkflowTurned, still_waiting
 
 LATE_MS = 10 * 60_000
 """The age from which a request's child may have been evicted. It must be less than the processor's `grace_ms`."""
@@ -161,7 +161,7 @@ def _require_undone(workflow_id: str, seen: StatusView) -> AdmissionFlow:
     if status.phase is Phase.COMPENSATED:
         return
     if status.phase is Phase.TURNED and not (is_rollback_over(status) and status.dead_undos):
-        raise LedgerUnavailable(f"workflow {workflow_id!r}, an earlier try of this work, is still being rolled back.")
+        raise still_waiting(f"workflow {workflow_id!r}, an earlier try of this work, is still being rolled back.")
     raise Rejected(
         f"workflow {workflow_id!r}, an earlier try of this work, left an effect that is not undone. Running it again "
         "would repeat that effect. See the workflow's incidents.",

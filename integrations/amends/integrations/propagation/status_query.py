@@ -16,7 +16,7 @@ from amends.producers.extension.model import Acknowledged, Write, is_rollback_ov
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import RESOLVE
-from amends.tools.errors import LedgerUnavailable
+from amends.tools.errors import still_waiting
 
 _NO_EPOCH = -1
 
@@ -92,7 +92,7 @@ class StatusQuery:
     def _stored(self) -> WorkflowEcho:
         status = self._runtime.ledger.last_status(self._asked.workflow_id)
         if status is None:
-            raise LedgerUnavailable(
+            raise still_waiting(
                 f"workflow {self._asked.workflow_id!r}: no processor reported its status, so the work was not started. "
                 "Check that `amends processor` is running, and that all services use the same ledger and topics."
             )

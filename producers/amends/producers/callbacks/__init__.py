@@ -1,4 +1,27 @@
-"""The HTTP endpoint through which an external service reports the result of a call it accepted earlier."""
+"""The HTTP endpoint through which an external service reports the result of a call it accepted earlier.
+
+Inside a tool or undo, `current_step().callback_url()` returns an address, `/callbacks/<token>`, to which the service
+can POST the outcome of this attempt. `callback_token()` returns the token alone. `callback_url(base=...)` overrides the
+base URL.
+
+Set `AMENDS_CALLBACKS__TOKEN_SECRETS` (or `_FILE`) to a random string and `AMENDS_CALLBACKS__BASE_URL` to the endpoint's
+address. Agents and compensators need both too, and read them only from the environment, not from a TOML file. The
+endpoint also needs the services' webhook secrets, separated by commas, in `AMENDS_CALLBACKS__SIGNING_SECRETS`.
+
+- The body is `{"outcome": "present", "output": ...}`. The outcome is `present` or `absent` for a call, and `undone` or
+  `not_undone` (with a `reason`) for an undo. For other formats, pass `CallbackDoor(ledger, settings, read=...)` a
+  function that maps the token and body to `Present`, `Undone` and so on.
+- A signature may be at most five minutes old.
+- The signature does not cover the URL. Have the service repeat the token in the body as `amends_token`, or treat
+  callback URLs like passwords.
+- Duplicate callbacks are harmless. One that contradicts a recorded success, such as a bounced refund, opens an
+  incident, and nothing is re-sent.
+- To report an outcome without a webhook, call `amends.producers.callback_start.settle_callback(token, Undone())`.
+
+For a service with its own signature scheme, pass `check_signature`, which must return `True`. It replaces the whole
+check, including the age limit, and `SIGNING_SECRETS` is then not needed. If the service posts every event to one URL,
+register `/callbacks` there and pass `find_token`. Events without a token are answered with 204 and ignored.
+"""
 
 from amends.producers.callbacks.app import (
     BodyUnreadable,

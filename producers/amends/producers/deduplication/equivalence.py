@@ -1,7 +1,18 @@
 """Decides whether an object that a retry creates anew stands for the one that the first try used.
 
-Runs only after a call has raised with an unknown outcome. In doubt, two objects differ: a wrong match would give one
+Objects are compared only after an unknown outcome. In doubt, two objects differ: a wrong match would give one
 customer's call the key of another's. Libraries are recognised by name and never imported.
+
+A retry is sent as a separate call, with a logged warning, in these cases:
+
+- The service takes no key, or the key has expired.
+- The agent has called the undo's `agent_tool` in between.
+- `self`, or an argument that cannot be recorded, is an object with other state. A new object of the same class counts
+  as the same if its attributes match. So does an httpx, requests, aiohttp, Stripe or SQLAlchemy client with the same
+  destination and credentials. Create other clients outside the retried code, or mark them `NotRecorded`.
+
+If both calls took effect, a `duplicate_effect` incident opens when the workflow succeeds. A rollback undoes both.
+`repeatable=True` makes every call a separate one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""The agent's local view of a step and its attempts."""
+"""The agent's local view of a step and its attempts.
+
+A resumed agent reads the history, and waits for the processor, on entering the block. It alone reports the workflow's
+outcome from then on, so an agent that only helps should start a child instead.
+
+- If amends cannot tell which of several equal recorded calls is meant, it raises `OutcomeUnknown`. A `call_id` avoids
+  this.
+- Give each savepoint a unique name, such as `f"round {number}"`. After a resume, the first `savepoint("round")` means
+  the first one ever taken under that name, so `undo_to` could undo earlier rounds. `undo_to` raises `Rejected` if the
+  name is ambiguous.
+- Resume finished children with `on_existing="resume"` too; they keep their place in the undo order. Their refused or
+  undone calls raise `Rejected`, so guard such a child's work with `if child.status() is not Phase.SUCCEEDED`. An
+  evicted child must be replayed within `AMENDS_PRODUCER__STANDING_WITHIN_MS`, or it raises `LedgerUnavailable`.
+"""
 
 from __future__ import annotations
 

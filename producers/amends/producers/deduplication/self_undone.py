@@ -3,6 +3,23 @@
 An undo can name the tool with which an agent achieves the same (`agent_tool`), and the tools whose calls it also
 reverts (`covers`). This module only affects duplicate detection. The processor decides separately which undos to run
 (`processors/aggregate/agent_undo.py`).
+
+If the two calls are in different workflows of one family, such as a parent and its child or sub-agent, the rollback
+also skips the undo, but it treats the cancellation like any other call.
+
+- The agent's call must carry all of the undo's `arguments`, under the same parameter names unless there is only one id.
+  After a partial match, `verify` or an operator decides.
+- amends assumes that the tool does exactly what the undo does. If it can refund part of a charge, include the amount in
+  the undo's arguments. Do not name a tool that also deletes other things.
+- Between workflows that run in different processes, only a target that is a single id matches in full. A rollback of
+  the parent finds the call, unless the cancelling child started before the original call was made or a `halt` stops the
+  rollback early. A child that is rolled back alone, for example because its pause expires, does not find it. In these
+  cases, and while `RECORDS_OF` is set, the undo is repeated, so have it check whether the effect is still there;
+  `verify` does not run before a first attempt. amends logs a warning for each undo that is at this risk.
+
+Covered calls are matched in the same way. A covered call made while the undo is running needs an operator, unless its
+own undo is naturally idempotent or has a `verify` handler. A covered call that also depends on a call in between uses
+its own undo, if it has one, to preserve the order.
 """
 
 from __future__ import annotations

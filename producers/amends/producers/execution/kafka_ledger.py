@@ -7,7 +7,7 @@ import os
 import secrets
 import sys
 from collections.abc import Callable, Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from amends.kafka.consume.group_consumer import HEAD
 from amends.kafka.consume.offset_check import OffsetGuard
@@ -20,6 +20,7 @@ from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.kafka.signing.keyring import Keyring, load_keyring
 from amends.producers.execution import clock
+from amends.producers.execution.lane_watch import LaneWatch, find_lane_problem
 from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.status_reader import StatusReader
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
@@ -35,7 +36,7 @@ from amends.schemas.rules.status_shards import STATUS_SHARD
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as, encode_value
 from amends.schemas.serialization.headers import Headers, headers_of
 from amends.schemas.text import shell_command
-from amends.tools.errors import LedgerUnavailable
+from amends.tools.errors import LedgerUnavailable, wrong_ledger
 
 HISTORY_FETCH_WAIT_MS = 10
 CLOSE_WITHIN_MS = 3_000
@@ -166,7 +167,7 @@ class KafkaLedger:
         except (KafkaFault, UnreadableRecord) as error:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read ({error}).") from error
         if found and (problem := self.find_offset_problem(workflow_id)):  # a processor that answers has checked it
-            raise LedgerUnavailable(f"workflow {workflow_id!r}: its status may be out of date, because {problem}.")
+            raise wrong_ledger(f"workflow {workflow_id!r}: its status may be out of date, because {problem}.")
         return max(reversed(found), key=lambda status: status.folded_to, default=None)
 
     def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
@@ -264,6 +265,8 @@ def kafka_runtime(kafka: KafkaSettings, settings: ProducerSettings | None = None
     runtime.beside_older_agents = kafka.is_beside_0_2
     runtime.retention_ms = kafka.ledger_retention_ms
     runtime.is_upgrading = kafka.records_of is not None
+    if chosen.mode == "enforce":
+        runtime._lane_watch = LaneWatch(partial(find_lane_problem, kafka))
     return runtime
 
 

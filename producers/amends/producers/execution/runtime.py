@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from amends.producers.encryption import Encrypter
 from amends.producers.execution.heartbeat import HeartbeatThread
+from amends.producers.execution.lane_watch import LaneWatch
 from amends.producers.execution.overlay_file import read_overlay
 from amends.producers.execution.scope import Scope
 from amends.producers.flows.preflight import Preflight
@@ -60,6 +61,7 @@ class Runtime:
         self.is_upgrading = False
         self.retention_ms: int | None = None  # of the ledger; None if it keeps everything
         self.signed_approvals = False
+        self._lane_watch: LaneWatch | None = None
         self._given = ledger
         self._begin_instance()
         _RUNTIMES.add(self)
@@ -69,6 +71,8 @@ class Runtime:
         self._made: Ledger | None = None
         self._heartbeat_thread: HeartbeatThread | None = None
         self._attempts = itertools.count(1)
+        if self._lane_watch is not None:
+            self._lane_watch.after_fork()
         self.instance = f"{os.getpid()}-{secrets.token_hex(6)}"
 
     @property
@@ -96,6 +100,8 @@ class Runtime:
     def entered(self, scope: Scope) -> None:
         """Start sending heartbeats for a scope that has been opened."""
         ledger = self.ledger
+        if self._lane_watch is not None:
+            scope.on_call = self._lane_watch.note
         with self._lock:
             if self._heartbeat_thread is None:
                 self._heartbeat_thread = HeartbeatThread(ledger)
@@ -124,6 +130,8 @@ class Runtime:
             heartbeat_thread.stop()
         if made is not None:
             made.close()
+            if self._lane_watch is not None:
+                self._lane_watch.close()
             if unmet := self.sources.unmet():
                 logger.info("this process never called these tools from the override file: %s", ", ".join(unmet))
 

@@ -227,6 +227,8 @@ class CallExecution:
         self._observer = observer
         self.started: StepEvent | None = None
         self.span: Span | None = None
+        if scope.on_call is not None:
+            scope.on_call(call.contract)
         if scope.span is not None:
             name = call.contract.tool_name
             attributes = {"amends.workflow.id": scope.terms.workflow_id, "amends.tool.name": name}

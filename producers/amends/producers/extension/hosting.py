@@ -13,6 +13,7 @@ from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.scope import Scope
 from amends.producers.extension.handle import WorkflowHandle
 from amends.producers.model.ledger import Ledger
+from amends.schemas.contract import Contract
 
 if TYPE_CHECKING:
     from amends.producers.settings import ProducerSettings
@@ -64,6 +65,9 @@ class HostedRuntime(Runtime, ABC):
     def on_entered(self, workflow: HostedWorkflow) -> None:
         """Note that a workflow has been opened. Its heartbeats start afterwards."""
 
+    def on_call(self, contract: Contract) -> None:
+        """Note that a tool or a recorder step is about to be called under this contract."""
+
     @abstractmethod
     def on_left(self) -> None:
         """Note that a workflow's block has ended. This may block the agent."""
@@ -73,7 +77,7 @@ class HostedRuntime(Runtime, ABC):
         """Return a context that lasts while the agent waits for a tool, and that gives the function to run."""
 
     def entered(self, scope: Scope) -> None:
-        scope.around_tool = self._around_tool
+        scope.around_tool, scope.on_call = self._around_tool, self.on_call
         self.on_entered(HostedWorkflow(scope))
         super().entered(scope)
 

@@ -9,9 +9,17 @@ from amends.producers.execution.kafka_ledger import (
     kafka_runtime,
     runtime_from_environment,
 )
+from amends.producers.execution.lane_watch import find_lane_problem, is_lane_served
 from amends.producers.execution.runtime import Runtime
 
-__all__ = ["HISTORY_FETCH_WAIT_MS", "find_kafka_settings", "kafka_runtime", "runtime_from_environment"]
+__all__ = [
+    "HISTORY_FETCH_WAIT_MS",
+    "find_kafka_settings",
+    "find_lane_problem",
+    "is_lane_served",
+    "kafka_runtime",
+    "runtime_from_environment",
+]
 
 
 def find_kafka_settings(runtime: Runtime) -> KafkaSettings | None:

@@ -1,4 +1,22 @@
-"""The string by which a call is recognised when it is repeated, planned again or resumed. No I/O."""
+"""The string by which a call is recognised when it is repeated, planned again or resumed. No I/O.
+
+Calls are equal if they have the same tool and arguments, ignoring argument order, number format, Unicode normalisation,
+time zones and explicit defaults. Two calls without ids are two calls, unless one is a retry.
+
+A repeat under a new `tool_call_id`:
+
+- `duplicates="result"` (default): Returns the recorded result. It raises `AlreadyRunning` if the first call is running,
+  or `OutcomeUnknown` if its outcome is unknown and the service takes no key. Both have `.step`.
+- `duplicates="refuse"`: Also raises for a completed call: `AlreadyDone`, with `.output`.
+- `duplicates="allow"` (default for `idempotency="natural"`): Runs again. Use this for values that change back and
+  forth.
+- `repeatable=True` (also in `.options`): Is always a new call.
+
+A call that the agent has reverted itself runs again. The same id with the same arguments is normally the same call. If
+your framework reuses ids, such as `call_0` in every message, and other calls came in between, the call runs again only
+if it was reverted or is naturally idempotent. Otherwise it returns the recorded result whatever `duplicates` says, so
+give such calls a `call_id`.
+"""
 
 from __future__ import annotations
 

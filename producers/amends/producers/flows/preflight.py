@@ -3,6 +3,9 @@
 A check returns None to allow the call, or a string that says why not. A check that raises or returns anything else also
 rejects the call. A call that may already have taken effect is not checked, because it is sent again only to learn its
 outcome.
+
+Set `amends.producers.default_runtime().preflight` to check every workflow in the process. A check may be async if the
+tool is.
 """
 
 from __future__ import annotations

@@ -23,6 +23,8 @@ from amends.tools.errors import (
     OutcomeUnknown,
     Rejected,
     WorkflowTurned,
+    still_waiting,
+    wrong_ledger,
 )
 
 TURNED_PHASES = frozenset({Phase.TURNED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
@@ -30,22 +32,22 @@ ENDED = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
 
 
 def no_processor(workflow_id: str, waited_ms: int) -> AmendsError:
-    return LedgerUnavailable(
+    return still_waiting(
         f"workflow {workflow_id!r}: no processor confirmed its start within {waited_ms} ms. Nothing was called. "
         "Check that `amends processor` is running against the same ledger and topics."
     )
 
 
 def ledger_replaced(workflow_id: str, problem: str) -> AmendsError:
-    return LedgerUnavailable(f"workflow {workflow_id!r}: no processor confirmed it, and nothing was called: {problem}.")
+    return wrong_ledger(f"workflow {workflow_id!r}: no processor confirmed it, and nothing was called: {problem}.")
 
 
 def replaced_during_workflow(tool_name: str, workflow_id: str, problem: str) -> AmendsError:
-    return LedgerUnavailable(f"{tool_name} in workflow {workflow_id!r}: the tool was not called, because {problem}.")
+    return wrong_ledger(f"{tool_name} in workflow {workflow_id!r}: the tool was not called, because {problem}.")
 
 
 def written_before_start(tool_name: str, workflow_id: str, workflow_offset: int) -> AmendsError:
-    return LedgerUnavailable(
+    return wrong_ledger(
         f"{tool_name} in workflow {workflow_id!r}: the ledger's offsets are not the ones that amends recorded. The "
         f"workflow started at offset {workflow_offset}, but this call's STARTED event did not land after that, so the "
         "ledger is now a mirror, was created again or has lost records. The tool was not called. See "
@@ -144,7 +146,7 @@ def rollback_unfinished(workflow_id: str, name: str, waited_ms: int) -> AmendsEr
 
 
 def resumed_during_rollback(workflow_id: str, waited_ms: int) -> AmendsError:
-    return LedgerUnavailable(
+    return still_waiting(
         f"workflow {workflow_id!r} is being rolled back to a savepoint, and the rollback did not finish within "
         f"{waited_ms} ms. Nothing was called. Resume the workflow after the rollback has finished."
     )
@@ -178,7 +180,7 @@ def nothing_to_resume(workflow_id: str, *, has_succeeded: bool) -> AmendsError:
 
 
 def child_too_late(workflow_id: str, parent_id: str, lease_ms: int) -> AmendsError:
-    return LedgerUnavailable(
+    return still_waiting(
         f"workflow {workflow_id!r} was not started: registering it with its parent {parent_id!r} took at least half "
         f"of the parent's lease ({lease_ms} ms). Nothing was called. Start it again. If this machine or Kafka is "
         "slow, give the parent a longer lease."
@@ -205,7 +207,7 @@ def other_ledger(workflow_id: str, parent_id: str) -> AmendsError:
 
 
 def lease_half_elapsed(subject: str, took_ms: int, lease_ms: int) -> AmendsError:
-    return LedgerUnavailable(
+    return still_waiting(
         f"{subject}: {took_ms} ms have passed since its STARTED event was sent. That is at least half of its lease "
         f"of {lease_ms} ms, so the processor may already consider the call lost. The tool was not called. If Kafka "
         "is slow, declare a longer lease."
@@ -246,7 +248,7 @@ def already_done(subject: str, step_id: str, output: object) -> AmendsError:
 
 
 def intent_not_processed(subject: str, waited_ms: int) -> AmendsError:
-    return LedgerUnavailable(
+    return still_waiting(
         f"{subject}: no processor confirmed its STARTED event within {waited_ms} ms, which a strict fence requires. "
         "The tool was not called. Check that `amends processor` is running and is not lagging."
     )

@@ -37,7 +37,7 @@ from amends.tools.arguments.expressions import (
 from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.arguments.secrets import redact_secrets
 from amends.tools.calling.selective_record import SelectiveRecord
-from amends.tools.definition.handlers import Handler
+from amends.tools.definition.handlers import Handler, is_one_of
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 MESSAGE_CHARACTERS_MAX = 2_000
@@ -296,7 +296,7 @@ def refused(contract: Contract, error: BaseException) -> bool:
         return True
     if not isinstance(error, Exception):
         return False
-    return any(qualified_name(kind) in contract.refused_by for kind in type(error).__mro__)
+    return is_one_of(error, contract.refused_by)
 
 
 def qualified_name(kind: type) -> str:

@@ -202,3 +202,13 @@ def test_a_refusal_while_a_module_is_imported_is_named(check, tmp_path):
     result = check("trip_graphs:several")
     assert result.exit_code == 2
     assert "protect() refused an agent while trip_graphs was imported: The graph" in result.stderr
+
+
+def test_a_lane_is_called_missing_only_if_the_settings_list_others(check, monkeypatch):
+    unlisted = check("trip_tools").stdout
+    assert "have a compensator: trip." in unlisted
+    assert "Warning" not in unlisted
+    monkeypatch.setenv("AMENDS_KAFKA__LANES", "default,trips")
+    result = check("trip_tools")
+    assert result.exit_code == 0
+    assert "Warning: the lane 'trip' does not exist" in result.stdout

@@ -1,4 +1,14 @@
-"""Read a call's amount and currency, as its contract declares them. A value that is not an amount is left out."""
+"""Read a call's amount and currency, as its contract declares them. A value that is not an amount is left out.
+
+Amounts are exact decimals. Prefer the input, which is known even if the call times out. An override replaces `amount`,
+`currency` and `amount_unit` together.
+
+| `amount_unit` | `1250` is recorded as |
+|---|---|
+| `"major"` (default) | 1250 USD |
+| `"minor"`, by ISO 4217 | 12.50 USD, 1250 JPY or 1.250 KWD |
+| A number of decimal places, such as `2`, for a service that departs from ISO 4217 | 12.50 in any currency |
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,27 @@
 
 A condition that cannot be evaluated gets the answer that does no harm: the call may have destroyed data, and it is
 unclear who made the effect.
+
+If the result lacks a field that `existed_when` reads, or the field has another type, amends logs a warning and leaves
+the undo to an operator. An operator also decides if `unclear_when` or `in_use_when` does not fit a response. For a
+field that the service may omit, write ``not_null(output.existed, `false`)``, or compare it with `` `null` ``.
+
+If a response is lost, a retry that says "it existed" may have found the first try's work or someone else's. The
+workflow can still succeed, but a rollback opens an `undo_withheld` incident. A condition that reads only `captured`
+avoids that, because it is evaluated before the call. A probe that finds an object which could be another caller's
+answers `Present(output, origin="unclear")`, or matches `unclear_when` in a file.
+
+Between workflows, generated ids are compared only for a parent and its children in one process, so declare
+`existed_when` wherever the service shows it.
+
+A later call counts as destroying data if it is irreversible or unclassified, or if its undo compares before it
+restores. Override that with `destroys_data` on its tool: `False` for an email, `True` for a deletion, or a condition
+over `input` and `captured`. An intercepted request without a contract counts as declaring it if it is a `DELETE`, or an
+AWS method such as `delete_message`.
+
+Set `deletes_data` also on an undo that `covers` a call whose undo deletes data, because amends infers that only within
+one workflow. The `undo_withheld` incident closes by itself if the destroying call is undone after all. Other undos,
+such as refunds, continue meanwhile.
 """
 
 from __future__ import annotations

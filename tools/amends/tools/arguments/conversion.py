@@ -1,4 +1,31 @@
-"""Read a recorded value as its parameter's annotation does. No validators run, and no value is ever rejected."""
+"""Read a recorded value as its parameter's annotation does. No validators run, and no value is ever rejected.
+
+- JSON types, `bytes`, `Decimal`, `UUID`, dates and times: The same value. Times keep their offset, not their zone name.
+- Enums: Their value.
+- Paths, URLs, IP addresses, time zones: Text.
+- Dataclasses, pydantic models, attrs classes, named tuples: Their fields.
+- Tuples and sets: Lists.
+- numpy scalars, arrays of up to 1,000 items, pandas' `NA` and `NaT`: The plain value, a list, null.
+- Id objects whose class is named like one, such as `ObjectId` or `ULID`: Text.
+- Anything else: Its type and a digest of its repr (`Opaque`), which cannot be an undo argument.
+
+- An undo's expressions can read public fields of an opaque object, as in `output.id` on a Stripe object, an ORM row or
+  a pandas row. Only the fields that they name are recorded; `step.output` and a resumed agent see the placeholder.
+- A handler receives each value as its annotation reads it, so `str` accepts an integer. Annotate a parameter that
+  receives an id object with its class or with `str`; amends does not guess which one the handler needs.
+- Calls are compared in the same way: for an `int` parameter, `3`, `"3"` and `numpy.int64(3)` are the same call.
+- A pydantic argument is rebuilt from the parameter's annotation, validators included. A re-sent call preserves which
+  fields were set; undos and captures see all fields as set.
+- A result returned from the ledger is rebuilt from the return annotation if that is lossless and unambiguous, and is
+  plain data otherwise. If no result was recorded, the call raises `Rejected`, unless the tool is annotated `-> None`.
+- Pass ids, not objects such as clients or ORM rows. A resumed agent assumes that an opaque argument is the same object
+  as before, and a call that may differ from a recorded one only in such objects raises `OutcomeUnknown`. Calls that
+  need approval cannot have opaque arguments, except masked secrets.
+- Methods, partials and callable objects can be tools; put `@staticmethod` or `@classmethod` above the decorator. `self`
+  is not recorded, so a compensator cannot re-send such a call. A call with a `tool_call_id` that differs from an
+  earlier one only in `self` or in an argument's class is rejected, so put the distinguishing value in the arguments.
+  `self` and opaque arguments stay in memory until the `with` block ends.
+"""
 
 from __future__ import annotations
 

@@ -10,10 +10,16 @@ compensator replaces with the decrypted value.
 
 State and commands hold at most `ARGUMENTS_BYTES_MAX` of arguments. A large one that comes from the input or the
 before-image is recorded as a `Reference`, and the compensator evaluates its expression again on the recorded step.
+
+That limit is 4 KiB. Expressions are checked at import. For unresolved arguments, the agent logs a warning when the call
+returns, and a rollback opens an incident that quotes it. A parameter with a default may stay without a value. A
+parameter annotated `Step` receives the whole step, and such an undo waits for the call's outcome. The probe is also
+asked if a successful call's result lacks an argument of the undo.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -49,6 +55,8 @@ WHOLE_STEP = "whole_step"
 """Contract attribute: the undo takes the whole `Step`. Without declared arguments, it then needs the outcome."""
 SEARCH_ERRORS = (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError)
 """The exceptions that an expression can raise on unexpected data."""
+_FIELD_NAME = re.compile(r"(?:[^\W\d]|-){1,40}\d{0,3}")
+_FIELDS_SHOWN_MAX = 30
 
 
 class Missing:
@@ -279,7 +287,15 @@ def _where_it_ends(text: str, root: Mapping[str, Any]) -> str:
         if reached and found.get(path[reached]) is None:
             break
         found, reached = found.get(path[reached]), reached + 1
-    return f": {'.'.join(path[:reached])} is {_type_name(found)}" if reached else ""
+    return f": {'.'.join(path[:reached])} is {_type_name(found)}{describe_fields(found)}" if reached else ""
+
+
+def describe_fields(value: object) -> str:
+    """Return " (its fields: a, b)", or "" if there are none. Keys that look like data, not names, are only counted."""
+    keys = value.list_names() if isinstance(value, LiveObject) else list(value) if isinstance(value, dict) else []
+    names = sorted(key for key in keys if isinstance(key, str) and _FIELD_NAME.fullmatch(key))[:_FIELDS_SHOWN_MAX]
+    more = f" and {len(keys) - len(names)} more" if len(keys) > len(names) else ""
+    return f" (its fields: {', '.join(names)}{more})" if names else ""
 
 
 def _reference_to(value: object) -> Reference:
@@ -350,6 +366,15 @@ def is_accepted(contract: Contract, input: object, output: object) -> bool:
     """Return whether `output` matches `accepted_when`, meaning that the service will process the request later.
 
     If the expression cannot be evaluated, the request counts as accepted, because its completion is unknown.
+
+    Return plain data: an object that amends cannot read, such as a `Response`, always counts as accepted for later. If
+    only a status code or header shows that the request is pending, declare `done_within` and call
+    `current_step().accepted("202")` in the tool.
+
+    amends polls the probe, regardless of its `attempts`, until `done_within` expires (one hour by default), and then
+    continues reconciliation. If the service stores requests and results separately, check the request first, and return
+    `Unknown` until the result is visible. A lost response counts as accepted, unless the service takes a key, in which
+    case the request is re-sent at once.
     """
     if not contract.accepted_when:
         return False

@@ -2,6 +2,27 @@
 
 An argument is injected if its annotation contains `NotRecorded` or one of LangChain's markers, or if its annotation or
 its value is the context type of an agent framework. Types are recognised by name, so no framework is imported.
+
+These types and their subclasses are injected by default:
+
+- Pydantic AI: `RunContext`
+- LangChain, LangGraph: `ToolRuntime`, `Runtime`, `RunnableConfig`, stores, callback managers, and `InjectedToolArg`
+  with its subclasses, such as `InjectedState`
+- OpenAI Agents: `RunContextWrapper`, `ToolContext`
+- MCP, FastMCP: `Context`
+- Google ADK, Strands: `ToolContext`
+- AutoGen: `CancellationToken`
+
+- Calls that differ only in an injected argument are equal. If it says whom the call is for, record it: `user:
+  Annotated[str, InjectedToolArg, Recorded]`.
+- A part that an expression names, such as `input.ctx.deps.tenant`, is recorded and compared. This does not apply to
+  `NotRecorded` arguments, which no expression may read, or to expressions in a contract file.
+- A `NotRecorded` string of 8 to 4,095 characters, alone or in a dict, is redacted from recorded errors. Text inside
+  other objects is not.
+- A compensator cannot re-send a call that had an injected argument, so give the tool a probe. `step.input` has only
+  what is recorded.
+- A `preflight` or `capture` that names the parameter receives the object itself. The capture of a `restore` runs again
+  in a compensator, so it cannot require a context; an `InjectedToolArg` that it names is recorded.
 """
 
 from __future__ import annotations

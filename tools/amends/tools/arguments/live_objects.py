@@ -42,6 +42,15 @@ class LiveObject(Opaque):
                 self._fields[name] = Opaque(f"{self.type}, whose {name} raised {type(error).__name__}", "", "")
         return self._fields[name]
 
+    def list_names(self) -> list[object]:
+        """Return the object's keys or public attributes, without reading their values."""
+        try:
+            if callable(getattr(type(self._value), "keys", None)):
+                return list(self._value.keys())
+            return [name for name in vars(self._value) if not name.startswith("_")]
+        except Exception:  # it has no `__dict__`, or its own code failed
+            return []
+
 
 def _field(value: Any, name: str) -> Any:
     # Keys come first, because a pandas row's attributes `name` and `size` are not its columns.

@@ -18,7 +18,7 @@ from typing import Any, Final
 from jmespath.visitor import TreeInterpreter
 
 from amends.schemas.facts import Origin
-from amends.tools.arguments.expressions import SEARCH_ERRORS, compile_expression, evaluate_condition
+from amends.tools.arguments.expressions import SEARCH_ERRORS, compile_expression, describe_fields, evaluate_condition
 
 logger = logging.getLogger(__name__)
 
@@ -79,7 +79,7 @@ class _Checker(TreeInterpreter):
 
     def visit_field(self, node: Any, value: Any) -> Any:
         if not isinstance(value, dict) or node["value"] not in value:
-            raise _MisfitError(f"the recorded result has no field {node['value']!r}")
+            raise _MisfitError(f"the recorded result has no field {node['value']!r}{describe_fields(value)}")
         return value[node["value"]]
 
     def visit_comparator(self, node: Any, value: Any) -> Any:

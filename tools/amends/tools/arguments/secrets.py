@@ -3,6 +3,15 @@
 An argument is secret if `@secret` names it, its annotation contains `Secret`, or it is a pydantic `SecretStr` or
 `SecretBytes`. The ledger records only its digest. An exception message may still quote the value, so this module also
 lists the forms in which it can appear (plain, quoted or URL-encoded) and redacts them.
+
+`@secret("password")` goes below the tool's decorator. The digest is slow to compute, and a compensator cannot re-send
+the call. If an undo needs a secret, name it whole, as in `arguments={"token": "input.token"}`, and it is also stored
+encrypted.
+
+A `Secret` field makes its whole model or dataclass secret, whereas a `SecretStr` field hides only itself. The repr of
+an opaque object is never recorded, but its digest is fast to compute, so it does not protect a guessable password.
+Other results are recorded as they are, so do not return secrets. That includes every field of an ORM row or API object
+that is a dict, a dataclass or a pydantic model.
 """
 
 from __future__ import annotations

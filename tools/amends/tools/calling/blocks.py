@@ -3,6 +3,23 @@
 A context variable is not enough, because a generator has no context of its own. A block that it opens stays in its
 reader's context after a `yield`, and is missing if another context resumes it. Such a block is therefore tied to the
 generator's frame, and is found on the call stack. The stack is searched only while such a block is open.
+
+With a `with workflow(...)` block that spans a `yield`, a call belongs to a workflow as follows:
+
+- In the block, or in a function that it calls or awaits: The block's.
+- Under `contextlib.contextmanager`, a pytest fixture or an `async def` FastAPI dependency that opens the block: The
+  block's.
+- By the generator's reader: The reader's own. If it has none, that of the only suspended generator; with several, the
+  call is refused.
+- In a task or a copied context: The one that was open when it was created. If a generator's block was open beside or
+  inside another, the call is refused.
+- In an endpoint whose FastAPI `def` dependency opens the block: Not the block's, because FastAPI runs the dependency in
+  another context. Use `async def`, or `wf.bind`.
+
+A refused call raises `OutsideWorkflow`, which names the generator. In observe mode it runs unrecorded. If each step of
+a generator runs in a new context, as with `asyncio.wait_for(anext(...))`, the tasks that it starts after the first step
+do not inherit its block. Their calls are refused, and so are those of the reader's tasks; use `@workflow.run(...)`
+there.
 """
 
 from __future__ import annotations

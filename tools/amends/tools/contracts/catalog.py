@@ -3,6 +3,10 @@
 The first of these applies: the tool's decorator, a contract under its exact name, and the most specific pattern. An
 entry without Python handlers changes the options of the same name's decorator or Python contract one by one. If it
 names no effect class, it can also change those of a pattern.
+
+The most specific pattern (`*`, `?`, `[abc]`) is the one with the most literal characters, and a tie is an error. Two
+contracts in Python, or with Python handlers, for one name or pattern are an error. Later files override earlier ones,
+and the override file in the settings is applied last.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""The entries of a contract file or mapping. The format is that of the override file, with Python handlers added."""
+"""The entries of a contract file or mapping. The format is that of the override file, with Python handlers added.
+
+The only top-level key is `tools`, which maps names or patterns to entries. A Python handler is written as `python:
+"module:function"` beside its options, and a capture's `writes` can be `{python: "module:function"}` too. A missing
+handler, or an argument that the tool's schema lacks, is rejected at the start, with its file and line.
+
+In a name, write a space as `_`. `input` is the model's arguments, with the defaults of the tool's schema filled in. A
+capture or preflight can be a coroutine function only if the agent calls the tool asynchronously.
+"""
 
 from __future__ import annotations
 

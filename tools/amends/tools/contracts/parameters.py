@@ -9,10 +9,10 @@ from typing import Any, NoReturn
 
 from amends.schemas._record import Record, field
 from amends.tools.arguments.expressions import paths_read
+from amends.tools.definition.expression_checks import find_resource_error
 from amends.tools.definition.signature import AnyCallable, Shape, inspect_callable
 from amends.tools.definition.wrappers import Calling
 from amends.tools.errors import CannotResend, ContractError
-from amends.tools.overrides.request_spec import checked_expression
 
 
 class Parameters(Record):
@@ -89,7 +89,9 @@ def build_shape(
 
 def check_resource(where: str, text: str, name: str, shape: Shape | None) -> None:
     """Raise ContractError if an expression in `resources` is invalid or reads an argument that the tool lacks."""
-    for path in paths_read(checked_expression(where, text, ("input",))):
+    if wrong := find_resource_error(text):
+        raise ContractError(f"{where}: {wrong}")
+    for path in paths_read(text):
         if shape is not None and len(path) > 1 and path[1] not in shape.recorded:
             raise _no_argument(where, name, path[1], tuple(shape.recorded))
 

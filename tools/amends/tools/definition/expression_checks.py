@@ -11,6 +11,7 @@ import typing
 from collections.abc import Iterator
 from typing import Any, cast
 
+from jmespath.exceptions import JMESPathError
 from jmespath.functions import Functions
 
 from amends.tools.arguments.expressions import compile_expression, paths_read
@@ -44,6 +45,20 @@ def find_function_error(text: str) -> str | None:
         variadic = bool(signature and signature[-1].get("variadic"))
         if given != len(signature) and not (variadic and given > len(signature)):
             return f"{name}() takes {len(signature)} argument(s){' or more' if variadic else ''}, not {given}"
+    return None
+
+
+def find_resource_error(text: str) -> str | None:
+    """Explain why an entry of `resources` is neither an expression over `input` nor a constant, or return None."""
+    hint = f"For a constant, write \"'{text}'\", with both pairs of quotes."
+    try:
+        paths, wrong = paths_read(text), find_function_error(text)
+    except (JMESPathError, RecursionError):
+        return f"{text!r} is not valid JMESPath. {hint}"
+    if wrong is not None:
+        return f"{text!r}: {wrong}."
+    if any(path[:1] != ("input",) for path in paths):
+        return f'{text!r} must start from input, as in "input.account". {hint}'
     return None
 
 

@@ -11,6 +11,7 @@ from typing import Any
 from amends.tools.calling.exemption import call_exempt
 from amends.tools.definition.signature import Shape
 from amends.tools.errors import ArgumentsDoNotFit
+from amends.tools.http_errors import HTTP_REFUSAL, HttpRefusal, is_http_refusal
 from amends.tools.step import Step
 
 Exceptions = tuple[type[BaseException] | str, ...]
@@ -35,6 +36,8 @@ def qualified_name(kind: type) -> str:
 def is_one_of(error: BaseException, kinds: Exceptions) -> bool:
     """Return whether `error` is an instance of one of `kinds`, including subclasses of a class given by name."""
     names = {qualified_name(kind) for kind in type(error).__mro__}
+    if (HttpRefusal in kinds or HTTP_REFUSAL in kinds) and is_http_refusal(error, names):
+        return True
     return any(kind in names if isinstance(kind, str) else isinstance(error, kind) for kind in kinds)
 
 

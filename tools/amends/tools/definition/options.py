@@ -30,9 +30,10 @@ from amends.tools.arguments.call_conditions import ALWAYS, NEVER
 from amends.tools.definition.agent_rules import AGENT_RULES
 from amends.tools.definition.amount_options import amount_attributes
 from amends.tools.definition.durations import Duration, duration_ms
-from amends.tools.definition.handlers import Exceptions
+from amends.tools.definition.handlers import Exceptions, qualified_name
 from amends.tools.definition.signature import Shape
 from amends.tools.errors import ContractError
+from amends.tools.http_errors import warn_if_any_status
 
 IdempotencyName = Literal["key", "natural", "neither"]
 RestoresName = Literal["plain", "compare", "handler"]
@@ -62,11 +63,13 @@ class ToolOptions(TypedDict, total=False):
     settles_in: Duration
     """How long after an attempt has ended its effect may still appear. Default: 5s."""
     refused_by: Exceptions
-    """Exceptions that prove that the call had no effect. Any other exception makes the outcome unknown."""
+    """Exceptions that prove that the call had no effect. Any other exception makes the outcome unknown.
+    `HttpRefusal` stands for an HTTP client's 4xx."""
     repeatable: bool
     """Whether equal calls are meant to run again instead of being treated as duplicates. Default: False."""
     resources: Sequence[str]
-    """JMESPath expressions over `input` that name the resources the call touches. They determine the undo order."""
+    """JMESPath expressions over `input` that name the resources the call touches. They determine the undo order.
+    A constant needs JMESPath's quotes, as in `["'calendar'"]`."""
     version: str
     """The tool's version, which is recorded with each call."""
     duplicates: DuplicatesName
@@ -143,7 +146,8 @@ class UndoOptions(TypedDict, total=False):
     residue: str
     """A description of what even a successful undo leaves behind."""
     lane: str
-    """The lane whose compensators run the undo. Default: the tool's name up to the first dot."""
+    """The lane whose compensators run the undo. Default: the tool's name up to the first dot. Without a dot, it
+    is the whole name for a decorator, and "default" for `contract` and contract files."""
     lease: Duration
     """How long one attempt may run. Default: 30s."""
     settles_in: Duration
@@ -520,3 +524,4 @@ def _exceptions(where: str, name: str, kinds: Any) -> None:
                     f"{where}: {name} has {wide.__name__}, which does not prove that nothing happened, because it also "
                     "matches timeouts. List more specific errors, such as PermissionError."
                 )
+        warn_if_any_status(where, name, kind if named else qualified_name(kind))

@@ -1,4 +1,10 @@
-"""Convert a `Retry-After` header (RFC 9110, 10.2.3) or a handler's `retry_after` to a delay. No I/O."""
+"""Convert a `Retry-After` header (RFC 9110, 10.2.3) or a handler's `retry_after` to a delay. No I/O.
+
+After a response with `Retry-After`, in seconds or as a date, the next undo, probe or verify request of that step waits
+at least that long, up to an hour. An invalid value is ignored. The delay does not extend `retry_within`, `key_ttl` or
+the undo window. A Python handler asks for one with `NotUndone("busy", retry_after="90s")`, and can pass the header's
+value unchanged. `Unknown`, `Accepted` and `StillThere` take the same argument.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,20 @@
 `functools.wraps` makes a wrapper look like the function inside it, although it may supply arguments or wait for a
 coroutine. A wrapper that takes `*args` shows neither in its signature, so this module reads how its source calls the
 inner function. Where that is not evident, the wrapper counts as a plain function with the inner one's parameters.
+
+In that case, pass the arguments by keyword, and write a wrapper that returns an awaitable as `async def`.
+
+- Decorators above the amends decorator run before the call is recorded. Put permission checks there. They do not run
+  when a compensator re-sends the call.
+- Decorators below it, and those on a handler, are part of the call. The outermost one decides the signature and whether
+  the call is awaited. A wrapper that waits for a coroutine makes a plain tool, and an argument that a wrapper supplies
+  is not recorded.
+- `.options(...)` runs the decorators above the tool. If such a decorator is a proxy object, as with `wrapt`, only
+  `amends.tools.options` runs it.
+
+A compensator finds the tools of its modules and of every module that they import, even if a framework's decorator has
+replaced the function with an object. Declare the handlers on the function inside that object, as in
+`@book.func.undo(...)` with LangChain's `@tool`.
 """
 
 from __future__ import annotations

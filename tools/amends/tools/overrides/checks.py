@@ -5,6 +5,18 @@
     limits: {calls: 3, amount: {EUR: 500}}
 
 The option is not part of the recorded contract. A compensator runs `undo_credentials` for the contracts it loads.
+
+A later file changes single checks, and `false` switches one off, as does `Gate(skip=["lane"])`. The override file
+cannot set them.
+
+- `reachable` is a URL, `tcp://HOST:PORT`, a request, or `true` for the undo's connection. It sends no credentials, and
+  passes with a status below 500.
+- `credentials` and `undo_credentials` are requests.
+- `quota` is a request with `calls_left`, `amount_left` or both, such as `calls_left: body.calls`. `currency` and
+  `amount_unit` describe `amount_left`.
+- `limits` has `calls`, and `amount` as one number or by currency.
+- `resources` is `true`, or has `recent`, such as `{recent: 10m}`.
+- A function, written in a file as `{python: "module:function"}`, adds a check or replaces a built-in one.
 """
 
 from __future__ import annotations

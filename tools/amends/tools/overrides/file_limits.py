@@ -1,4 +1,9 @@
-"""The limits of a contract file, which bound the time and memory that reading it takes."""
+"""The limits of a contract file, which bound the time and memory that reading it takes.
+
+The file is YAML or JSON, in UTF-8 or in UTF-16 with a byte order mark. A name that ends in `.json` must hold JSON.
+Aliases and `<<` work. With aliases expanded, a file may have 4 MiB, 250,000 keys and values, and 64 levels of nesting.
+One tool's entry may have 32 KiB.
+"""
 
 from __future__ import annotations
 

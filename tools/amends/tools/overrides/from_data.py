@@ -4,6 +4,15 @@ The options and their rules are those of the decorators (`definition/options.py`
 the existing value, and the others are kept. A handler given as a request replaces the existing handler entirely.
 Replacing an undo also drops its verify and its comparison, which belonged to the old undo, but keeps its `agent_tool`
 and `deletes_data`. `null` removes a handler.
+
+The old undo's lane, window and `covers` are dropped as well. `agent_tool` and `covers` can match other calls only if
+the undo's request reads a single id and nothing else. Otherwise `covers` is rejected, and `verify` or an operator
+decides whether the agent has reverted the call.
+
+The override file applies only inside workflows. An invalid file is rejected at the first workflow, or earlier if you
+call `default_runtime()`. Errors that depend on the function, such as a missing or secret argument, reject its first
+call; observe mode only logs them. An unknown tool name is not an error, because another agent may have that tool.
+amends warns when a similarly named tool is called, and logs the unused names at INFO level on exit.
 """
 
 from __future__ import annotations
@@ -38,6 +47,7 @@ from amends.schemas.payload.encrypted import ENCRYPTED
 from amends.tools.arguments.amounts import AMOUNT_OPTIONS, amount_expressions
 from amends.tools.arguments.expressions import WHOLE_STEP, paths_read
 from amends.tools.definition.accepted_undos import warn_of_unconfirmed_undo
+from amends.tools.definition.expression_checks import find_resource_error
 from amends.tools.definition.handlers import Role
 from amends.tools.definition.options import (
     END_OF_RUN,
@@ -311,7 +321,8 @@ def _check_whole(where: str, contract: Contract, spec: Mapping[str, Any], shape:
     if contract.probe is not None and not is_lane(lane_of(contract)):
         raise ContractError(f"{where}.probe would use the lane {lane_of(contract)!r}, which is not a valid topic name.")
     for text in spec.get("resources", ()):
-        checked_expression(f"{where}.resources", text, ("input",))
+        if mistake := find_resource_error(text):
+            raise ContractError(f"{where}.resources: {mistake}")
     if spec.get("accepted_when"):
         text = checked_expression(f"{where}.accepted_when", spec["accepted_when"], ("input", "output"))
         _check_reads(f"{where}.accepted_when", text, contract, shape)

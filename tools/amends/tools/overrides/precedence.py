@@ -7,6 +7,18 @@ MCP servers are not trusted. A server's tools are named after its connection, an
 tools on that connection. It cannot set options that affect other tools, operators or a compensator's time. Its hints,
 such as `readOnlyHint`, are ignored, and it cannot declare a tool free of side effects. A tool without a contract is
 unclassified.
+
+A server publishes a contract, in the override file's format, under `dev.amends/contract` in a tool's `_meta`. Pass it
+to `default_runtime().sources.learn(connection, tool, meta)`, which returns the name for `recorder.step`. It may declare
+only:
+
+- `effect` (except `none`), `idempotency` (except `key`), `version`, `accepted_when`, `window` and `residue`;
+- handlers that call its own tools and, for the undo, `idempotency`, `key_ttl` and `commutes`;
+- expressions that read and compare values, with at most one filter.
+
+You choose the connection and the lane. A contract that declares more, or is invalid, is logged and ignored. You still
+rely on the server's undo to work, and a server can avoid your overrides by renaming a tool. If an override depends on a
+contract that the server has withdrawn, such as a `window` without an undo, the call is rejected.
 """
 
 from __future__ import annotations

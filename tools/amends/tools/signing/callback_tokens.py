@@ -49,6 +49,7 @@ class CallbackToken(Record):
 
     @property
     def is_undo(self) -> bool:
+        """Whether a user's `read` function, which receives the token, must answer for an undo instead of a call."""
         return self.generation is not None
 
 

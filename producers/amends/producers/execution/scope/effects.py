@@ -54,6 +54,7 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.ledger import ChecksOffsets, History
 from amends.producers.model.outcome import not_executed
+from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.tools.errors import ContractError
 
@@ -79,6 +80,7 @@ class Scope:
 
     span: Span | None = None  # the workflow's span, if the process has a tracer provider
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`
+    on_call: Callable[[Contract], None] | None = None  # set by a runtime that checks lanes
 
     def __init__(self, opening: Opening, process: Process) -> None:
         self.opening = opening

@@ -1,4 +1,16 @@
-"""Decides which heartbeats a scope owes for its agent and its running calls. `HeartbeatThread` sends them."""
+"""Decides which heartbeats a scope owes for its agent and its running calls. `HeartbeatThread` sends them.
+
+A call counts as hung once it exceeds the longest of its `timeout`, its tool's `lease` and
+`AMENDS_PRODUCER__CALL_MAX_MS` (one hour). Its outcome becomes unknown, and its workflow fails unless other work in it
+is progressing. An idle parent also fails if all its children hang.
+
+When a plain function exceeds its `timeout`, the agent gets `TimeoutError` and the outcome is unknown. The function
+keeps running, because a thread cannot be stopped, and its eventual outcome is recorded so that a late effect can be
+undone. A cancelled call does not wait for Kafka; its outcome is written in the background.
+
+Workflows run under gevent and eventlet if the process is patched before its first workflow. Each greenlet counts as a
+thread. Heartbeats come from a greenlet too, so code that does not yield for a whole lease fails the workflow.
+"""
 
 from __future__ import annotations
 

@@ -1,0 +1,133 @@
+"""`HttpRefusal`, with the errors that real clients raise."""
+
+import asyncio
+import threading
+import urllib.error
+import urllib.request
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import aiohttp
+import httpx
+import pytest
+import requests
+from urllib3 import Retry
+
+from amends.producers import workflow
+from amends.producers.testing import memory_runtime
+from amends.testing import Sandbox
+from amends.tools import HttpRefusal, compensable, irreversible
+from amends.tools.described import contract_from
+
+ERRORS = (requests.HTTPError, httpx.HTTPStatusError, aiohttp.ClientResponseError, urllib.error.HTTPError)
+
+
+class Service(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.send_response(self.server.statuses.pop(0))
+        self.send_header("Location", "/next")
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def do_GET(self):
+        self.do_POST()
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture(scope="module")
+def service():
+    with ThreadingHTTPServer(("127.0.0.1", 0), Service) as server:
+        server.url = f"http://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever).start()
+        yield server
+        server.shutdown()
+
+
+def with_requests(method, url, retries=0):
+    with requests.Session() as session:
+        session.trust_env = False
+        session.mount("http://", requests.adapters.HTTPAdapter(max_retries=retries))
+        session.request(method, url).raise_for_status()
+
+
+def with_httpx(method, url):
+    httpx.request(method, url, follow_redirects=True, trust_env=False).raise_for_status()
+
+
+def with_aiohttp(method, url):
+    async def send():
+        async with aiohttp.request(method, url, raise_for_status=True):
+            pass
+
+    asyncio.run(send())
+
+
+def with_urllib(method, url):
+    try:
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(urllib.request.Request(url, method=method))
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise
+
+
+def record(send, refused_by=(HttpRefusal,)):
+    call = irreversible("shop.order", refused_by=refused_by)(send)
+    with memory_runtime() as memory, pytest.raises(ERRORS) as raised, workflow("w"):
+        call()
+    status = memory.ledger.steps("w")[-1].status
+    assert call.tool.refuses(raised.value) == (status == "FAILED")  # as a compensator judges a re-send
+    return status
+
+
+@pytest.mark.parametrize("client", [with_requests, with_httpx, with_aiohttp, with_urllib])
+@pytest.mark.parametrize(
+    ("method", "statuses", "outcome"),
+    [
+        *(("POST", [status], "FAILED") for status in (400, 429)),
+        *(("POST", [status], "UNKNOWN") for status in (408, 409, 499, 500)),
+        ("POST", [303, 404], "UNKNOWN"),
+        ("POST", [307, 404], "UNKNOWN"),
+        ("GET", [404], "UNKNOWN"),
+    ],
+)
+def test_only_a_conclusive_response_to_a_write_is_a_refusal(service, client, method, statuses, outcome):
+    service.statuses = list(statuses)
+    assert record(lambda: client(method, service.url)) == outcome
+
+
+def test_the_refusal_of_a_hidden_retry_proves_nothing(service):
+    service.statuses, retry = [503, 400], Retry(1, allowed_methods=None, status_forcelist=[503])
+    assert record(lambda: with_requests("POST", service.url, retry)) == "UNKNOWN"
+    assert service.statuses == []
+
+
+def test_it_applies_only_where_listed_and_a_file_lists_it_by_name(service):
+    service.statuses = [400, 400]
+    named = contract_from("a", {"effect": "irreversible", "refused_by": ["amends.tools.HttpRefusal"]}).refused_by
+    assert record(lambda: with_httpx("POST", service.url), ()) == "UNKNOWN"
+    assert record(lambda: with_httpx("POST", service.url), named) == "FAILED"
+
+
+@pytest.mark.parametrize(
+    ("option", "status", "is_retried"),
+    [
+        ("refused_by", 400, True),
+        ("refused_by", 502, False),
+        ("refused_for_good_by", 400, False),
+        ("refused_for_good_by", 429, True),
+    ],
+)
+def test_a_refund_without_a_key_is_sent_again_only_after_a_temporary_refusal(service, option, status, is_retried):
+    service.statuses = [status, 200]
+    charge = compensable("shop.charge")(lambda: None)
+    charge.undo(**{option: (HttpRefusal,)})(lambda: with_httpx("POST", service.url))
+    with Sandbox() as box, box.failing_workflow():
+        charge()
+    assert (service.statuses, len(box.incidents())) == (([], 0) if is_retried else ([200], 1))
+
+
+@pytest.mark.parametrize("kind", [*ERRORS, requests.RequestException, httpx.HTTPError, aiohttp.ClientError])
+def test_listing_a_class_that_also_matches_5xx_logs_a_warning(kind, caplog):
+    irreversible("shop.order", refused_by=(kind,))(lambda: None)
+    assert "List amends.tools.HttpRefusal instead" in caplog.text

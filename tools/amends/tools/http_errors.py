@@ -1,0 +1,97 @@
+"""Decide what the exception of an HTTP client proves about its request. No client is imported."""
+
+from __future__ import annotations
+
+import functools
+import logging
+import traceback
+from contextlib import suppress
+from typing import Any
+
+logger = logging.getLogger(__name__)
+
+HTTP_REFUSAL = "amends.tools.HttpRefusal"
+TRY_LATER = (425, 429)
+
+_INCONCLUSIVE = (408, 409, 499)  # 409 may mean that an earlier try with the same key is still running
+_WRITES = ("POST", "PUT", "PATCH", "DELETE")
+_REQUESTS, _HTTPX = "requests.exceptions.HTTPError", "httpx.HTTPStatusError"
+_AIOHTTP, _URLLIB = "aiohttp.client_exceptions.ClientResponseError", "urllib.error.HTTPError"
+_THEIR_BASES = (
+    "requests.exceptions.RequestException",
+    "httpx.HTTPError",
+    "aiohttp.client_exceptions.ClientError",
+    "urllib.error.URLError",
+)
+
+
+class HttpRefusal(Exception):  # noqa: N818 - named after the condition
+    """In `refused_by`, stands for a 4xx error of requests, httpx, aiohttp or urllib that proves a write had no effect.
+
+    The caller still gets the client's own exception. These errors do not match, so their outcome stays unknown:
+
+    - A 5xx, 408 or 499, after which the service may have acted, and a 409, which can mean that an earlier try is still
+      running. If your service refuses with 409, raise an exception of your own for it.
+    - The response to anything but a POST, PUT, PATCH or DELETE, because a failed read says nothing about a write.
+    - A response after a redirect, or after a retry by the adapter of requests.
+    - The errors of SDKs, which often retry unseen. List their own classes.
+
+    Use it only if the function sends one write, once: a refusal says nothing about earlier requests. In an undo's
+    `refused_for_good_by`, 425 and 429 are still retried. In a contract file, or in a module that 0.3.0 must import,
+    write the string "amends.tools.HttpRefusal", which older versions never match.
+    """
+
+    __module__ = "amends.tools"  # contracts record it by this path
+
+
+def is_refusal(status: int) -> bool:
+    """Return whether a status means by default that the request had no effect."""
+    return status // 100 == 4 and status not in _INCONCLUSIVE
+
+
+def find_http_status(error: BaseException) -> int | None:
+    """Return the HTTP status in the exception of a common client or SDK, or None."""
+    with suppress(Exception):  # an attribute may be a property
+        for holder in (error, getattr(error, "response", None)):
+            for name in ("status_code", "http_status", "status"):
+                if isinstance(status := getattr(holder, name, None), int):
+                    return status
+    return None
+
+
+def is_http_refusal(error: Any, class_names: set[str]) -> bool:
+    """Return whether `HttpRefusal` stands for `error`, whose classes have the given qualified names."""
+    try:
+        if _REQUESTS in class_names:
+            retried = getattr(getattr(error.response.raw, "retries", None), "history", ())
+            method, earlier = error.response.request.method, error.response.history or retried
+        elif _HTTPX in class_names:
+            method, earlier = error.request.method, error.response.history
+        elif _AIOHTTP in class_names:
+            method, earlier = error.request_info.method, error.history or _has_aiohttp_redirected(error)
+        elif _URLLIB in class_names:
+            method, earlier = error.fp._method, ()  # urllib follows the redirect of a write only with a GET
+        else:
+            return False
+    except Exception:  # the client did not build it, so it proves nothing
+        return False
+    return method in _WRITES and not earlier and is_refusal(find_http_status(error) or 0)
+
+
+def _has_aiohttp_redirected(error: BaseException) -> bool:
+    """With `raise_for_status=True`, aiohttp raises before it has copied its list of redirects to the response."""
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    return any(each.f_globals.get("__name__") == "aiohttp.client" and each.f_locals.get("history") for each in frames)
+
+
+@functools.lru_cache(maxsize=1_000)  # a contract is built again for each agent that uses it
+def warn_if_any_status(where: str, option: str, class_name: str) -> None:
+    """Warn of a class that also matches 5xx. Released programs list such classes, so they cannot be rejected."""
+    if class_name in (_REQUESTS, _HTTPX, _AIOHTTP, _URLLIB, *_THEIR_BASES):
+        logger.warning(
+            "%s: %s has %s, so a 5xx counts as having no effect, although the service may have acted. List %s instead.",
+            where,
+            option,
+            class_name,
+            HTTP_REFUSAL,
+        )
