@@ -394,7 +394,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         An exception that leaves the block starts the rollback, even Celery's `Retry`, and that workflow cannot be
         resumed. To start over, give each attempt its own id, such as `"trip-{self.request.id}-{self.request.retries}"`;
         the new attempt may then overlap the rollback of the previous one. To keep the completed calls instead, catch
-        the exception inside the block, call `leave_open` with a lease longer than the retry delay, raise again, and open
+        the exception in the block, call `leave_open` with more time than the retry delay, raise again, and open
         the workflow with `on_existing="resume"`.
 
         With Celery's `acks_late`, `reject_on_worker_lost` and `on_existing="resume"`, a task whose worker process was
