@@ -63,7 +63,8 @@ def _fetched() -> Path:
 
 def _fetch(folder: Path) -> None:
     artifact = f"io.apicurio:apicurio-registry-app:{VERSION}:tar.gz:all"
-    goal = ["dependency:copy", f"-Dartifact={artifact}", f"-DoutputDirectory={folder}"]
+    plugin = "org.apache.maven.plugins:maven-dependency-plugin:2.8"  # 3.7 also needs the parent pom, which may be gone
+    goal = [f"{plugin}:copy", f"-Dartifact={artifact}", f"-DoutputDirectory={folder}"]
     run_maven(goal, folder, f"Maven could not download {artifact}")
     (archive,) = folder.glob("*.tar.gz")
     subprocess.run(["tar", "-xf", archive], cwd=folder, check=True)
