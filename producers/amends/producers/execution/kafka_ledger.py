@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 
+from amends.kafka.access.default_broker import check_dev_server
 from amends.kafka.consume.group_consumer import HEAD
 from amends.kafka.consume.offset_check import OffsetGuard
 from amends.kafka.consume.recent_reader import RecentReader
@@ -247,6 +248,8 @@ def runtime_from_environment() -> Runtime:
     """
     settings = load_settings(ProducerSettings, "producer")
     kafka = load_settings(KafkaSettings, "kafka")
+    if settings.mode == "enforce":
+        check_dev_server(kafka)
     if settings.mode != "off":
         open_schema_registry()
     return kafka_runtime(kafka, settings)
