@@ -16,6 +16,7 @@ import httpx
 import pytest
 from tests.support.kafka_helpers import eventually
 
+from amends.common.config.dev_server import DevServer
 from amends.kafka.admin.cleanup import delete_topics
 from amends.kafka.settings import KafkaSettings
 from amends.local.servers import KafkaServer
@@ -149,8 +150,9 @@ def test_every_undo_runs_once_through_edits_a_syntax_error_and_a_kill(project: P
     project.fail_workflow("older.py", "removed-lane")
     project.wait_for("rollback  removed-lane")
     assert project.read().count("rollback  ") == 3
+    assert project.read().count("SyntaxError") == 1
     project.stop(signal.SIGKILL)
-    assert "start `amends up`" in project.run(sys.executable, "older.py", "too-early").stderr
+    assert not DevServer(project.folder).is_ready()
 
     assert project.up("shop", "older", "--no-console") == first | {"AMENDS_KAFKA__LANES": "newer,shop"}
     project.wait_for("removed-lane: shop.make is undone")

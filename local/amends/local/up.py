@@ -41,7 +41,9 @@ def up(
     lanes: Annotated[
         list[str] | None,
         typer.Option(
-            "--lane", help="A lane for the compensator to serve. May be repeated. Default: the lanes of your tools."
+            "--lane",
+            help="A lane for the compensator to serve. May be repeated. Default: the lanes of your tools, "
+            "and `default` if a connection is configured.",
         ),
     ] = None,
     kafka: Annotated[str | None, typer.Option(help="Use the Kafka at HOST:PORT instead of starting one.")] = None,

@@ -63,7 +63,7 @@ def run(
         say(f"Starting. Data and logs: {project.folder}")
         servers = stack.enter_context(started_servers(project, options))
         signals.interrupts = False
-        first_lanes = sorted(set(lanes)) or sources.report.lanes or ["default"]
+        first_lanes = sorted(set(lanes)) or sources.served_lanes(()) or ["default"]
         installation = Installation(project, servers, options, first_lanes)
         reader = stack.enter_context(PartitionReader(installation.kafka, fetch_wait_ms=POLL_MS))
         feed = Feed(reader, installation.kafka, project, installation.ledger)
@@ -97,7 +97,7 @@ def _ready_message(installation: Installation, running: Iterable[str]) -> str:
     )
     return "\n".join(
         [
-            f"Running: {', '.join(running)}.",
+            f"Running: {', '.join(running)}. Kafka: {installation.kafka.bootstrap_servers}",
             "Optional, only for programs in other directories:",
             *exports,
             "Ready. Agents and commands in this directory or below need no variables. Press Ctrl-C to stop.",

@@ -44,6 +44,14 @@ class Sources:
             for file, stamp in self._read_stamps().items()
         }
 
+    def served_lanes(self, chosen: Sequence[str]) -> list[str]:
+        """Return the compensator's lanes, which are `chosen` if any are, or none if it would have nothing to run."""
+        connects = any(name.startswith("AMENDS_COMPENSATOR__CONNECTIONS") for name in self._processes.environment)
+        if not (connects or self.modules):
+            return []
+        # HTTP and MCP undos need no loaded tool, and use the lane `default` unless their contract names another.
+        return sorted(set(chosen) or {*self.report.lanes, *(["default"] if connects else [])})
+
     def changed(self) -> list[Path]:
         return sorted(file for file, stamp in self._read_stamps().items() if stamp != self._stamps.get(file))
 

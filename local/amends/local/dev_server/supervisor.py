@@ -80,14 +80,21 @@ class Supervisor:
 
     def watch(self) -> None:
         """Reload after every change, until an exception ends the run."""
+        reported = ""
         while True:
             self._pause()
             if changed := self._sources.changed():
                 more = f" and {len(changed) - 1} more" if changed[1:] else ""
                 say_event(f"changed   {os.path.relpath(changed[0])}{more}")
                 problem = self._reload()
-                if problem and not self._sources.changed():
-                    say_event(f"error     {problem}\nUndos wait until you save a fix.")
+                if self._sources.changed():
+                    continue
+                if problem:
+                    is_new = problem != reported
+                    say_event(
+                        f"error     {problem}\nUndos wait until you save a fix." if is_new else "error     as before"
+                    )
+                reported = problem
 
     def stop(self) -> bool:
         """Let running undos finish, stop the components, and return whether the processor has stopped cleanly."""
@@ -106,7 +113,7 @@ class Supervisor:
         if self._sources.report.problem:
             return self._sources.report.problem
         try:
-            if not set(lanes := self._served_lanes()) <= set(self._installation.kafka.lanes):
+            if not set(lanes := self._sources.served_lanes(self._lanes)) <= set(self._installation.kafka.lanes):
                 self._installation.add_lanes(lanes)
                 self._remove(PROCESSOR).child.stop()  # it reads the list of lanes at startup
                 self._start(PROCESSOR)
@@ -124,16 +131,10 @@ class Supervisor:
             say_event(f"reloaded  lanes: {', '.join(lanes)}")
         return ""
 
-    def _served_lanes(self) -> Sequence[str]:
-        connects = any(name.startswith("AMENDS_COMPENSATOR__CONNECTIONS") for name in self._processes.environment)
-        if not (connects or self._sources.modules):
-            return ()
-        return self._lanes or self._sources.report.lanes or (["default"] if connects else [])
-
     def _start_compensator(self) -> None:
         if self._sources.changed():  # `watch` will check the new code first
             return
-        lanes = self._served_lanes()
+        lanes = self._sources.served_lanes(self._lanes)
         unserved = set(self._installation.kafka.lanes) - set(lanes)
         if not lanes:
             say("No loaded tool has a Python undo and no connection is configured, so no compensator runs.")

@@ -11,6 +11,7 @@ from amends.console.operations.processor_settings import load_processor_settings
 from amends.kafka.access.default_broker import load_kafka_settings
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.local.dev_server.project import open_project
+from amends.producers.execution.kafka_ledger import runtime_from_environment
 
 BROKER = "127.0.0.1:20001"
 MINE, DEFAULTS = ("mine", "mine", "mine"), ("amends", "amends", "amends-processor")
@@ -85,8 +86,9 @@ def test_a_damaged_file_is_named(running, text):
         load_names()
 
 
-def test_a_stopped_server_is_not_used_and_the_error_says_to_start_it(stopped, monkeypatch):
+@pytest.mark.parametrize("start", [load_kafka_settings, runtime_from_environment])
+def test_a_stopped_server_is_not_used_and_the_error_says_to_start_it(stopped, monkeypatch, start):
     monkeypatch.setattr("amends.kafka.access.default_broker._listens", lambda _: False)
     assert load_names() == DEFAULTS
     with pytest.raises(SettingsWrong, match="start `amends up`"):
-        load_kafka_settings()
+        start()
