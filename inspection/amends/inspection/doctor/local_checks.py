@@ -27,9 +27,7 @@ def check_settings(bootstrap_servers: str | None) -> Finding:
     problems: dict[str, None] = {}
     for name, model in sorted(sections().items()):
         try:
-            load_settings(
-                model, name, os.environ, **({"bootstrap_servers": bootstrap_servers} if name == "kafka" else {})
-            )
+            load_settings(model, name, os.environ, bootstrap_servers=bootstrap_servers if name == "kafka" else None)
         except SettingsWrong as wrong:
             problems[str(wrong)] = None
     if problems:
