@@ -10,7 +10,7 @@ import logging
 import os
 from collections.abc import Mapping, Sequence
 
-from amends.common.config.loader import FILE_VARIABLE, from_environment, from_file, load_settings
+from amends.common.config.loader import load_settings, read_setting
 from amends.common.errors import SettingsWrong
 from amends.compensators.service.worker import STOP_MS
 from amends.compensators.settings import CompensatorSettings
@@ -59,9 +59,7 @@ def prepare(modules: Sequence[str], lanes: Sequence[str], brokers: str | None) -
 
 def _load_kafka_settings(env: Mapping[str, str]) -> KafkaSettings:
     """Load the settings only if they name the brokers, because the fallbacks are development servers."""
-    file = env.get(FILE_VARIABLE, "").strip()
-    given = from_file(file, "kafka", KafkaSettings) | from_environment(KafkaSettings, "kafka", env)
-    if not any(name.startswith("bootstrap") and value for name, value in given.items()):
+    if not read_setting("kafka", "bootstrap_servers", env):
         raise SettingsWrong(
             f"`amends serve` needs the HOST:PORT of your Kafka: set {BROKERS} or pass --kafka. For development, use "
             "`amends up`"
