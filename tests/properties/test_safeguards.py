@@ -126,10 +126,11 @@ def act(sandbox: Sandbox, world: World, scope: Any, depth: int = 0) -> None:
 def check_restores(sandbox: Sandbox) -> None:
     """A processor that is restored before every event has the same state and plans as one that never stops."""
     processor = sandbox._parts.processor
-    live, stored = Partition(0, processor._config), dict[bytes, bytes | None]()
+    config = processor._partition._terms
+    live, stored = Partition(0, config), dict[bytes, bytes | None]()
     for record in processor.records():
         stored.update(live.changes())
-        restored = Partition(0, processor._config)
+        restored = Partition(0, config)
         for key, value in stored.items():
             restored.restore(key, value)
         restored.restored(live.folded_to)
