@@ -5,8 +5,7 @@ in parallel, within the tools' rate limits. If a rollback needs an operator, the
 resources wait. Irreversible calls hold up no other workflow.
 
 An undo that compares stops at another writer's change with `changed_since`, even one that reverts the newer workflow.
-It cannot notice a write of the same value. An undo that sends its call's recorded ETag opens an incident after a newer
-undo, so compare values instead.
+An undo that sends its call's recorded ETag opens an incident after a newer undo, so compare values instead.
 
 A restarted console, or another replica, goes on. The rewind pauses instead if no console ran for an hour, or if the
 operator's token was revoked.

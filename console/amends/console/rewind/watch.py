@@ -13,6 +13,9 @@ result.
 - If another workflow or rollback uses the resource after an undo that does not compare was requested, the report says
   "Needs a check" and names it. A change made outside amends is overwritten unnoticed, so the preview names the tools
   that restore a value in this way.
+- An undo that compares cannot notice a write of the same value. If it runs although another workflow has written its
+  record since the preview, the report says "Needs a check" too. For PostgreSQL, a rewind knows only the tables, so it
+  does not report that.
 """
 
 from __future__ import annotations
@@ -27,7 +30,9 @@ from amends.console.rewind.model import LaterUse, Member, MemberStatus, Rewind, 
 from amends.console.rewind.preview import explain_rollback
 from amends.console.rewind.selection import read_calls, read_families
 from amends.console.store import Store
-from amends.console.views.effects.footprint import Call, Family, list_unsettled, with_undone_claims
+from amends.console.views.effects.claims import list_written_records
+from amends.console.views.effects.footprint import Call, Family, list_calls, list_unsettled, with_undone_claims
+from amends.console.views.effects.impact import Fate
 from amends.console.views.effects.order import LaterUses, OtherRollbacks
 from amends.console.views.effects.overlaps import Overlaps
 
@@ -45,10 +50,13 @@ class UseWatch:
             families = read_families(runs, (list_runs(each)[0] for each in unfinished))
         calls = [list_unsettled(with_undone_claims(families.get(list_runs(m)[0], {})), m.settled) for m in members]
         watched = [_list_watched(own, each) for own, each in zip(calls, members, strict=True)]
-        self.is_needed = any(watched)
+        compared = {
+            name for own in calls for call in own if call.compares for name in list_written_records(call.claims)
+        }
+        self.is_needed = any(watched) or bool(compared)
         self._later, self._rollbacks = LaterUses[LaterUse](watched), OtherRollbacks(calls)
         self._claims = [{claim for call in own for claim in call.claims} for own in watched]
-        self._overlaps = Overlaps({claim[1:] for claims in self._claims for claim in claims})
+        self._overlaps = Overlaps({claim[1:] for claims in self._claims for claim in claims} | compared)
         self._awaited = {*self._own, *(run for m in members if progress.is_followed(m) for run in list_runs(m))}
 
     def catch_up(self) -> None:
@@ -90,6 +98,15 @@ class UseWatch:
             return (
                 f"Since the preview, {user[0]} used the same resource before the undo, which may have taken back "
                 "that work. Check the resource in the service."
+            )
+        # After an incident, an operator has already seen the other value.
+        equal = {
+            c.at_ms for _, c in list_calls(family) if c.compares and c.fate is Fate.UNDONE and not c.incident_step_id
+        }
+        if writer := next(self._overlaps.find_rewriters(each for each in undos if each.called_at_ms in equal), None):
+            return (
+                f"Since the preview, {writer[0]} wrote the same record before the undo. If it wrote the same value, "
+                "the undo has taken that back. Check the record in the service."
             )
         return ""
 

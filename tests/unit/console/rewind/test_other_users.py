@@ -126,6 +126,17 @@ def test_an_undo_that_compares_runs_after_a_later_write_and_reaches_an_operator(
     assert (bench.rewind(service, preview).states, bench.records) == ({"stuck": 1}, {"ada": 7})
 
 
+def test_an_undo_that_compares_needs_a_check_after_a_later_write_of_the_same_value(bench, service):
+    bench.run("w1", (bench.set, "ada", 1))
+    bench.run("w2", (bench.set, "bob", 1))
+    preview = bench.preview(service)
+    bench.run("good", (bench.set, "ada", 1), agent="good")
+    assert bench.rewind(service, preview).states == {"undone": 1, "needs-check": 1}
+    notes = {each.workflow_id: each.note for each in service.members(preview.id, MemberQuery()).rows}
+    assert "good wrote the same record" in notes["w1"]
+    assert notes["w2"] == ""
+
+
 def test_the_preview_names_the_tools_whose_undos_overwrite_without_comparing(bench, service):
     bench.run("w1", (bench.set, "ada", 1), (bench.charge, "w1"))
     assert bench.preview(service).warning == ""

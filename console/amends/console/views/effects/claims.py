@@ -89,6 +89,11 @@ def is_unchecked(contract: Contract | None) -> bool:
     return undo is not None and not undo.commutes
 
 
+def list_written_records(claims: Iterable[str]) -> list[str]:
+    """Return the names that identify the record that a call wrote. A table or a whole lane identifies none."""
+    return [claim[1:] for claim in claims if claim[0] == WRITES and not claim[1:].startswith((TABLE, ANY_RECORD))]
+
+
 def _list_parents(path: str) -> list[str]:
     """Return the paths that lead to a path, because a write to one of them also changes it."""
     return [path[: found.start()] for found in _SEPARATOR.finditer(path)][:_PARENTS_MAX]

@@ -18,7 +18,7 @@ from amends.processors.model.state import ABSENT, CLOSED_UNDO, NO_EFFECT, UNDO_N
 from amends.processors.model.step_queries import call_status
 from amends.processors.transitions.child_side import waits_for_operator
 from amends.schemas.commands import Phase
-from amends.schemas.contract import Contract, Effect
+from amends.schemas.contract import PLAIN, Contract, Effect
 from amends.schemas.facts import Origin
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 
@@ -42,6 +42,7 @@ class Call(Struct, array_like=True, frozen=True, gc=False):
     is_unchecked: bool = False  # Its undo neither compares nor commutes.
     lane: str = ""  # of its undo
     incident_step_id: str = ""  # its step, if that has had an incident
+    compares: bool = False  # Its undo runs only if the record still has the value that the call wrote.
 
     @property
     def overwrites(self) -> bool:
@@ -128,6 +129,7 @@ def build_footprint(
             is_unchecked=is_unchecked(contract),
             lane=contract.undo.lane if contract and contract.undo else "",
             incident_step_id=step.step_id if step.incidents else "",
+            compares=contract is not None and contract.restores != PLAIN,
         )
         calls.append(call)
     link = header.family

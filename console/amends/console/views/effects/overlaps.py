@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Sequence
 from math import inf
 
-from amends.console.views.effects.claims import ANY_RECORD, OVERWRITES, READS, WRITES
+from amends.console.views.effects.claims import ANY_RECORD, OVERWRITES, READS, WRITES, list_written_records
 from amends.console.views.effects.footprint import Call, Reversal, RunId
 
 
@@ -41,6 +41,19 @@ class Overlaps:
                     for role in OVERWRITES + WRITES + READS * (claim[0] != READS):
                         uses = self._uses.get(role + claim[1:], {})
                         yield from (run for run, at_ms in uses.items() if at_ms <= (each.undone_at_ms or inf))
+
+    def find_rewriters(self, own: Iterable[Reversal]) -> Iterator[RunId]:
+        """Yield the runs that wrote a call's record before its undo had finished.
+
+        A run must have written all of the record's names, so that another record of the same account is no match.
+        """
+        for each in own:
+            if writers := [self._find_writers(name, each.undone_at_ms) for name in list_written_records(each.claims)]:
+                yield from sorted(set.intersection(*writers))
+
+    def _find_writers(self, name: str, until_ms: int | None) -> set[RunId]:
+        uses = (use for role in OVERWRITES + WRITES for use in self._uses.get(role + name, {}).items())
+        return {run for run, at_ms in uses if at_ms <= (until_ms or inf)}
 
     def find_crossed(self, own: Sequence[Reversal], runs: Container[RunId]) -> Iterator[RunId]:
         """Yield the runs, other than `runs`, whose undos do not nest with these."""
