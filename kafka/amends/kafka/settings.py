@@ -30,8 +30,10 @@ class KafkaSettings(Section):
     """The Kafka cluster's address, and the names and layout of the topics.
 
     Set a field with a variable such as `AMENDS_KAFKA__PARTITIONS=8`. Any other name is passed to the client as a
-    librdkafka option, written in capitals with `_` for `.`, as in `AMENDS_KAFKA__SASL_MECHANISM=PLAIN`. Options that
-    would break a guarantee are rejected.
+    librdkafka option, written in capitals with `_` for `.`, as in `AMENDS_KAFKA__SASL_MECHANISM=PLAIN`. Unknown options
+    are rejected, and so are those that would break a guarantee, such as `acks`, `enable.idempotence`, `partitioner`,
+    `isolation.level` and auto commit. An option that amends overrides, such as `session.timeout.ms`, gets a warning
+    that names the setting to use instead.
 
     Attributes:
         bootstrap_servers: The brokers, as a comma-separated list of `host:port`. A prefix such as `SSL://` sets

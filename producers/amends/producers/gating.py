@@ -1,6 +1,6 @@
 """Holds a workflow's first call until its pre-flight gate has passed, and rolls the workflow back if it has not.
 
-The checks are not here. A producer knows only the `Gate` protocol, which `amends.integrations.gate` implements.
+A producer knows only the `Gate` protocol. `amends.integrations.gate` implements it, and has the checks.
 
 The gate runs once, in its own thread, so that cancelling the call that started it does not affect the calls that wait
 with it. A rejection is recorded as a rollback request, because a policy can turn a failure into an incident instead.

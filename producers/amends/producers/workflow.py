@@ -184,8 +184,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
 
         A generator that is closed before its end, as when a client disconnects, has not succeeded.
 
-        In FastAPI, put `@workflow.run` below the route's. An `async def` dependency can open a workflow too. Declare
-        that with `Depends(..., scope="function")`, or the response is sent before the success is confirmed.
+        In FastAPI, put `@workflow.run` below the route's decorator, or open the block in the endpoint. An `async def`
+        dependency can open a workflow too. Declare that with `Depends(..., scope="function")`, or the response is sent
+        before the success is confirmed.
 
         With Django, give the compensator a module that calls `django.setup()` first: `amends compensator mysite.wsgi
         shop.tools`.
@@ -346,9 +347,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     def undo_to(self, savepoint: str, *, reason: str = "", within: Duration = "60s") -> Story:
         """Roll back everything done since a savepoint, wait for the rollback, and return a report of it.
 
-        The agent can then continue from the savepoint. This returns once every affected step is undone or waiting for
-        an operator, and the report says which. Until then, new calls are rejected. Calls already running in other
-        threads or tasks are undone when they finish. In async code, use `undo_to_async`.
+        After `undo_to`, the agent can continue from the savepoint. The method returns once every affected step is
+        undone or waiting for an operator, and the report says which. Until then, new calls are rejected. Calls already
+        running in other threads or tasks are undone when they finish. In async code, use `undo_to_async`.
 
         - A workflow keeps 64 savepoints and can roll back 64 times; any further rollback undoes everything.
         - If an operator rolls the workflow back to a savepoint, the agent's next call raises `EpochEnded`. Call
@@ -388,14 +389,14 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     def leave_open(self, lease: Duration) -> None:
         """Keep the workflow open, with a lease of this length, when the `with` block ends.
 
-        Neither success nor failure is reported, however the block ends. Use this when the agent stops to wait, for
-        example for an approval, and is resumed later under the same id.
+        After `leave_open`, neither success nor failure is reported, however the block ends. Use it when the agent stops
+        to wait, for example for an approval, and is resumed later under the same id.
 
-        An exception that leaves the block starts the rollback, even Celery's `Retry`, and that workflow cannot be
-        resumed. To start over, give each attempt its own id, such as `"trip-{self.request.id}-{self.request.retries}"`;
-        the new attempt may then overlap the rollback of the previous one. To keep the completed calls instead, catch
-        the exception in the block, call `leave_open` with more time than the retry delay, raise again, and open
-        the workflow with `on_existing="resume"`.
+        Without `leave_open`, an exception that leaves the block starts the rollback, even Celery's `Retry`, and that
+        workflow cannot be resumed. To start over, give each attempt its own id, such as
+        `"trip-{self.request.id}-{self.request.retries}"`; the new attempt may then overlap the rollback of the previous
+        one. To keep the completed calls instead, catch the exception in the block, call `leave_open` with more time
+        than the retry delay, raise again, and open the workflow with `on_existing="resume"`.
 
         With Celery's `acks_late`, `reject_on_worker_lost` and `on_existing="resume"`, a task whose worker process was
         killed continues if it is delivered again within the lease. Later, it raises `WorkflowTurned`. `propagate(app,
@@ -414,8 +415,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
 
         A paused child does not pause its parent. Resuming reads the workflow's history, so a pause must end before the
         workflow's start leaves the ledger: by default, 29 days and 18 hours after that start, however many pauses there
-        were. A protected agent's run that cannot pause fails with a `ValueError`, and a task that cannot be kept open
-        ends. The limit follows the ledger's retention, which the processor reports to the agent.
+        were. A longer pause raises `ValueError` and changes nothing, so you can catch that and finish the work. Beyond
+        this limit, a protected agent's run fails with that error instead of pausing, and its task ends instead of being
+        kept open. The limit follows the ledger's retention, which the processor reports to the agent.
 
         Args:
             reason: What the workflow is waiting for.
@@ -492,12 +494,12 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         Call `wf.abandon` if amends cannot see that the result was lost, as when you stop waiting for another thread's
         call. What follows depends on the abandoned call:
 
-        - Had no effect: The workflow succeeds.
-        - Took effect: That call alone is undone, and then the workflow succeeds.
-        - May have taken effect, but has no undo, or a later call uses or overwrites its resource: The call stays, an
-          `abandoned_call` incident opens, and the workflow succeeds.
-        - Needs an operator, because its undo fails or its outcome cannot be found: The usual incident opens, and the
-          success waits for the decision.
+        - If it had no effect, the workflow succeeds.
+        - If it took effect, that call alone is undone, and then the workflow succeeds.
+        - If it may have taken effect, but has no undo or a later call uses or overwrites its resource, the call stays.
+          An `abandoned_call` incident opens, and the workflow succeeds.
+        - If its undo fails or its outcome cannot be found, the usual incident opens, and the success waits for the
+          operator's decision.
 
         A later call conflicts if it receives an id that the abandoned call returned, names it in `after`, shares one of
         its `resources`, or names everything that its undo receives. Declare `resources` on tools that overwrite data.

@@ -28,7 +28,8 @@ _THEIR_BASES = (
 class HttpRefusal(Exception):  # noqa: N818 - named after the condition
     """In `refused_by`, stands for a 4xx error of requests, httpx, aiohttp or urllib that proves a write had no effect.
 
-    The caller still gets the client's own exception. These errors do not match, so their outcome stays unknown:
+    With `HttpRefusal` in `refused_by`, the caller still gets the client's own exception. These errors do not match it,
+    so their outcome stays unknown:
 
     - A 5xx, 408 or 499, after which the service may have acted, and a 409, which can mean that an earlier try is still
       running. If your service refuses with 409, raise an exception of your own for it.

@@ -11,14 +11,14 @@ when the component hangs.
 
 An outage of a dependency has these effects:
 
-- Kafka is unreachable: Agents get `LedgerUnavailable` instead of calling tools. Undos and pages wait. Restore Kafka.
-- Brokers reject a certificate or password: Open connections keep working and new ones are retried. The service logs the
-  reason every 30 seconds, and `/healthz` fails until 40 seconds after the last rejection. Fix the broker side and the
-  service recovers. To change its own credentials, restart it.
-- An ACL is revoked: The service exits and names the ACL. Nothing is lost. Restore the ACL.
-- Redis is unreachable or rejects the compensator: Undos continue, with more ledger reads. `amends_registry_away_total`
-  rises. Restore Redis.
-- The schema registry is unreachable: Only records from third-party producers are affected. Restore the registry.
+- While Kafka is unreachable, agents get `LedgerUnavailable` instead of calling tools. Undos and pages wait.
+- If the brokers reject a certificate or password, open connections keep working and new ones are retried. The service
+  logs the reason every 30 seconds, and `/healthz` fails until 40 seconds after the last rejection. Fix the broker side
+  and the service recovers. To change its own credentials, restart it.
+- If an ACL is revoked, the service exits and names the ACL that you must restore. Nothing is lost.
+- If Redis is unreachable or rejects the compensator, undos continue, with more ledger reads.
+  `amends_registry_away_total` rises.
+- An unreachable schema registry affects only the records of third-party producers.
 """
 
 from __future__ import annotations

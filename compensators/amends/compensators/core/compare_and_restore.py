@@ -1,20 +1,22 @@
 """Compare a resource's current value with the before-image and after-image of a call. No I/O.
 
-The undo restores the before-image only if the resource still holds what the call wrote, so that a newer value is never
-lost. The after-image comes from the call's SUCCEEDED event, a probe, or the tool's `writes` function or expression. If
-the call was interrupted and none is available, a changed value could have come from the call or from another writer, so
-an operator decides.
+The undo restores the before-image only if the resource still holds what the call wrote, so that a newer value is kept.
+The after-image comes from the call's SUCCEEDED event, a probe, or the tool's `writes` function or expression. If the
+call was interrupted and none is available, a changed value could have come from the call or from another writer, so an
+operator decides.
 
 `capture` runs before the call with the arguments that it names, and must be a quick read. If it raises, or returns
 anything but plain data of at most 256 KiB, the call is rejected. Any undo can read the before-image through `captured`
 or `step.captured`.
 
 If the current value is the before-image, there is nothing to undo once the call's `settles_in` has passed. Any third
-value opens a `changed_since` incident. The operator sees the old, expected and current values, and can choose restore
-anyway. Until then, earlier writes to the same record wait behind that one incident.
+value opens a `changed_since` incident. The operator sees the old, expected and current values, and can choose "Restore
+anyway". Until then, earlier writes to the same record wait behind that one incident.
 
 - Without `writes`, amends runs `capture` again after the call. That read can race with other writers or hit a lagging
   replica, and a call interrupted after its write needs an operator.
+- A probe can return `Present(written=value)` if the service keeps a journal or a last-writer stamp. Never return a
+  value that you have merely read, because it may be another writer's.
 - Capture only what the call writes, from the store that it writes to. Tools that write the same record should declare
   it in `resources`, and a tool that writes a part of a record should declare the whole record too.
 - The comparison is not a lock. If the service has ETags, let the undo read the value and version, compare, and write

@@ -1,7 +1,8 @@
 """Finds the unfinished workflows in a ledger, whose offsets may not be the recorded ones.
 
-The first pass keeps only the records of recently active workflows, and notes which ids need a closer look. Further
-passes read those in full. Memory therefore follows the unfinished work and the number of child workflows.
+The export's first pass over the ledger keeps only the records of recently active workflows, and notes which ids need a
+closer look. Further passes read those in full. Memory therefore follows the unfinished work and the number of child
+workflows.
 
 The ledger is read up to three times. A workflow is listed unless its events show that it finished. That includes a
 child whose parent has not succeeded, and a workflow whose start is not in the copy.

@@ -1,8 +1,9 @@
 """Finds effects that one workflow's rollback undid although another workflow received them and relies on them.
 
-A typical case is a job's retry that gets the service's replay of the first attempt's payment, which is then refunded.
-No processor can see this, because the workflows may be on different partitions. So the console keeps both sides in
-`effects`, and adds a row to `lost_effects` when the second side arrives, whichever that is.
+An effect is lost if one workflow's rollback undoes it while another relies on it. A typical case is a job's retry that
+gets the service's replay of the first attempt's payment, which is then refunded. No processor can see this, because the
+workflows may be on different partitions. So the console keeps both sides in `effects`, and adds a row to `lost_effects`
+when the second side arrives, whichever that is.
 
 The console needs a contract that recognises the existing effect, with `replay_header` or `existed_when`, and both calls
 must use the same tool. The overview and the metric show the newest 100. Each pair of workflows has its own

@@ -2,12 +2,11 @@
 
 The lists of workflows, incidents, dead letters and approvals share these controls:
 
-- A column's heading: Sorts all pages. Amounts are sorted within one currency, which you choose under "Period and
-  order".
-- Period and order: Filters by time, in UTC. The end is excluded.
-- A row's checkbox: Previews a bulk action on the selected incidents or dead letters, or a rewind of the selected
+- A column's heading sorts all pages. Amounts are sorted within one currency, which you choose under "Period and order".
+- "Period and order" filters by time, in UTC. The end is excluded.
+- The rows' checkboxes preview a bulk action on the selected incidents or dead letters, or a rewind of the selected
   workflows. Approvals are decided one at a time.
-- Download CSV: Saves the whole filtered list, with one column per currency. More than 20,000 rows are an error.
+- "Download CSV" saves the whole filtered list, with one column per currency. More than 20,000 rows are an error.
 
 On a page, the amounts of rows can overlap: a parent includes its children, and two incidents can concern one call. A
 download has each call's amount in only one row, so you can add up its columns; `shown_in_list` has the page's text.

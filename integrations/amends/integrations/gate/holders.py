@@ -1,6 +1,7 @@
 """The check that no other workflow holds the same resources.
 
-It is advisory: it takes no lock, and the console lags behind the ledger, so two workflows can both pass it.
+The `resources` check is advisory: it takes no lock, and the console lags behind the ledger, so two workflows can both
+pass it.
 
 The gate asks the console at `AMENDS_CONSOLE__URL`, with `AMENDS_CONSOLE__TOKEN`, which workflows have named the same
 resources or recorded them as external resource ids. `Gate(resources=["in_123"])` asks about further ids. Such a

@@ -12,9 +12,9 @@
 
 A refusal speaks only for the last try. After a redirect, or a retry inside the client, it makes the outcome unknown.
 
-An HTML page counts as an error report, and so does a body such as `{"ok": false}`. A failure to connect has no effect.
-The outcome is unknown if a redirect turns the write into a GET, unless that is a 303, or a 302 to another path. A 401
-or 407 that the client answers with credentials does not count as a try.
+An HTML page counts as an error report, and so does a body such as `{"ok": false}`. A request that fails to connect
+counts as having had no effect. The outcome is unknown if a redirect turns the write into a GET, unless that is a 303,
+or a 302 to another path. A 401 or 407 that the client answers with credentials does not count as a try.
 
 `output` is the response's JSON object. `output._response` has the `status`, the `headers` `location`, `etag` and
 `content-type`, and a `body` that is not an object.

@@ -1,8 +1,8 @@
 """Stable ids for the requests and tasks that a workflow sends. No I/O.
 
-An id is a digest of the request's content and of the number of equal requests before it. Two equal requests therefore
-differ, and a resumed caller derives the same ids again. A request that failed, got no answer or was rolled back gives
-its number back, so that the next equal request is its retry.
+A request's or task's id is a digest of its content and of the number of equal requests before it. Two equal requests
+therefore differ, and a resumed caller derives the same ids again. A request that failed, got no answer or was rolled
+back gives its number back, so that the next equal request is its retry.
 
 Requests are equal if they have the same method, URL and body, and tasks if they have the same name and arguments. If a
 body changes between tries or is streamed, send an `Idempotency-Key` header, which then identifies the request. Equal

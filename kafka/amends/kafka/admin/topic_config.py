@@ -2,8 +2,9 @@
 
 Managed services forbid or hide some topic settings. If the broker refuses one, `amends topics create` omits it, logs a
 warning and checks the value that the broker chose. It never omits compaction. A wrong value is an error, and a setting
-that the broker does not report is a warning: verify it yourself. `AMENDS_KAFKA__TOPIC_CHECK=trust` skips this check, so
-clients need no DescribeConfigs ACL, but the guarantees still depend on the settings.
+that the broker does not report is a warning: verify it yourself. `AMENDS_KAFKA__TOPIC_CHECK=trust` skips this check and
+that of the replica counts, so clients need no DescribeConfigs ACL. The topics must still exist with the right partition
+count, and the guarantees still depend on the settings.
 
 amends has not been run on any of these services, so check your provider's current documentation:
 

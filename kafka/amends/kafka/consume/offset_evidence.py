@@ -9,8 +9,8 @@ A false alarm would stop a fleet, so the rule is strict about its evidence:
 1. Only references that amends itself computed count. A third-party producer can write any offset.
 2. A reference to an offset that retention has deleted says nothing.
 3. The newest references decide, so a ledger that has been in use since a copy or a rebuild passes.
-4. Where older references hold, it takes `QUORUM` broken ones in a row, because a few records may have been imported by
-   mistake. One is enough if it follows repeated records, which is how a mirror's retry shifts offsets.
+4. Where older references hold, it takes three (`QUORUM`) broken ones in a row, because a few records may have been
+   imported by mistake. One is enough if it follows repeated records, which is how a mirror's retry shifts offsets.
 
 The check has these limits:
 

@@ -1,11 +1,12 @@
 """An HTTP and HTTPS client for the parts of the schema registry API that amends uses.
 
-It works with Confluent Schema Registry, Karapace and Apicurio (ccompat). A client keeps one connection open between
-calls and is not thread-safe. TLS certificates are loaded from the files named in the settings. Connection and TLS
-errors say which setting to change, and never contain credentials.
+The client uses Confluent's API, which Karapace and Apicurio (ccompat) also implement. Of these three registries, only
+Apicurio is tested. A client keeps one connection open between calls and is not thread-safe. TLS certificates are loaded
+from the files named in the settings. Connection and TLS errors say which setting to change, and never contain
+credentials.
 
-It ignores `HTTP_PROXY` and cannot read schemas that reference other subjects. With Apicurio, records carry the ids of
-the Confluent-compatible API, not its global ids.
+The client ignores `HTTP_PROXY` and cannot read schemas that reference other subjects. With Apicurio, records carry the
+ids of the Confluent-compatible API, not its global ids.
 
 confluent-kafka's registry client would add 18 packages to every agent and has no deadline across calls. It is worth
 reconsidering if OAuth is ever needed.

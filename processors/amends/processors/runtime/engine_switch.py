@@ -6,6 +6,8 @@
   (`stale_marker`) and deletes the group's offsets, which belong to the other engine.
 - A processor also does not start if its own changelog is marked as abandoned, because that state is stale. `--refold`
   deletes the marker and the old state with each partition's first checkpoint.
+- A processor does not start if its consumer group belongs to the processors of another ledger. Each installation needs
+  its own `application_id`.
 - The engines use the same consumer group with different assignors, so the broker rejects a mix of them. The startup
   check looks first in order to give a readable error.
 

@@ -1,7 +1,9 @@
 """Decides whether an object that a retry creates anew stands for the one that the first try used.
 
-Objects are compared only after an unknown outcome. In doubt, two objects differ: a wrong match would give one
-customer's call the key of another's. Libraries are recognised by name and never imported.
+After a call without an id raises, times out or is cancelled with an unknown outcome, the next equal call without an id
+is its retry, also after a resume, and gets the same idempotency key. Only then are unrecorded objects such as `self`
+compared. In doubt, two objects differ: a wrong match would give one customer's call the key of another's. Libraries are
+recognised by name and never imported.
 
 A retry is sent as a separate call, with a logged warning, in these cases:
 

@@ -3,14 +3,14 @@
 Calls are equal if they have the same tool and arguments, ignoring argument order, number format, Unicode normalisation,
 time zones and explicit defaults. Two calls without ids are two calls, unless one is a retry.
 
-A repeat under a new `tool_call_id`:
+The tool's options decide what happens to a repeat under a new `tool_call_id`:
 
-- `duplicates="result"` (default): Returns the recorded result. It raises `AlreadyRunning` if the first call is running,
-  or `OutcomeUnknown` if its outcome is unknown and the service takes no key. Both have `.step`.
-- `duplicates="refuse"`: Also raises for a completed call: `AlreadyDone`, with `.output`.
-- `duplicates="allow"` (default for `idempotency="natural"`): Runs again. Use this for values that change back and
-  forth.
-- `repeatable=True` (also in `.options`): Is always a new call.
+- With `duplicates="result"`, the default, it returns the recorded result. It raises `AlreadyRunning` if the first call
+  is running, or `OutcomeUnknown` if its outcome is unknown and the service takes no key. Both have `.step`.
+- With `duplicates="refuse"`, the repeat of a completed call raises too: `AlreadyDone`, which has `.output`.
+- With `duplicates="allow"`, the default for `idempotency="natural"`, it runs again. Use this for values that change
+  back and forth.
+- With `repeatable=True`, which `.options` also takes, it is always a new call.
 
 A call that the agent has reverted itself runs again. The same id with the same arguments is normally the same call. If
 your framework reuses ids, such as `call_0` in every message, and other calls came in between, the call runs again only

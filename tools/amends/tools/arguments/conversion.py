@@ -1,13 +1,18 @@
 """Read a recorded value as its parameter's annotation does. No validators run, and no value is ever rejected.
 
-- JSON types, `bytes`, `Decimal`, `UUID`, dates and times: The same value. Times keep their offset, not their zone name.
-- Enums: Their value.
-- Paths, URLs, IP addresses, time zones: Text.
-- Dataclasses, pydantic models, attrs classes, named tuples: Their fields.
-- Tuples and sets: Lists.
-- numpy scalars, arrays of up to 1,000 items, pandas' `NA` and `NaT`: The plain value, a list, null.
-- Id objects whose class is named like one, such as `ObjectId` or `ULID`: Text.
-- Anything else: Its type and a digest of its repr (`Opaque`), which cannot be an undo argument.
+Arguments and results are recorded as follows:
+
+- JSON types, `bytes`, `Decimal`, `UUID`, dates and times keep their value. Times keep their offset, not their zone
+  name.
+- An enum is recorded as its value.
+- Paths, URLs, IP addresses and time zones are recorded as text. So are id objects whose class is named like one, such
+  as `ObjectId` or `ULID`.
+- Dataclasses, pydantic models, attrs classes and named tuples are recorded as their fields.
+- Tuples and sets become lists.
+- A numpy scalar becomes the plain value, and an array of up to 1,000 items a list. pandas' `NA` and `NaT` become null.
+- Anything else is recorded as its type and a digest of its repr (`Opaque`), which cannot be an undo argument.
+
+These rules apply when a recorded value is read or compared:
 
 - An undo's expressions can read public fields of an opaque object, as in `output.id` on a Stripe object, an ORM row or
   a pandas row. Only the fields that they name are recorded; `step.output` and a resumed agent see the placeholder.

@@ -1,6 +1,7 @@
 """The one rule that decides whether a returned value or the body of a successful response reports an error.
 
-Each `Source` counts the signs of those above it, and adds its own:
+By default, a call or an undo whose result reports an error has an unknown outcome. The signs of an error depend on the
+value's `Source`. Each source counts the signs of those above it, and adds its own:
 
     Source          Further signs
     RETURN_VALUE    an exception; `is_error` or `isError` is true (MCP); `status` is "error" (LangChain)

@@ -365,7 +365,7 @@ def written_by_call(
 def is_accepted(contract: Contract, input: object, output: object) -> bool:
     """Return whether `output` matches `accepted_when`, meaning that the service will process the request later.
 
-    If the expression cannot be evaluated, the request counts as accepted, because its completion is unknown.
+    If `accepted_when` cannot be evaluated, the request counts as accepted, because its completion is unknown.
 
     Return plain data: an object that amends cannot read, such as a `Response`, always counts as accepted for later. If
     only a status code or header shows that the request is pending, declare `done_within` and call

@@ -13,6 +13,8 @@ These types and their subclasses are injected by default:
 - Google ADK, Strands: `ToolContext`
 - AutoGen: `CancellationToken`
 
+Injection has these consequences:
+
 - Calls that differ only in an injected argument are equal. If it says whom the call is for, record it: `user:
   Annotated[str, InjectedToolArg, Recorded]`.
 - A part that an expression names, such as `input.ctx.deps.tenant`, is recorded and compared. This does not apply to

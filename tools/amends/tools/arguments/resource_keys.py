@@ -2,12 +2,13 @@
 
     @compensable("stock.reserve", resources=["input.sku"])
 
-Any value can be a key, including small numbers and plain words, because the tool declares it explicitly. A list gives
-one key per item. A key that is missing from the input becomes `UNKNOWN_ID`: the call may have touched anything.
+Any value that `resources` selects can be a resource's key, including small numbers and plain words, because the tool
+declares it explicitly. A list gives one key per item. A key that is missing from the input becomes `UNKNOWN_ID`: the
+call may have touched anything.
 
 When both tools declare resources, merely receiving the same id does not order them. A call that names no ids, or whose
-result was never seen, keeps its place in reverse order. Within the dependency order, the window that closes first goes
-first. An operator is warned when a quarter of the window is left, and must decide once it has closed.
+result was never seen, keeps its place in reverse order. Within the dependency order, the undo whose window closes first
+goes first. An operator is warned when a quarter of the window is left, and must decide once it has closed.
 """
 
 from __future__ import annotations

@@ -1,20 +1,21 @@
 """Find the `with workflow(...)` block that the running code is in.
 
-A context variable is not enough, because a generator has no context of its own. A block that it opens stays in its
-reader's context after a `yield`, and is missing if another context resumes it. Such a block is therefore tied to the
-generator's frame, and is found on the call stack. The stack is searched only while such a block is open.
+A context variable is not enough to find a call's workflow, because a generator has no context of its own. A block that
+it opens stays in its reader's context after a `yield`, and is missing if another context resumes it. Such a block is
+therefore tied to the generator's frame, and is found on the call stack. The stack is searched only while such a block
+is open.
 
 With a `with workflow(...)` block that spans a `yield`, a call belongs to a workflow as follows:
 
-- In the block, or in a function that it calls or awaits: The block's.
-- Under `contextlib.contextmanager`, a pytest fixture or an `async def` FastAPI dependency that opens the block: The
-  block's.
-- By the generator's reader: The reader's own. If it has none, that of the only suspended generator; with several, the
-  call is refused.
-- In a task or a copied context: The one that was open when it was created. If a generator's block was open beside or
-  inside another, the call is refused.
-- In an endpoint whose FastAPI `def` dependency opens the block: Not the block's, because FastAPI runs the dependency in
-  another context. Use `async def`, or `wf.bind`.
+- A call in the block, or in a function that it calls or awaits, belongs to the block's workflow.
+- So does a call under a `contextlib.contextmanager`, a pytest fixture or an `async def` FastAPI dependency that opens
+  the block.
+- A call by the generator's reader belongs to the reader's own workflow. If the reader has none, it belongs to that of
+  the only suspended generator; with several, the call is refused.
+- A call in a task or a copied context belongs to the workflow that was open when the task or copy was created. If a
+  generator's block was open beside or inside another, the call is refused.
+- A call in an endpoint whose FastAPI `def` dependency opens the block is outside that workflow, because FastAPI runs
+  the dependency in another context. Use `async def`, or `wf.bind`.
 
 A refused call raises `OutsideWorkflow`, which names the generator. In observe mode it runs unrecorded. If each step of
 a generator runs in a new context, as with `asyncio.wait_for(anext(...))`, the tasks that it starts after the first step

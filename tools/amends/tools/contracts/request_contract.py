@@ -1,7 +1,7 @@
 """The `request` option of a contract: which HTTP requests it describes, and what their responses mean.
 
-Only the agent's process reads it. It is not part of the recorded contract. Three options recognise a request that found
-its effect already there, and so has nothing to undo:
+Only the agent's process reads the `request` option. It is not part of the recorded contract. Three options recognise a
+request that found its effect already there, and so has nothing to undo:
 
     existed_when: [200, "body.error == 'already_exists'"]   # takes precedence over succeeded_when and refused_when
     replay_header: Idempotent-Replayed                      # marks the saved response to a known idempotency key

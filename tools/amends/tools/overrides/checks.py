@@ -4,7 +4,8 @@
     credentials: {http: {method: GET, url: "{base}/me"}}
     limits: {calls: 3, amount: {EUR: 500}}
 
-The option is not part of the recorded contract. A compensator runs `undo_credentials` for the contracts it loads.
+The `checks` option is not part of the recorded contract. A compensator runs `undo_credentials` for the contracts it
+loads.
 
 A later file changes single checks, and `false` switches one off, as does `Gate(skip=["lane"])`. The override file
 cannot set them.

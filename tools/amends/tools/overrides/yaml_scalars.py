@@ -4,10 +4,11 @@ YAML 1.1 reads `01234` as 668, `NO` as false and `12:30` as 750. Here the meanin
 option has a known type. A header, a query parameter or a form field is sent as text. A JSON body has no known types,
 so a value that could well be either text or something else is rejected.
 
-- An option: Have the option's type: `commutes: yes` is true, `version: 1.10` is text, and `effect: read_only` is
+- An option's value has the option's type: `commutes: yes` is true, `version: 1.10` is text, and `effect: read_only` is
   `none`.
-- `query`, `headers`, `form`: Are sent as written.
-- `json`, `arguments`: `true`, `false`, `null` and decimal numbers are JSON values. `01234`, `12:30` and dates are text.
+- Values in `query`, `headers` and `form` are sent as written.
+- In `json` and `arguments`, `true`, `false`, `null` and decimal numbers are JSON values. `01234`, `12:30` and dates are
+  text.
 
 In `json` and `arguments`, a value that could be text or something else is rejected with its line: `yes`, `no`, `on`,
 `off`, `+49301234`, `1_000`, `0x1F` or `1e3`. Put it in quotes, or write it as JSON does. A repeated key is also

@@ -3,13 +3,15 @@
 The selection is frozen before you confirm. An incident that opens later is not included, and one that changes in the
 meantime is skipped. A bulk retry also makes the tools' open circuit breakers try an undo at once. It skips these cases:
 
-- An attempt got no answer, and the undo has no idempotency key, `verify` or comparison: The service would do it again.
-- The same, with a key that has expired or will within a minute: The service no longer recognises the repeat.
-- amends held the undo back: It might revert a later call, or another undo may have covered it.
-- An operator closed the rollback in a parent workflow: The call may have been reverted by hand.
-- The workflow has an unreadable record, or its start has expired: The ledger cannot show that a retry is safe.
-- `changed_since`, `undo_withheld`, `window_closed`, `unknown`, `arguments_missing`, `child_waits`: Each needs an
-  individual decision.
+- An attempt got no answer, and the undo has no idempotency key, `verify` or comparison, so the service would do it
+  again.
+- An attempt got no answer, and the key has expired or will within a minute, so the service would not recognise the
+  repeat.
+- amends held the undo back, because it might revert a later call, or another undo may have covered it.
+- An operator closed the rollback in a parent workflow, so the call may have been reverted by hand.
+- The workflow has an unreadable record, or its start has expired, so the ledger cannot show that a retry is safe.
+- The incident is a `changed_since`, `undo_withheld`, `window_closed`, `unknown`, `arguments_missing` or `child_waits`,
+  each of which needs an individual decision.
 """
 
 from __future__ import annotations
