@@ -19,16 +19,23 @@ from amends.tools import HttpRefusal, compensable, irreversible
 from amends.tools.described import contract_from
 
 ERRORS = (requests.HTTPError, httpx.HTTPStatusError, aiohttp.ClientResponseError, urllib.error.HTTPError)
+DISCONNECT, HUGE_HEADER = "disconnect", "huge header"
 
 
 class Service(BaseHTTPRequestHandler):
     def do_POST(self):
-        self.send_response(self.server.statuses.pop(0))
+        if (status := self.server.statuses.pop(0)) == DISCONNECT:
+            return
+        self.send_response(200 if status == HUGE_HEADER else status)
+        self.send_header("Set-Cookie", "a=" + "b" * (20_000 if status == HUGE_HEADER else 1))
         self.send_header("Location", "/next")
         self.send_header("Content-Length", "0")
         self.end_headers()
 
     def do_GET(self):
+        self.do_POST()
+
+    def do_DELETE(self):
         self.do_POST()
 
     def log_message(self, *_):
@@ -100,6 +107,33 @@ def test_the_refusal_of_a_hidden_retry_proves_nothing(service):
     service.statuses, retry = [503, 400], Retry(1, allowed_methods=None, status_forcelist=[503])
     assert record(lambda: with_requests("POST", service.url, retry)) == "UNKNOWN"
     assert service.statuses == []
+
+
+@pytest.mark.parametrize(("method", "statuses"), [("DELETE", [DISCONNECT, 404]), ("POST", [HUGE_HEADER])])
+def test_a_4xx_that_aiohttp_raises_after_the_service_acted_proves_nothing(service, method, statuses):
+    service.statuses = list(statuses)
+    assert record(lambda: with_aiohttp(method, service.url)) == "UNKNOWN"
+    assert service.statuses == []
+
+
+@pytest.mark.parametrize("client", [with_requests, with_httpx, with_urllib])
+def test_other_clients_send_a_delete_once_so_its_refusal_counts(service, client):
+    service.statuses = [403]
+    assert record(lambda: client("DELETE", service.url)) == "FAILED"
+
+
+def test_an_sdks_error_does_not_match_although_it_extends_that_of_a_client(service):
+    class SdkError(requests.HTTPError):
+        pass
+
+    def call_sdk():
+        try:
+            with_requests("POST", service.url)
+        except requests.HTTPError as error:
+            raise SdkError(response=error.response) from None
+
+    service.statuses = [400]
+    assert record(call_sdk) == "UNKNOWN"
 
 
 def test_it_applies_only_where_listed_and_a_file_lists_it_by_name(service):

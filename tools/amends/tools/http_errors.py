@@ -15,6 +15,7 @@ TRY_LATER = (425, 429)
 
 _INCONCLUSIVE = (408, 409, 499)  # 409 may mean that an earlier try with the same key is still running
 _WRITES = ("POST", "PUT", "PATCH", "DELETE")
+_RESENT_BY_AIOHTTP = ("PUT", "DELETE")
 _REQUESTS, _HTTPX = "requests.exceptions.HTTPError", "httpx.HTTPStatusError"
 _AIOHTTP, _URLLIB = "aiohttp.client_exceptions.ClientResponseError", "urllib.error.HTTPError"
 _THEIR_BASES = (
@@ -34,11 +35,13 @@ class HttpRefusal(Exception):  # noqa: N818 - named after the condition
       running. If your service refuses with 409, raise an exception of your own for it.
     - The response to anything but a POST, PUT, PATCH or DELETE, because a failed read says nothing about a write.
     - A response after a redirect, or after a retry by the adapter of requests.
-    - The errors of SDKs, which often retry unseen. List their own classes.
+    - With aiohttp, the response to a PUT or DELETE, which it sends again unseen if the connection breaks, and the 400
+      with which it reports a response that it cannot parse.
+    - The errors of SDKs, which often retry unseen, even if they extend a client's error. List their own classes.
 
-    Use it only if the function sends one write, once: a refusal says nothing about earlier requests. In an undo's
-    `refused_for_good_by`, 425 and 429 are still retried. In a contract file, or in a module that 0.3.0 must import,
-    write the string "amends.tools.HttpRefusal", which older versions never match.
+    Use it only if the function sends one write, once, with no retry loop: a refusal says nothing about earlier
+    requests. In an undo's `refused_for_good_by`, 425 and 429 are still retried. In a contract file, or in a module that
+    0.3.0 must import, write the string "amends.tools.HttpRefusal", which older versions never match.
     """
 
     __module__ = "amends.tools"  # contracts record it by this path
@@ -59,17 +62,18 @@ def find_http_status(error: BaseException) -> int | None:
     return None
 
 
-def is_http_refusal(error: Any, class_names: set[str]) -> bool:
-    """Return whether `HttpRefusal` stands for `error`, whose classes have the given qualified names."""
+def is_http_refusal(error: Any, class_name: str) -> bool:
+    """Return whether `HttpRefusal` stands for `error`, whose own class has the given qualified name."""
     try:
-        if _REQUESTS in class_names:
+        if class_name == _REQUESTS:
             retried = getattr(getattr(error.response.raw, "retries", None), "history", ())
             method, earlier = error.response.request.method, error.response.history or retried
-        elif _HTTPX in class_names:
+        elif class_name == _HTTPX:
             method, earlier = error.request.method, error.response.history
-        elif _AIOHTTP in class_names:
-            method, earlier = error.request_info.method, error.history or _has_aiohttp_redirected(error)
-        elif _URLLIB in class_names:
+        elif class_name == _AIOHTTP and error.__cause__ is None:  # with a cause, the status is its parser's
+            method = error.request_info.method
+            earlier = method in _RESENT_BY_AIOHTTP or error.history or _has_aiohttp_redirected(error)
+        elif class_name == _URLLIB:
             method, earlier = error.fp._method, ()  # urllib follows the redirect of a write only with a GET
         else:
             return False

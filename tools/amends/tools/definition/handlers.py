@@ -35,9 +35,9 @@ def qualified_name(kind: type) -> str:
 
 def is_one_of(error: BaseException, kinds: Exceptions) -> bool:
     """Return whether `error` is an instance of one of `kinds`, including subclasses of a class given by name."""
-    names = {qualified_name(kind) for kind in type(error).__mro__}
-    if (HttpRefusal in kinds or HTTP_REFUSAL in kinds) and is_http_refusal(error, names):
+    if (HttpRefusal in kinds or HTTP_REFUSAL in kinds) and is_http_refusal(error, qualified_name(type(error))):
         return True
+    names = {qualified_name(kind) for kind in type(error).__mro__}
     return any(kind in names if isinstance(kind, str) else isinstance(error, kind) for kind in kinds)
 
 
