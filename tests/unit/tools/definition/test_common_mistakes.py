@@ -21,8 +21,25 @@ def test_a_handler_on_a_frameworks_tool_is_told_to_apply_that_decorator_later():
         def book():
             """Book."""
 
+        cancelled = []
+
         @book.undo()
-        def cancel(): ...
+        def cancel():
+            cancelled.append(1)
+
+
+def test_a_name_that_is_bound_to_the_function_again_takes_a_handler():
+    @tool
+    @compensable("hotel.book")
+    def book():
+        """Book."""
+
+    book = book.func
+
+    @book.undo()
+    def cancel(): ...
+
+    assert book.tool.contract.undo is not None
 
 
 def test_a_handler_on_the_function_inside_a_frameworks_tool_still_works():
@@ -53,6 +70,7 @@ def test_a_decorator_above_a_frameworks_is_told_to_swap():
     [
         ({"room": 1, "booking_id": 2}, "booking_id, room"),
         ({"room": 1, "ada@example.com": 2, "sk_4eC39HqLyj": 3}, "room and 2 more"),
+        ({"s3_key": 1, "line1": 2, "x" * 41: 3}, "line1, s3_key and 1 more"),
         (SimpleNamespace(booking_id=1, _token=2), "booking_id"),
     ],
 )

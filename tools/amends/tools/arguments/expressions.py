@@ -55,7 +55,8 @@ WHOLE_STEP = "whole_step"
 """Contract attribute: the undo takes the whole `Step`. Without declared arguments, it then needs the outcome."""
 SEARCH_ERRORS = (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError)
 """The exceptions that an expression can raise on unexpected data."""
-_FIELD_NAME = re.compile(r"(?:[^\W\d]|-){1,40}\d{0,3}")
+# A name has at most one short number, at the end of a word: "s3_key", but not "sk_4eC39H".
+_FIELD_NAME = re.compile(r"(?=.{1,40}$)(?:[^\W\d]|-)+(?:\d{1,3}(?:[_-](?:[^\W\d]|-)*)?)?")
 _FIELDS_SHOWN_MAX = 30
 
 

@@ -16,6 +16,7 @@ _REPLACING = {
     ("agents", "function_tool"),
     ("crewai", "tool"),
     ("claude_agent_sdk", "tool"),
+    ("agent_framework", "tool"),
 }
 """The decorators, by package, that return an object without the function's attributes."""
 
@@ -57,7 +58,7 @@ def _replaces_function(dotted_name: str, caller: FrameType) -> bool:
 
 
 def _find_attribute_uses(file: str, line: int, name: str) -> Iterator[ast.Attribute]:
-    """Yield each `@name.attribute` on the functions that directly follow the definition that starts at `line`."""
+    """Yield each `@name.attribute` on the functions that follow the definition that starts at `line`."""
     try:
         tree = ast.parse("".join(linecache.getlines(file)))
     except SyntaxError:  # a notebook cell, or a file that has changed
@@ -66,7 +67,8 @@ def _find_attribute_uses(file: str, line: int, name: str) -> Iterator[ast.Attrib
         is_following = False
         for node in ast.iter_child_nodes(parent):
             if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                is_following = False  # any other statement may rebind the name
+                # A statement that mentions the name may rebind it.
+                is_following = is_following and name not in re.findall(r"\w+", ast.unparse(node))
             elif node.name == name:
                 is_following = any(each.lineno == line for each in node.decorator_list)
             elif is_following:
