@@ -162,7 +162,7 @@ def run(options: argparse.Namespace) -> Figures:
         "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
         "brokers": {},
     }
-    with servers(quick_start=False) as found:
+    with servers(embedded=options.only == "embedded", quick_start=False) as found:
         print(found, flush=True)
         figures["alone"] = alone_figures(found.redis.url, found.redis.kind)
         figures["brokers"][found.kafka.kind] = broker(options, found)
@@ -179,6 +179,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="bench", description=__doc__)
     parser.add_argument("--seconds", type=float, default=6.0)
     parser.add_argument("--loads", default=LOADS)
+    parser.add_argument("--only", choices=("kafka", "embedded"), help="embedded: start the downloaded servers")
     parser.add_argument("--engine", choices=(TRANSACTIONS, FAUST), default=TRANSACTIONS, help="processor engine")
     parser.add_argument("--warm", type=float, default=60.0, help="seconds of load before the first measurement")
     parser.add_argument("--partitions", type=int, default=8)
@@ -191,7 +192,7 @@ def main() -> int:
     print(f"\nwritten to {options.json}\n", flush=True)
     postgres.main(["--json", str(options.json.with_stem(f"{options.json.stem}-postgres"))])
     beside = options.json.with_stem(f"{options.json.stem}-protect")
-    return protect.main(["--json", str(beside)])
+    return protect.main(["--json", str(beside), *(["--embedded"] if options.only == "embedded" else [])])
 
 
 if __name__ == "__main__":

@@ -143,6 +143,7 @@ def _counts(
 def _options(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.tau2", description=__doc__)
     parser.add_argument("--cases", type=int, default=0, help="run an evenly spread sample of this size (default: all)")
+    parser.add_argument("--apache", action="store_true", help="has no effect: the broker is always Apache Kafka")
     parser.add_argument("--kafka", help="host:port of an existing Kafka broker")
     parser.add_argument("--redis", help="URL of an existing Redis")
     parser.add_argument("--lease", default="10s", help="the agents' heartbeat lease (default: 10s)")
