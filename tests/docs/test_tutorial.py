@@ -130,6 +130,18 @@ def test_the_starters_test_passes_only_for_undos_that_work():
     assert not Path("called").exists()
 
 
+def test_the_starter_keeps_secrets_out_of_git_and_the_image():
+    Path(".gitignore").write_text("# Secrets\ntoken.json\n/conf/prod.yaml\nkeys/\n\n!public.json")
+    run("amends init travel")
+    assert Path(".gitignore").read_text().endswith("\n\n!public.json\namends.env\n")
+    patterns = Path("Dockerfile.amends.dockerignore").read_text().splitlines()[2:]
+    assert patterns[:4] == ["**/token.json", "conf/prod.yaml", "**/keys", "!**/public.json"]
+
+    Path("amends.env").unlink()
+    run("amends init travel")
+    assert Path(".gitignore").read_text().count("amends.env") == 1
+
+
 @pytest.mark.parametrize(("text", "message"), [("def broken(:", "SyntaxError"), ("", "found no tool in shop")])
 def test_an_unusable_module_gets_one_message_and_no_files(text, message):
     Path("shop.py").write_text(text)

@@ -14,7 +14,7 @@ import typer
 from amends.console.cli.exit_codes import USAGE, Stop
 from amends.inspection.discover.model import DiscoveryError
 from amends.inspection.starter.files import SETTINGS, render_files
-from amends.inspection.starter.project import Project, inspect_project
+from amends.inspection.starter.project import GITIGNORE, Project, inspect_project
 from amends.tools.errors import ContractError
 
 app = typer.Typer(add_completion=False)
@@ -28,8 +28,9 @@ def init(
 ) -> None:
     """Write a starter for your agent: proposed contracts, a test of the undos, and a Compose file.
 
-    The files go into the current directory, and existing files are kept. The modules are imported, but no tool is
-    called. A proposal has no effect until you accept it, and the test fails until you have completed it.
+    The files go into the current directory, and existing files are kept. amends.env, which will hold secrets, is added
+    to .gitignore. The modules are imported, but no tool is called. A proposal has no effect until you accept it, and
+    the test fails until you have completed it.
 
     Exit codes: 0 done, 1 a file cannot be written, 2 a source or a contract is invalid.
     """
@@ -39,11 +40,25 @@ def init(
             project = inspect_project(sources)
     except (DiscoveryError, ContractError) as error:
         raise Stop(error.message if isinstance(error, ContractError) else str(error), USAGE) from None
+    if not os.path.lexists(SETTINGS):
+        _hide_settings_from_git()
     for name, text in render_files(project).items():
         typer.echo(f"Wrote {name}" if _create(Path(name), text) else f"Kept  {name}, which already exists")
     typer.echo("\nNext steps:")
     for number, step in enumerate(_list_steps(project), 1):
         typer.echo(f"{number}. {step}")
+
+
+def _hide_settings_from_git() -> None:
+    try:
+        with open(GITIGNORE, "a+b") as file:
+            file.seek(0)
+            before = file.read()
+            if SETTINGS.encode() not in before.splitlines():
+                file.write((b"\n" if before and not before.endswith(b"\n") else b"") + f"{SETTINGS}\n".encode())
+                typer.echo(f"Added {SETTINGS} to {GITIGNORE}")
+    except OSError as error:
+        raise Stop(f"cannot write {GITIGNORE}: {error.strerror}") from None
 
 
 def _create(path: Path, text: str) -> bool:
@@ -76,5 +91,5 @@ def _list_steps(project: Project) -> list[str]:
         f"Protect your agent with protect(..., contracts={list(project.sources)}); see docs/tutorial.md.",
         "Complete the TODOs in test_undos.py, and run it:\n     python -m pytest test_undos.py",
         f"Run amends on this machine, and start your agent in this directory:\n     amends up {sources}",
-        f"For production, complete {SETTINGS}, keep it out of Git, and follow the top of compose.amends.yaml.",
+        f"For production, complete {SETTINGS}, and follow the top of compose.amends.yaml.",
     ]

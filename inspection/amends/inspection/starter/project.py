@@ -9,12 +9,14 @@ from pathlib import Path
 from amends.inspection.discover.model import DiscoveryError, Findings
 from amends.inspection.discover.proposals import propose
 from amends.inspection.discover.python_tools import describe_tool, find_python_tools, find_reference
-from amends.schemas.contract import Effect, lane_of
+from amends.schemas.contract import Effect
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.definition.handlers import Role
+from amends.tools.lanes import find_needed_lane
 from amends.tools.registry import HandlerRegistry
 
 CONTRACTS = "contracts.yaml"
+GITIGNORE = ".gitignore"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +36,7 @@ class Project:
         sources: The modules and the contract file, for agents and compensators.
         calls: One call of each tool that has an undo or may need one.
         dependency_file: The name of the file that lists the project's dependencies, or "".
-        ignored: The lines of its `.dockerignore`, which may be what keeps its secrets out of images.
+        ignored: The patterns of its `.gitignore` and `.dockerignore`, in Docker's syntax. They may name its secrets.
     """
 
     sources: tuple[str, ...]
@@ -67,20 +69,29 @@ def inspect_project(sources: Sequence[str]) -> Project:
     lanes, calls = set(registry.lanes), []
     for tool, described in zip(tools, found, strict=True):
         contract = catalog.resolve(tool.name, tool.schema, tool.function).contract
-        if contract.undo is not None:
-            lanes.add(lane_of(contract))
+        if lane := find_needed_lane(contract):
+            lanes.add(lane)
         if contract.undo is not None or (contract.effect is Effect.UNCLASSIFIED and tool.function not in handlers):
             required = tuple(name for name in described.parameters if name in described.input.required)
             calls.append(SampleCall(tool.name, find_reference(tool.function) if tool.function else "", required))
     dependency_file = next((name for name in ("requirements.txt", "pyproject.toml") if Path(name).is_file()), "")
     served = tuple(sorted(lanes)) or ("default",)
-    return Project((*modules, CONTRACTS), findings, served, tuple(calls), dependency_file, _read_dockerignore())
+    ignored = (*map(_translate_git_pattern, _read_patterns(GITIGNORE)), *_read_patterns(".dockerignore"))
+    return Project((*modules, CONTRACTS), findings, served, tuple(calls), dependency_file, ignored)
 
 
-def _read_dockerignore() -> tuple[str, ...]:
+def _read_patterns(name: str) -> list[str]:
+    """Return the patterns of an ignore file, which need not exist. Raises DiscoveryError."""
     try:
-        return tuple(Path(".dockerignore").read_text("utf-8-sig", errors="replace").splitlines())
+        lines = Path(name).read_text("utf-8-sig", errors="replace").splitlines()
     except FileNotFoundError:
-        return ()
+        return []
     except OSError as error:
-        raise DiscoveryError(f"cannot read .dockerignore: {error.strerror}") from None
+        raise DiscoveryError(f"cannot read {name}: {error.strerror}") from None
+    return [line.strip() for line in lines if line.strip() and not line.startswith("#")]
+
+
+def _translate_git_pattern(line: str) -> str:
+    """Return a pattern in Docker's syntax. Git matches a name at any depth, and Docker only at the top."""
+    negation, pattern = "!" if line.startswith("!") else "", line.removeprefix("!").rstrip("/")
+    return negation + (pattern.lstrip("/") if "/" in pattern else f"**/{pattern}")
