@@ -43,6 +43,12 @@ decode(encode(Carry("w", 0, 0, b"")))
     assert "fastavro" not in loaded_by(program)
 
 
+def test_the_lane_check_imports_nothing_in_its_thread():
+    """A tool that forked during such an import would leave the module locked in its child."""
+    needed = {"amends.kafka.admin.groups", "amends.kafka.access.connection_check"}
+    assert needed <= loaded_by("import amends.producers.execution.kafka_ledger")
+
+
 def test_a_secret_is_recognised_if_pydantic_is_imported_after_the_first_tool():
     program = """
 from pydantic import SecretStr

@@ -8,13 +8,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
+from amends.kafka.access.connection_check import ConnectionCheck
+from amends.kafka.admin.groups import describe_group
+from amends.kafka.settings import KafkaSettings
 from amends.schemas.contract import Contract
 from amends.tools.lanes import describe_missing_lane, describe_unserved_lane, find_needed_lane
-
-if TYPE_CHECKING:
-    from amends.kafka.settings import KafkaSettings
 
 logger = logging.getLogger(__name__)
 
@@ -27,16 +26,12 @@ CLOSE_WITHIN_S = 2.0
 
 def is_lane_served(kafka: KafkaSettings, lane: str, within_ms: int) -> bool:
     """Return whether a compensator is in the lane's consumer group. Raises KafkaFault."""
-    from amends.kafka.admin.groups import describe_group  # the admin client is slow to import
-
     group = describe_group(kafka, kafka.topics.lane_group(lane), within_ms / 1000)
     return group.members > 0 and (not group.topics or kafka.topics.undo(lane) in group.topics)
 
 
 def find_lane_problem(kafka: KafkaSettings, lane: str, tools: Collection[str]) -> str | None:
     """Ask Kafka why undos on a lane would wait. `kafka.lanes` is not used. Raises KafkaFault."""
-    from amends.kafka.access.connection_check import ConnectionCheck
-
     if is_lane_served(kafka, lane, ASK_WITHIN_MS):
         return None
     start, topics = kafka.topics.undo(""), ConnectionCheck(kafka).topics(ASK_WITHIN_MS)

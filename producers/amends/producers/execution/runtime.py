@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 
 from amends.producers.encryption import Encrypter
 from amends.producers.execution.heartbeat import HeartbeatThread
-from amends.producers.execution.lane_watch import LaneWatch
 from amends.producers.execution.overlay_file import read_overlay
 from amends.producers.execution.scope import Scope
 from amends.producers.flows.preflight import Preflight
@@ -22,6 +21,7 @@ from amends.schemas.payload.encrypted import EncryptionContext
 from amends.tools.overrides.precedence import ContractSources
 
 if TYPE_CHECKING:
+    from amends.producers.execution.lane_watch import LaneWatch
     from amends.producers.settings import ProducerSettings  # importing `amends.producers` must not load pydantic
 
 logger = logging.getLogger(__name__)
