@@ -21,6 +21,7 @@ from amends.kafka.admin.cleanup import delete_topics
 from amends.kafka.settings import KafkaSettings
 from amends.local.servers import KafkaServer
 from amends.local.servers.readiness import answers
+from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import AMENDS, ManagedProcesses
 
 DEADLINE_S = 180
@@ -174,34 +175,75 @@ def test_every_undo_runs_once_through_edits_a_syntax_error_and_a_kill(project: P
     assert "'transactions' or 'faust'" in project.read(".amends/up/logs/processor.log")
 
 
+@pytest.fixture
+def shared(project: Project, kafka: KafkaServer, redis_url: str) -> Iterator[tuple[str, ...]]:
+    """Give the project an unused prefix on the shared broker, and return the options of `amends up` for it."""
+    prefix = project.env["AMENDS_KAFKA__TOPIC_PREFIX"] = f"up-{uuid.uuid4().hex[:8]}"
+    yield ("--no-console", "--kafka", kafka.bootstrap_servers, "--redis", redis_url)
+    delete_topics(KafkaSettings(bootstrap_servers=kafka.bootstrap_servers, topic_prefix=prefix))
+
+
 @pytest.mark.timeout(600)
-def test_on_a_shared_broker_up_serves_only_a_ledger_that_is_its_own(
-    project: Project, kafka: KafkaServer, redis_url: str, tmp_path: Path, request: pytest.FixtureRequest
+@pytest.mark.parametrize("engine", ["transactions", pytest.param("faust", marks=pytest.mark.exhaustive)])
+def test_a_killed_up_resumes_its_ledger_unless_others_have_served_it(
+    project: Project, shared: tuple[str, ...], engine: str, request: pytest.FixtureRequest
 ) -> None:
-    other, prefix = Project(tmp_path / "other"), f"up-{uuid.uuid4().hex[:8]}"
-    settings = KafkaSettings(bootstrap_servers=kafka.bootstrap_servers, topic_prefix=prefix)
-    request.addfinalizer(lambda: delete_topics(settings))
-    project.env["AMENDS_KAFKA__TOPIC_PREFIX"] = other.env["AMENDS_KAFKA__TOPIC_PREFIX"] = prefix
-    options = ("--no-console", "--kafka", kafka.bootstrap_servers, "--redis", redis_url)
-    exports = project.up(*options)
-    assert exports["AMENDS_KAFKA__TOPIC_PREFIX"] == prefix
+    project.env["AMENDS_PROCESSOR__ENGINE"] = engine
+    exports = project.up(*shared)
+    assert exports["AMENDS_KAFKA__TOPIC_PREFIX"] == project.env["AMENDS_KAFKA__TOPIC_PREFIX"]
     project.fail_workflow("shop.py", "ours")
-    assert project.stop() == 0
+    project.wait_for("rollback  ours")
+    project.stop(signal.SIGKILL)
+    assert project.up(*shared) == exports
+    project.stop(signal.SIGKILL)
 
-    assert "was not created by this directory's" in other.refusal(*options)
-    same_id = exports | {"AMENDS_KAFKA__TOPIC_PREFIX": f"{prefix}-2"}
-    assert "use the application id" in other.refusal(*options, **same_id)
-    assert project.up(*options) == exports
-    assert project.stop() == 0
-
-    team = ManagedProcesses(exports, other.folder)
+    team = ManagedProcesses(exports | {"AMENDS_PROCESSOR__ENGINE": engine}, project.folder)
     request.addfinalizer(team.stop)
     team.amends("processor", "processor")
     eventually(
-        lambda: "on purpose" in other.run(sys.executable, "shop.py", uuid.uuid4().hex, **exports).stderr, DEADLINE_S
+        lambda: "on purpose" in project.run(sys.executable, "shop.py", uuid.uuid4().hex, **exports).stderr, DEADLINE_S
     )
     team.stop()
-    assert "has been served by another processor" in project.refusal(*options)
+    assert "has been served by another processor" in project.refusal(*shared)
+
+
+@pytest.mark.timeout(600)
+def test_up_stops_when_another_processor_joins_its_ledger(
+    project: Project, shared: tuple[str, ...], request: pytest.FixtureRequest
+) -> None:
+    exports = project.up(*shared)
+    team = ManagedProcesses(exports, project.folder)
+    request.addfinalizer(team.stop)
+    team.amends("processor", "processor")
+
+    def has_stopped() -> bool:
+        project.run(sys.executable, "shop.py", uuid.uuid4().hex, **exports)
+        return project.started[-1].poll() is not None
+
+    eventually(has_stopped, DEADLINE_S)
+    assert project.started[-1].returncode == 2
+    assert "is now also served by another processor" in project.read()
+
+
+@pytest.mark.timeout(600)
+def test_the_refusal_of_an_unknown_ledger_gives_a_command_that_finishes_its_undos(
+    project: Project, shared: tuple[str, ...], request: pytest.FixtureRequest
+) -> None:
+    exports = project.up(*shared, "--lane", "shop")
+    project.fail_workflow("shop.py", "pending")
+    assert project.stop() == 0
+    (project.folder / ".amends/up/state.json").unlink()
+    same_id = exports | {"AMENDS_KAFKA__TOPIC_PREFIX": f"{exports['AMENDS_KAFKA__TOPIC_PREFIX']}-2"}
+    assert "use the application id" in project.refusal(*shared, **same_id)
+
+    refusal = project.refusal(*shared)
+    assert "was not created by this directory's" in refusal
+    variables = dict(re.findall(r"(AMENDS_\w+)=(\S+)", refusal))
+    assert variables["AMENDS_PROCESSOR__APPLICATION_ID"] == exports["AMENDS_PROCESSOR__APPLICATION_ID"]
+    services = ManagedProcesses(variables | {"AMENDS_CONSOLE__PORT": "0"}, project.folder)
+    request.addfinalizer(services.stop)
+    services.amends("serve", *refusal.rpartition(" amends ")[2].split(), "shop", f"--health-port={free_port()}")
+    eventually((project.folder / "pending.undone").exists, DEADLINE_S)
 
 
 def test_up_says_what_is_wrong_with_a_module_and_starts_nothing(project: Project) -> None:

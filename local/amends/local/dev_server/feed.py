@@ -9,6 +9,7 @@ from amends.kafka.records import TopicPartition
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings
 from amends.local.dev_server.activity import Activity
+from amends.local.dev_server.ownership import find_other_processor
 from amends.local.dev_server.project import KnownLedger, Project
 from amends.local.dev_server.terminal import say_event
 
@@ -17,11 +18,16 @@ CATCH_UP_S = 1.0
 
 
 class Feed:
-    """Create it before the components start, so that it misses none of their records. Raises KafkaFault."""
+    """Create it before the components start, so that it misses none of their records. Raises KafkaFault.
+
+    Attributes:
+        other_processor: The name of a processor that has written since then and is not in `ledger.processors`, or "".
+    """
 
     def __init__(self, reader: PartitionReader, kafka: KafkaSettings, project: Project, ledger: KnownLedger) -> None:
         self._reader, self._project, self._ledger = reader, project, ledger
         self._activity = Activity(kafka.topics)
+        self.other_processor = ""
         open_schema_registry(learns=False)
         ends: dict[TopicPartition, int] = {}
         for topic in (kafka.topics.workflows, kafka.topics.incidents):
@@ -37,6 +43,8 @@ class Feed:
         records = self._reader.poll_batch(POLL_MS).records
         for line in filter(None, map(self._activity.apply, sorted(records, key=lambda each: each.appended_at_ms))):
             say_event(line)
+        for record in records:
+            self.other_processor = self.other_processor or find_other_processor(record, self._ledger)
         if records:
             self._save_pending()
 

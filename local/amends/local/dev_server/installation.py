@@ -96,10 +96,10 @@ class Installation:
         )
         # A lane that no tool uses any more stays configured, so that its undos remain queued.
         self.kafka = self._with_lanes(existing_lanes(self.kafka))
-        is_shared = options.kafka is not None
-        own_id = f"{self.kafka.topic_prefix}.up-processor" if is_shared else PROCESSOR_GROUP
+        self.is_shared = options.kafka is not None
+        own_id = f"{self.kafka.topic_prefix}.up-processor" if self.is_shared else PROCESSOR_GROUP
         self._application_id = str(read_setting("processor", "application_id", os.environ) or own_id)
-        self.identity = self._claim_ledger(is_shared=is_shared)
+        self.identity = self._claim_ledger()
         self.ledger = self._remember_ledger(options.ledger_options)
         # An entry from another ledger could report an undo with the same key as done.
         self._registry_prefix = os.environ.get("AMENDS_COMPENSATOR__REGISTRY_PREFIX") or f"amends-up-{self.identity}"
@@ -128,22 +128,23 @@ class Installation:
     def _with_lanes(self, lanes: Sequence[str]) -> KafkaSettings:
         return self.kafka.model_copy(update={"lanes": tuple(sorted({*self.kafka.lanes, *lanes}))})
 
-    def _claim_ledger(self, *, is_shared: bool) -> str:
+    def _claim_ledger(self) -> str:
         known = self.project.state.ledgers
-        if is_shared:
+        if self.is_shared:
             require_unshared(self.kafka, self._application_id, known)
         is_new = self.kafka.topics.ledger in create_topics(self.kafka)
         identity = identify_ledger(self.kafka)
         if identity is None:
             raise ServerUnavailable(f"Kafka does not list the new topic {self.kafka.topics.ledger}: start again")
-        if is_shared and not is_new and identity not in known:
+        if self.is_shared and not is_new and identity not in known:
             raise foreign_ledger(self.kafka, "has just been created by another process")
         return identity
 
     def _remember_ledger(self, options: str) -> KnownLedger:
         """Record the ledger as this project's, and point out unfinished work that this run does not see."""
         known, ledger = self.project.state.ledgers, KnownLedger(prefix=self.kafka.topic_prefix, options=options)
-        ledger.pending = known.pop(self.identity, ledger).pending
+        last = known.pop(self.identity, ledger)
+        ledger.pending, ledger.processors = last.pending, last.processors
         for identity, other in list(known.items()):
             if (other.prefix, other.options) == (ledger.prefix, ledger.options):
                 say(f"The ledger of the last run is gone from Kafka, with {other.pending or 'no unfinished work'}.")

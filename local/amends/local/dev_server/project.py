@@ -23,13 +23,13 @@ class KnownLedger(BaseModel):
     Attributes:
         options: How to start `amends up` on it, apart from the prefix. Empty for the project's own Kafka.
         pending: A description of the unfinished work that was last seen, or "".
-        changelog_ends: The end offset of each changelog partition after a clean stop, and otherwise empty.
+        processors: The names of the processors that this project has started on it, if its broker is shared.
     """
 
     prefix: str
     options: str = ""
     pending: str = ""
-    changelog_ends: list[int] = []
+    processors: list[str] = []
 
 
 class State(BaseModel):

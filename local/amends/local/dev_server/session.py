@@ -12,10 +12,8 @@ from pathlib import Path
 from amends.common.config.loader import names_installation
 from amends.kafka.client.options import logger as client_logger
 from amends.kafka.consume.group_consumer import PartitionReader
-from amends.kafka.errors import KafkaFault
 from amends.local.dev_server.feed import POLL_MS, Feed
 from amends.local.dev_server.installation import Installation, ServerOptions, keep_port, started_servers
-from amends.local.dev_server.ownership import read_changelog_ends
 from amends.local.dev_server.project import open_project
 from amends.local.dev_server.sources import Sources
 from amends.local.dev_server.supervisor import ComponentFailedError, Supervisor
@@ -106,9 +104,6 @@ def _ready_message(installation: Installation, running: Iterable[str]) -> str:
 
 
 def _stop(supervisor: Supervisor, installation: Installation) -> None:
-    if supervisor.stop() and installation.servers.kafka.kind == "given":
-        with suppress(KafkaFault):
-            installation.ledger.changelog_ends = read_changelog_ends(installation.kafka)
-            installation.project.save()
+    supervisor.stop()
     pending = installation.ledger.pending
-    say(f"Stopping with {pending}. The next `amends up` continues." if pending else "Stopping. Nothing is pending.")
+    say(f"Stopping with {pending}. Nothing is deleted." if pending else "Stopping. Nothing is pending.")

@@ -20,6 +20,7 @@ from amends.common.http_requests import send_request
 from amends.kafka.errors import KafkaFault
 from amends.local.dev_server.feed import Feed
 from amends.local.dev_server.installation import Installation
+from amends.local.dev_server.ownership import foreign_ledger, remember_processor
 from amends.local.dev_server.sources import Sources
 from amends.local.dev_server.terminal import StopSignals, say, say_event
 from amends.local.servers.readiness import answers
@@ -42,7 +43,10 @@ class ComponentFailedError(Exception):
 
 
 class Supervisor:
-    """The components of one run. Every wait prints the feed, and may raise KeyboardInterrupt or ComponentFailedError.
+    """The components of one run.
+
+    Every wait prints the feed. It may raise KeyboardInterrupt, ComponentFailedError, or ServerUnavailable if another
+    processor serves the ledger on a shared broker.
 
     Args:
         lanes: The lanes to serve, or none to follow the tools.
@@ -96,15 +100,14 @@ class Supervisor:
                     )
                 reported = problem
 
-    def stop(self) -> bool:
-        """Let running undos finish, stop the components, and return whether the processor has stopped cleanly."""
+    def stop(self) -> None:
+        """Let running undos finish, and stop the components."""
         try:
             with suppress(KafkaFault):
                 self._drain_compensator(self._feed.poll, " Press Ctrl-C to interrupt them.")
                 self._feed.catch_up()
         finally:
             self._processes.stop()
-        return PROCESSOR in self.running and self.running[PROCESSOR].child.exit_code == 0
 
     def _reload(self) -> str:
         """Replace the compensator. Return why no new one runs, or ""."""
@@ -162,6 +165,9 @@ class Supervisor:
         variable = f"AMENDS_{name.upper()}__HEALTH_PORT"
         port = self._health_ports[name] = os.environ.get(variable, "").strip().lstrip("0") or str(free_port())
         self.running[name] = self._processes.amends(name, name, *arguments, environment={variable: port})
+        if name == PROCESSOR and self._installation.is_shared:
+            remember_processor(self._installation.ledger, self.running[name].pid)
+            self._installation.project.save()
 
     def _remove(self, name: str) -> ManagedProcess:
         self._processes.running.remove(self.running[name])
@@ -197,6 +203,8 @@ class Supervisor:
     def _pause(self) -> None:
         self._signals.check()
         self._feed.poll()
+        if self._installation.is_shared and (other := self._feed.other_processor):
+            raise foreign_ledger(self._installation.kafka, f"is now also served by another processor ({other})")
         servers = self._installation.servers
         for name, server in (("Kafka", servers.kafka), ("Redis", servers.redis)):
             if server.kind != "given" and psutil.Process(server.pid).status() == psutil.STATUS_ZOMBIE:
