@@ -12,6 +12,7 @@ from amends.common.monitoring.logs import configure_logging
 from amends.console.cli.exit_codes import Stop
 from amends.console.cli.options import Kafka
 from amends.console.settings import SECTION, ConsoleSettings
+from amends.kafka.access.default_broker import check_dev_server
 from amends.kafka.settings import KafkaSettings
 
 app = typer.Typer()
@@ -52,4 +53,6 @@ def console(
     settings = load_settings(ConsoleSettings, SECTION, host=host, port=port, database=database)
     configure_logging()
     # Unlike the other components, the console also starts if no broker listens at the default address.
-    serve(settings, load_settings(KafkaSettings, "kafka", bootstrap_servers=kafka), rebuild=rebuild)
+    cluster = load_settings(KafkaSettings, "kafka", bootstrap_servers=kafka)
+    check_dev_server(cluster, only_warns=True)
+    serve(settings, cluster, rebuild=rebuild)

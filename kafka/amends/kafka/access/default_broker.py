@@ -38,16 +38,17 @@ def load_kafka_settings(bootstrap_servers: str | None = None, env: Mapping[str, 
     return settings
 
 
-def check_dev_server(settings: KafkaSettings) -> None:
+def check_dev_server(settings: KafkaSettings, *, only_warns: bool = False) -> None:
     """Raise SettingsWrong if `settings` have no broker because this project's `amends up` is not running.
 
     If another broker listens at the default address, it is used as in any other directory, with a warning.
+    `only_warns` is for callers that must start even without a broker.
     """
     server = None if "bootstrap_servers" in settings.model_fields_set else find_dev_server()
     if server is None or names_installation(os.environ):
         return
     down = f"the `amends up` of {server.project} is not running"
-    if not _listens(settings.bootstrap_servers):
+    if not only_warns and not _listens(settings.bootstrap_servers):
         raise SettingsWrong(
             f"AMENDS_KAFKA__BOOTSTRAP_SERVERS is not set, and {down}: start `amends up` there, and wait until it is "
             "ready"

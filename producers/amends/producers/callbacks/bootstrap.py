@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from amends.common.errors import SettingsWrong
+from amends.kafka.access.default_broker import check_dev_server
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.producers.callbacks.app import CallbackDoor, Reading, SignatureCheck, TokenFinder, read_own
@@ -50,5 +51,6 @@ def settle_callback(token: str, answer: CallbackAnswer, by: str = "a callback") 
 
 def _ledger(settings: CallbackSettings) -> KafkaLedger:
     kafka = load_settings(KafkaSettings, "kafka")
+    check_dev_server(kafka, only_warns=True)
     open_schema_registry()
     return KafkaLedger(kafka, write_within_ms=settings.write_within_ms)

@@ -248,9 +248,8 @@ def runtime_from_environment() -> Runtime:
     """
     settings = load_settings(ProducerSettings, "producer")
     kafka = load_settings(KafkaSettings, "kafka")
-    if settings.mode == "enforce":
-        check_dev_server(kafka)
     if settings.mode != "off":
+        check_dev_server(kafka, only_warns=settings.mode == "observe")
         open_schema_registry()
     return kafka_runtime(kafka, settings)
 
