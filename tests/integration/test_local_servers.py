@@ -187,7 +187,17 @@ def test_damaged_data_is_refused_and_left_as_it_is(killed_data, tmp_path, patter
     with pytest.raises(ServerUnavailable, match=cause) as refused:
         start_kafka(data_dir=folder) if name == "kafka" else start_redis(preference="embedded", data_dir=folder)
     assert f"data in {folder}" in str(refused.value)
+    assert ("--fresh" in str(refused.value)) == (name == "kafka")  # it would discard an intact ledger with Redis
     assert read_files(folder) == before
+
+
+@pytest.mark.parametrize("start", [start_kafka, start_redis])
+def test_a_second_server_is_kept_out_of_a_folder_that_is_in_use(start, tmp_path, request):
+    first = start(data_dir=tmp_path)
+    request.addfinalizer(first.stop)
+    with pytest.raises(ServerUnavailable, match="a server is still running") as refused:
+        start(data_dir=tmp_path).stop()
+    assert "damaged" not in str(refused.value)
 
 
 @pytest.mark.parametrize("start", [start_kafka, start_redis])

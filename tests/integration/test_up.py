@@ -19,7 +19,7 @@ from tests.support.kafka_helpers import eventually
 from amends.common.config.dev_server import DevServer
 from amends.kafka.admin.cleanup import delete_topics
 from amends.kafka.settings import KafkaSettings
-from amends.local.servers import KafkaServer
+from amends.local.servers import KafkaServer, start_redis
 from amends.local.servers.readiness import answers
 from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import AMENDS, ManagedProcesses
@@ -249,6 +249,20 @@ def test_the_refusal_of_an_unknown_ledger_gives_a_command_that_finishes_its_undo
 def test_up_says_what_is_wrong_with_a_module_and_starts_nothing(project: Project) -> None:
     assert "no.such.module" in project.refusal("--module", "no.such.module")
     assert not list((project.folder / ".amends/up/data").iterdir())
+
+
+def test_a_module_may_create_its_runtime_on_import(project: Project) -> None:
+    project.write("early.py", "from amends.producers import default_runtime\ndefault_runtime()\nraise EOFError")
+    assert "early.py:3: EOFError" in project.refusal("early")
+
+
+def test_up_deletes_no_data_on_which_a_server_is_still_running(project: Project) -> None:
+    orphan = start_redis(data_dir=(folder := project.folder / ".amends/up/data/redis"))
+    try:
+        assert "a server is still running" in project.refusal("--fresh")
+        assert (folder / "server.log").exists()
+    finally:
+        orphan.stop()
 
 
 def test_up_names_a_console_port_that_is_taken(project: Project) -> None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -79,6 +80,16 @@ def keep_port(project: Project, server: str, first: int | None = None) -> int:
     return port
 
 
+def choose_registry_prefix(identity: str, env: Mapping[str, str]) -> str:
+    """Return the user's Redis key prefix, or else the ledger's own.
+
+    An entry from another ledger could report an undo with the same key as done. So a prefix from the `export` lines of
+    an earlier run does not count as the user's.
+    """
+    given = env.get("AMENDS_COMPENSATOR__REGISTRY_PREFIX", "").strip()
+    return given if given and not re.fullmatch(r"amends-up-[0-9a-f]{12}", given) else f"amends-up-{identity}"
+
+
 class Installation:
     """The ledger of one run, and its settings. Raises ServerUnavailable, SettingsWrong or KafkaFault."""
 
@@ -101,8 +112,7 @@ class Installation:
         self._application_id = str(read_setting("processor", "application_id", os.environ) or own_id)
         self.identity = self._claim_ledger()
         self.ledger = self._remember_ledger(options.ledger_options)
-        # An entry from another ledger could report an undo with the same key as done.
-        self._registry_prefix = os.environ.get("AMENDS_COMPENSATOR__REGISTRY_PREFIX") or f"amends-up-{self.identity}"
+        self._registry_prefix = choose_registry_prefix(self.identity, os.environ)
         self.add_lanes(lanes)
 
     def add_lanes(self, lanes: Sequence[str]) -> None:

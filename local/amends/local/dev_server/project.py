@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -15,6 +15,7 @@ from pydantic import BaseModel, Field, ValidationError
 
 from amends.common.config.dev_server import FOLDER, READY_LOCK, SETTINGS_FILE
 from amends.local.errors import ServerUnavailable
+from amends.local.servers.launch import require_unused
 
 
 class KnownLedger(BaseModel):
@@ -103,8 +104,14 @@ def open_project(directory: Path, *, fresh: bool = False) -> Iterator[Project]:
             if not ignore.exists():
                 ignore.write_text("*\n")
         project = Project(folder, fresh=fresh)
+        for server in project.data.iterdir():  # a server outlives `amends up` if its reaper is killed too
+            require_unused(server)
         project.publish({})  # so that an agent that starts too early is told to wait
-        yield project
+        try:
+            yield project
+        finally:
+            with suppress(OSError):
+                project.publish({})  # the URL of a given Redis may contain a password
 
 
 def _replace(path: Path, text: str) -> None:

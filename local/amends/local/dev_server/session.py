@@ -18,6 +18,7 @@ from amends.local.dev_server.project import open_project
 from amends.local.dev_server.sources import Sources
 from amends.local.dev_server.supervisor import ComponentFailedError, Supervisor
 from amends.local.dev_server.terminal import StopSignals, say
+from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import PREFIX, ManagedProcesses
 from amends.local.supervision.console import console_port
 from amends.schemas.text import shell_word
@@ -51,6 +52,8 @@ def run(
             say("A broker or console is configured here. Agents and commands with that setting do not use this server.")
         # Run in the current directory, so that a relative path means the same file to agent and compensator.
         processes = ManagedProcesses(passed, project.logs, where=Path.cwd())
+        # A module may create its runtime on import. Until the ledger is ready, it gets an address without a broker.
+        processes.environment["AMENDS_KAFKA__BOOTSTRAP_SERVERS"] = f"127.0.0.1:{free_port()}"
         sources = Sources(modules, processes)
         sources.load(lambda: time.sleep(POLL_MS / 1000))
         if sources.report.problem:

@@ -1,7 +1,7 @@
 """Finds damage in a kept data folder before its server starts. It only reads.
 
 Kafka creates a missing partition again, truncates a torn log and sets aside partitions that its metadata lacks. Redis
-starts empty without its manifest. Either would silently forget pending or finished undos.
+starts empty without its manifest. Either would lose records without a message.
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ from amends.local.supervision.child_process import Child, free_port, remove_fold
 Preference = Literal["any", "apache", "embedded"]
 
 START_DEADLINE_MS = 120_000
+REMEDY = "Restore the folder from a copy, or give up its pending undos with `amends up --fresh` or an empty --data."
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +133,8 @@ def start_kafka(
         setup: Extra listeners and settings for Apache Kafka.
 
     Raises:
-        ServerUnavailable: A download failed, the port is taken, the data is damaged, or the broker did not start.
+        ServerUnavailable: A download failed, the port or folder is in use, the data is damaged, or the broker did not
+            start.
     """
     if given is not None:
         return KafkaServer(given, "given")
@@ -145,7 +147,7 @@ def start_kafka(
         server._start()
         return server
 
-    return start_in_folder("Kafka", start, find_kafka_damage, data_dir, port)
+    return start_in_folder("Kafka", start, find_kafka_damage, data_dir, port, REMEDY)
 
 
 def why_no_apache_kafka() -> str | None:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import fcntl
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import IO, TypeVar
 
 from amends.local.errors import ServerUnavailable
 from amends.local.servers.readiness import wait_for
 from amends.local.supervision.child_process import Child, can_be_bound, free_port, make_folder, remove_folder
+from amends.schemas.text import shell_command
 
 STARTS_MAX = 3
 PORT_RELEASE_MS = 2_000
-"""How long to wait for a port, because the servers of a killed process take a moment to end."""
+"""How long to wait for a port or a folder, because the servers of a killed process take a moment to end."""
 
 Server = TypeVar("Server")
 
@@ -23,16 +25,21 @@ def start_in_folder(
     find_damage: Callable[[Path], str | None],
     data_dir: Path | None,
     port: int | None,
+    remedy: str,
 ) -> Server:
-    """Call `start(port, folder)` with the given port and folder, or with a free port and a temporary folder."""
+    """Call `start(port, folder)` with the given port and folder, or with a free port and a temporary folder.
+
+    `remedy` tells the user what to do if the folder is damaged.
+    """
     if port is not None:
         _require_port(name, port)
     if data_dir is None:
         return _start_temporary(name, start, port)
     folder = data_dir.absolute()
-    advice = "amends deleted nothing. Restore the folder from a copy, or discard all data with `amends up --fresh`."
+    advice = f"amends deleted nothing. {remedy}"
     try:
         folder.mkdir(parents=True, exist_ok=True)
+        require_unused(folder)
         if damage := find_damage(folder):
             raise ServerUnavailable(f"{name}'s data in {folder} is damaged: {damage}. {advice}")
         had_data = any(folder.iterdir())
@@ -56,6 +63,7 @@ def launch(
 ) -> Child:
     """Start a server in the folder of its log, and wait until it is ready. Raises ServerUnavailable."""
     with log.open("ab") as output:
+        _lock(output)  # the server inherits the lock with its output, and so holds it for as long as it lives
         begins_at = output.tell()
         try:
             child = Child(command, stdout=output, folder=log.parent, environment=environment)
@@ -72,6 +80,28 @@ def launch(
     except BaseException:
         child.kill()
         raise
+
+
+def require_unused(folder: Path) -> None:
+    """Raise ServerUnavailable if a server is running in `folder`. A second one would start, and corrupt the data."""
+    for log in folder.glob("*.log"):
+        with log.open("ab") as file:
+            _lock(file)
+
+
+def _lock(log: IO[bytes]) -> None:
+    def try_lock() -> bool:
+        try:
+            fcntl.flock(log, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        return True
+
+    if not wait_for(try_lock, alive=lambda: True, deadline_ms=PORT_RELEASE_MS):
+        raise ServerUnavailable(
+            f"a server is still running on the data in {Path(log.name).parent}, so nothing was changed there. Stop it "
+            f"and try again. To find its process, run: {shell_command('lsof', log.name)}"
+        )
 
 
 def _require_port(name: str, port: int) -> None:

@@ -24,6 +24,7 @@ DURABLE = ("--appendonly", "yes", "--appendfsync", "everysec", "--save", "", "--
 # Kept data loses no write and is never truncated. It avoids the RDB format, in which Redis and Valkey differ.
 KEPT = ("--appendfsync", "always", "--aof-load-truncated", "no", "--aof-use-rdb-preamble", "no")
 ALTERNATIVE = "install redis-server, or use an existing server with --redis redis://HOST:PORT/0"
+REMEDY = "Delete that folder and start again. No undo is lost or repeated, because Kafka holds the ledger."
 VALKEY = Download("Valkey", ("valkey-server==9.1.0",), ALTERNATIVE)
 
 
@@ -104,11 +105,12 @@ def start_redis(
 
     Args:
         preference: "server" allows only `redis-server`, and "embedded" only Valkey, which is downloaded on first use.
-        data_dir: A folder for the data, which `stop` keeps. The caller must not give it to two servers at once.
+        data_dir: A folder for the data, which `stop` keeps.
         port: The port on 127.0.0.1. By default a free one is chosen.
 
     Raises:
-        ServerUnavailable: The download failed, the port is taken, the data is damaged, or the server did not start.
+        ServerUnavailable: The download failed, the port or folder is in use, the data is damaged, or the server did not
+            start.
     """
     if given is not None:
         return RedisServer(given, "given")
@@ -121,7 +123,7 @@ def start_redis(
         server._start()
         return server
 
-    return start_in_folder("Redis", start, find_redis_damage, data_dir, port)
+    return start_in_folder("Redis", start, find_redis_damage, data_dir, port, REMEDY)
 
 
 def why_no_redis_server() -> str | None:

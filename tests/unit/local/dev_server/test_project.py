@@ -35,6 +35,20 @@ def test_a_damaged_state_file_is_named_and_kept(tmp_path, content):
     assert file.read_bytes() == content
 
 
+def test_the_password_of_a_given_redis_is_not_left_behind(tmp_path):
+    with open_project(tmp_path) as project:
+        project.publish({"compensator": {"redis_url": "redis://:hunter2@127.0.0.1:1/0"}})
+    assert not [path for path in tmp_path.rglob("*") if path.is_file() and "hunter2" in path.read_text()]
+
+
+@pytest.mark.parametrize(
+    ("given", "chosen"),
+    [("", "amends-up-bbbbbbbbbbbb"), ("amends-up-aaaaaaaaaaaa", "amends-up-bbbbbbbbbbbb"), ("team", "team")],
+)
+def test_a_new_ledger_does_not_inherit_the_exported_redis_prefix_of_an_old_one(given, chosen):
+    assert installation.choose_registry_prefix("b" * 12, {"AMENDS_COMPENSATOR__REGISTRY_PREFIX": given}) == chosen
+
+
 def test_a_server_keeps_its_port_unless_it_is_taken(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(installation, "PORT_RELEASE_MS", 500)
     with open_project(tmp_path) as project:
