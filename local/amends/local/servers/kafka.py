@@ -62,11 +62,7 @@ class KafkaServer:
     @property
     def pid(self) -> int:
         """The broker's process id. Raises ServerUnavailable if the broker was given or is not running."""
-        if self._child is None:
-            raise ServerUnavailable(
-                f"amends is not running a broker process for {self.bootstrap_servers} ({self.kind})"
-            )
-        return self._child.pid
+        return self._require_process().pid
 
     def kill(self) -> None:
         """Kill the broker with SIGKILL. Apache Kafka's data is kept for `restart`."""
