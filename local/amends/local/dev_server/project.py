@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -15,6 +15,7 @@ from pydantic import BaseModel, Field, ValidationError
 
 from amends.common.config.dev_server import FOLDER, READY_LOCK, SETTINGS_FILE
 from amends.local.errors import ServerUnavailable
+from amends.local.servers.launch import require_unused
 
 
 class KnownLedger(BaseModel):
@@ -23,13 +24,13 @@ class KnownLedger(BaseModel):
     Attributes:
         options: How to start `amends up` on it, apart from the prefix. Empty for the project's own Kafka.
         pending: A description of the unfinished work that was last seen, or "".
-        changelog_ends: The end offset of each changelog partition after a clean stop, and otherwise empty.
+        processors: The names of the processors that this project has started on it, if its broker is shared.
     """
 
     prefix: str
     options: str = ""
     pending: str = ""
-    changelog_ends: list[int] = []
+    processors: list[str] = []
 
 
 class State(BaseModel):
@@ -103,8 +104,14 @@ def open_project(directory: Path, *, fresh: bool = False) -> Iterator[Project]:
             if not ignore.exists():
                 ignore.write_text("*\n")
         project = Project(folder, fresh=fresh)
+        for server in project.data.iterdir():  # a server outlives `amends up` if its reaper is killed too
+            require_unused(server)
         project.publish({})  # so that an agent that starts too early is told to wait
-        yield project
+        try:
+            yield project
+        finally:
+            with suppress(OSError):
+                project.publish({})  # the URL of a given Redis may contain a password
 
 
 def _replace(path: Path, text: str) -> None:

@@ -12,14 +12,13 @@ from pathlib import Path
 from amends.common.config.loader import names_installation
 from amends.kafka.client.options import logger as client_logger
 from amends.kafka.consume.group_consumer import PartitionReader
-from amends.kafka.errors import KafkaFault
 from amends.local.dev_server.feed import POLL_MS, Feed
 from amends.local.dev_server.installation import Installation, ServerOptions, keep_port, started_servers
-from amends.local.dev_server.ownership import read_changelog_ends
 from amends.local.dev_server.project import open_project
 from amends.local.dev_server.sources import Sources
 from amends.local.dev_server.supervisor import ComponentFailedError, Supervisor
 from amends.local.dev_server.terminal import StopSignals, say
+from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import PREFIX, ManagedProcesses
 from amends.local.supervision.console import console_port
 from amends.schemas.text import shell_word
@@ -53,6 +52,8 @@ def run(
             say("A broker or console is configured here. Agents and commands with that setting do not use this server.")
         # Run in the current directory, so that a relative path means the same file to agent and compensator.
         processes = ManagedProcesses(passed, project.logs, where=Path.cwd())
+        # A module may create its runtime on import. Until the ledger is ready, it gets an address without a broker.
+        processes.environment["AMENDS_KAFKA__BOOTSTRAP_SERVERS"] = f"127.0.0.1:{free_port()}"
         sources = Sources(modules, processes)
         sources.load(lambda: time.sleep(POLL_MS / 1000))
         if sources.report.problem:
@@ -106,9 +107,6 @@ def _ready_message(installation: Installation, running: Iterable[str]) -> str:
 
 
 def _stop(supervisor: Supervisor, installation: Installation) -> None:
-    if supervisor.stop() and installation.servers.kafka.kind == "given":
-        with suppress(KafkaFault):
-            installation.ledger.changelog_ends = read_changelog_ends(installation.kafka)
-            installation.project.save()
+    supervisor.stop()
     pending = installation.ledger.pending
-    say(f"Stopping with {pending}. The next `amends up` continues." if pending else "Stopping. Nothing is pending.")
+    say(f"Stopping with {pending}. Nothing is deleted." if pending else "Stopping. Nothing is pending.")
