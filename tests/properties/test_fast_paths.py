@@ -64,16 +64,16 @@ def test_nor_does_it_where_agents_go_back_to_savepoints(said: list[Said]) -> Non
 
 @given(returning_stories())
 def test_the_next_timeout_is_the_soonest_of_all_that_are_armed(said: list[Said]) -> None:
-    fold, silences = partition(), IdleGaps()
+    fold, idle_gaps = partition(), IdleGaps()
     for record in ledger_of(said):
         fold.apply_record(record)
-        silences.record(record.appended_at_ms)
+        idle_gaps.record(record.appended_at_ms)
         workflow, now_ms = held(fold), record.appended_at_ms
-        timers = list(armed_timers(workflow, silences, now_ms))
-        assert soonest_ms(workflow, silences, now_ms, {}) == min((timer.due_ms for timer in timers), default=None)
+        timers = list(armed_timers(workflow, idle_gaps, now_ms))
+        assert soonest_ms(workflow, idle_gaps, now_ms, {}) == min((timer.due_ms for timer in timers), default=None)
         again: dict[tuple[object, ...], int] = {timer.name: timer.due_ms + 500 for timer in timers[:1]}
         proposed = min((again.get(timer.name, timer.due_ms) for timer in timers), default=None)
-        assert soonest_ms(workflow, silences, now_ms, again) == proposed
+        assert soonest_ms(workflow, idle_gaps, now_ms, again) == proposed
 
 
 @given(st.one_of(stories(), returning_stories()))
@@ -99,17 +99,17 @@ def built_anew(workflow: Workflow) -> Workflow:
 def test_what_is_kept_from_fact_to_fact_is_what_is_found_anew_whatever_the_clocks_say(
     said: list[Said], clocks: list[int]
 ) -> None:
-    fold, silences, fresh = partition(), IdleGaps(), dict[tuple[object, ...], int]()
+    fold, idle_gaps, fresh = partition(), IdleGaps(), dict[tuple[object, ...], int]()
     for record, ahead_ms in zip(ledger_of(said), itertools.cycle(clocks), strict=False):
         fold.apply_record(record)
-        silences.record(record.appended_at_ms)
+        idle_gaps.record(record.appended_at_ms)
         workflow, now_ms = held(fold), record.appended_at_ms + ahead_ms
         anew = built_anew(workflow)
         kept, found = (plan(w, record.offset, now_ms, fresh=fresh) for w in (workflow, anew))
         assert (kept.commands, kept.wake_at_ms) == (found.commands, found.wake_at_ms)
         for at_ms in (record.appended_at_ms, now_ms):  # the ledger's time, and the processor's
-            assert set(armed_timers(workflow, silences, at_ms)) == set(armed_timers(anew, silences, at_ms))
-            assert soonest_ms(workflow, silences, at_ms, {}) == soonest_ms(built_anew(anew), silences, at_ms, {})
+            assert set(armed_timers(workflow, idle_gaps, at_ms)) == set(armed_timers(anew, idle_gaps, at_ms))
+            assert soonest_ms(workflow, idle_gaps, at_ms, {}) == soonest_ms(built_anew(anew), idle_gaps, at_ms, {})
         for command in kept.commands:
             if fresh.get(command_name(command), 0) <= now_ms:
                 fresh |= dict.fromkeys(names_of(command), now_ms + REPEAT_MS)
@@ -167,11 +167,11 @@ def test_a_step_that_left_the_ladder_unnoticed_costs_a_look_and_not_the_partitio
     ledger.started("x", contract_of("x"))
     ledger.ended("x", StepStatus.UNKNOWN)
     ledger.said(WorkflowStatus.SUCCEEDED)
-    workflow, silences, now_ms = held(ledger.partition), IdleGaps(), ledger.now_ms
-    assert [timer.name[0] for timer in armed_timers(workflow, silences, now_ms)] == [TimeoutKind.LADDER]
+    workflow, idle_gaps, now_ms = held(ledger.partition), IdleGaps(), ledger.now_ms
+    assert [timer.name[0] for timer in armed_timers(workflow, idle_gaps, now_ms)] == [TimeoutKind.LADDER]
     workflow.unsure.clear()
-    assert not list(armed_timers(workflow, silences, now_ms))
-    assert soonest_ms(workflow, silences, now_ms, {}) is None
+    assert not list(armed_timers(workflow, idle_gaps, now_ms))
+    assert soonest_ms(workflow, idle_gaps, now_ms, {}) is None
 
 
 def test_who_leaves_the_ladder_is_proposed_once_however_far_the_fold_lags_behind_the_clock() -> None:

@@ -91,8 +91,8 @@ def _lazy_records() -> SimpleNamespace:
     """The records of the changelog as they are now, some of their rules perhaps taken away."""
     real = SimpleNamespace(**vars(changelog))
 
-    def encode_partition(silences: Any, lanes_missing: Any, layout: int = changelog.LAYOUT) -> bytes:
-        return _kept(b"[", IdleGaps(silences.last_at_ms, list(silences.gaps)), set(lanes_missing), layout)
+    def encode_partition(idle_gaps: Any, lanes_missing: Any, layout: int = changelog.LAYOUT) -> bytes:
+        return _kept(b"[", IdleGaps(idle_gaps.last_at_ms, list(idle_gaps.gaps)), set(lanes_missing), layout)
 
     lazy = SimpleNamespace(**vars(changelog))
     lazy.encode_header = lambda header, layout=changelog.LAYOUT: _kept(b"[", header, layout)

@@ -213,7 +213,7 @@ def losers_release_and_their_word_counts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(execute_command, "_check_ownership", standing)
 
 
-def silences_extend_nothing(patch: pytest.MonkeyPatch) -> None:
+def idle_gaps_extend_nothing(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(IdleGaps, "heartbeat_due_ms", lambda self, armed_at_ms, lease_ms, *rest: armed_at_ms + lease_ms)
 
 

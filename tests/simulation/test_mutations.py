@@ -94,7 +94,7 @@ MUTATIONS = (
     Mutation("a new step does not release", 3, "H11", m.new_steps_do_not_release, "usurped", 123),
     Mutation("zombies may checkpoint", 4, "H7", m.zombies_may_checkpoint, "usurped", 46, BACK),
     Mutation("compensators ignore the clock", 2, "H3", m.compensators_ignore_the_clock, "hammered", 120),
-    Mutation("silences extend nothing", 4, "H21", m.silences_extend_nothing, "drawn", 31),
+    Mutation("silences extend nothing", 4, "H21", m.idle_gaps_extend_nothing, "drawn", 31),
     Mutation("agents have no fence", 5, "H15", m.agents_have_no_fence, "haunted", 34),
     Mutation("success by self-report", 7, "H12", m.success_by_self_report, "haunted", 30),
     Mutation("outputs only when a change is seen", 6, "H8", m.outputs_only_when_a_change_is_seen, "usurped", 48),

@@ -104,7 +104,7 @@ class WorkflowReplay:
     def apply(self, record: LedgerRecord, event: Fact | None, gaps: Gaps = ()) -> Workflow | None:
         """Apply the next record, whose `parse_event` is `event`. Return its run, or None if that run is not known."""
         applier = self._applier
-        applier.silences.gaps = list(gaps)
+        applier.idle_gaps.gaps = list(gaps)
         found: Slot | Unrouted | None
         if record.offset in self._starts and event is not None and child_side.may_begin(event):
             found = self._slots.find(self._key, record.offset) or applier.begin(record)

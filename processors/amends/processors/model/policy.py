@@ -38,11 +38,11 @@ def policy_error(header: Header) -> str | None:
     return None
 
 
-def lease_due_ms(header: Header, silences: IdleGaps, as_of_ms: int | None = None) -> int:
+def lease_due_ms(header: Header, idle_gaps: IdleGaps, as_of_ms: int | None = None) -> int:
     """Return when the agent's lease expires. Idle gaps do not extend a pause, during which no heartbeat is expected."""
     if header.stop is not None and header.pause is not None:
         return header.armed_at_ms + header.lease_ms
-    return silences.heartbeat_due_ms(header.armed_at_ms, header.lease_ms, as_of_ms)
+    return idle_gaps.heartbeat_due_ms(header.armed_at_ms, header.lease_ms, as_of_ms)
 
 
 def finish_due_ms(header: Header) -> int:

@@ -51,7 +51,7 @@ class ArmedTimer(NamedTuple):
     epoch: int
 
 
-def armed_timers(workflow: Workflow, silences: IdleGaps, now_ms: int) -> Iterator[ArmedTimer]:
+def armed_timers(workflow: Workflow, idle_gaps: IdleGaps, now_ms: int) -> Iterator[ArmedTimer]:
     """Yield the workflow's own timers and, of each kind of step timer, those that are due and the next one."""
     header = workflow.header
     if header.is_vacant:
@@ -59,7 +59,7 @@ def armed_timers(workflow: Workflow, silences: IdleGaps, now_ms: int) -> Iterato
             name = (TimeoutKind.HEARTBEAT, header.armed_offset, None, None, None, None)
             yield ArmedTimer(finish_due_ms(header), header.lease_ms, name, header.epoch)
     elif header.phase is Phase.RUNNING and find_open_incident(header.incidents, "agent_silent") is None:
-        due_ms = lease_due_ms(header, silences)
+        due_ms = lease_due_ms(header, idle_gaps)
         name = (TimeoutKind.HEARTBEAT, header.armed_offset, None, None, None, None)
         yield ArmedTimer(due_ms, header.lease_ms, name, header.epoch)
     if header.deadline_ms is not None and _is_bound(header):
@@ -117,7 +117,7 @@ def _refresh_reconciliations(workflow: Workflow, now_ms: int) -> None:
 
 
 def soonest_ms(
-    workflow: Workflow, silences: IdleGaps, now_ms: int, proposed: Mapping[tuple[object, ...], int]
+    workflow: Workflow, idle_gaps: IdleGaps, now_ms: int, proposed: Mapping[tuple[object, ...], int]
 ) -> int | None:
     """Return when the next Timeout must be proposed, or None if no timer is armed.
 
@@ -127,11 +127,11 @@ def soonest_ms(
     """
     header = workflow.header
     if proposed or header.incidents or header.deadline_ms is not None or header.finishing_since_ms:
-        timers = armed_timers(workflow, silences, now_ms)
+        timers = armed_timers(workflow, idle_gaps, now_ms)
         return min((proposed.get(timer.name, timer.due_ms) for timer in timers), default=None)
     # Fast path for most workflows, which builds no timer names: the heartbeat, the leases of calls and undos, the next
     # undo window and the next end of a reconciliation.
-    soonest = lease_due_ms(header, silences) if header.phase is RUNNING else None
+    soonest = lease_due_ms(header, idle_gaps) if header.phase is RUNNING else None
     if workflow.leases.entries:
         due_ms = workflow.leases.entries[0][0]
         soonest = due_ms if soonest is None or due_ms < soonest else soonest

@@ -55,7 +55,7 @@ class EventApplier:
     """Applies ledger records to the workflow runs in `slots`.
 
     Args:
-        silences: The partition's idle gaps. The caller adds each record's append time before applying it.
+        idle_gaps: The partition's idle gaps. The caller adds each record's append time before applying it.
         admission: Receives undo outcomes for the circuit breakers, if given.
         lanes: Receives compensators' events and the records that belong to no workflow, if given.
     """
@@ -64,14 +64,14 @@ class EventApplier:
         self,
         slots: WorkflowStore,
         contracts: PartitionContracts,
-        silences: IdleGaps,
+        idle_gaps: IdleGaps,
         config: PartitionConfig,
         admission: UndoOutcomeListener | None = None,
         lanes: LaneControl | None = None,
     ) -> None:
         self.slots = slots
         self.contracts = contracts
-        self.silences = silences
+        self.idle_gaps = idle_gaps
         self._terms = config
         self._admission = admission
         self._lanes = lanes
@@ -194,7 +194,7 @@ class EventApplier:
             if isinstance(event, (WorkflowEvent, Resolution)) and event.writer is _PERSON:
                 steps, decided = _steps_with_affected_undos(workflow, event), (event, open_incident_keys(workflow))
         try:
-            reducer.apply_event(workflow, event, contract, record.offset, record.appended_at_ms, self.silences)
+            reducer.apply_event(workflow, event, contract, record.offset, record.appended_at_ms, self.idle_gaps)
         except Exception as error:  # a bug must not stop the partition, so the workflow gets an incident instead
             self._handle_reducer_error(
                 before, workflow, record, f"the processor raised {type(error).__name__}: {error}"

@@ -71,10 +71,12 @@ class Partition:
         self._outbox = Outbox(config, partition)
         self._contracts = PartitionContracts()
         self._slots = WorkflowStore(self._contracts, self._outbox.as_sent, storage)
-        self._silences = IdleGaps()
+        self._idle_gaps = IdleGaps()
         self._admission = Admission(config, partition)
         self._lanes = LaneControl(config, partition, self._slots, self._outbox, self._admission)
-        self._applier = EventApplier(self._slots, self._contracts, self._silences, config, self._admission, self._lanes)
+        self._applier = EventApplier(
+            self._slots, self._contracts, self._idle_gaps, config, self._admission, self._lanes
+        )
         self._replays = ReplayQueue(self._slots, self._contracts, config)
         self._touched: dict[Slot, None] = {}  # runs for outputs() to examine, in order
         self._dirty: dict[Slot, None] = {}  # runs for changes() to write
@@ -106,7 +108,7 @@ class Partition:
         elif key == changelog.PARTITION_KEY:
             if value is not None:
                 kept, self._outbox.lanes_missing = changelog.decode_partition(value)
-                self._silences.last_at_ms, self._silences.gaps = kept.last_at_ms, kept.gaps
+                self._idle_gaps.last_at_ms, self._idle_gaps.gaps = kept.last_at_ms, kept.gaps
                 self._lanes_kept = set(self._outbox.lanes_missing)
                 if self._layout < changelog.LAYOUT:  # fields of a newer layout may be set already
                     self._layout = max(self._layout, changelog.decode_layout(value))
@@ -131,7 +133,7 @@ class Partition:
                 self._backlog.note(slot, self._slots.hot(slot))
             live = any(data is not None and changelog.is_live(data) for data in slot.steps)
             if header.phase is Phase.RUNNING and header.deadline_ms is None and not live and not header.rollbacks:
-                self._leases.set(slot, lease_due_ms(header, self._silences))
+                self._leases.set(slot, lease_due_ms(header, self._idle_gaps))
             elif header.phase in (Phase.RUNNING, Phase.FINISHING, Phase.TURNED) or may_unwind(header):
                 self._admission.look(slot, self._slots.hot(slot))
                 self._touched[slot] = None
@@ -158,7 +160,7 @@ class Partition:
             workflow = self._slots.hot(slot)
             workflow.changed = {None, *range(len(workflow.steps))}
             slot.sent = SentRecords()
-            self._silences.learn(recalled.silences_before(carried, self.folded_to))
+            self._idle_gaps.learn(recalled.idle_gaps_before(carried, self.folded_to))
             self._touch(slot)
 
     def apply_record(self, record: LedgerRecord) -> None:
@@ -173,7 +175,7 @@ class Partition:
         self.folded_to = record.offset
         self.events_applied += 1
         self._appended_at_ms = record.appended_at_ms
-        self._silences.record(record.appended_at_ms)
+        self._idle_gaps.record(record.appended_at_ms)
         return True
 
     def _apply_event(self, record: LedgerRecord) -> None:
@@ -229,7 +231,7 @@ class Partition:
             if adopted:
                 replay.heard.tell(self._admission)
             if adopted and replay.is_carried:
-                self._silences.learn(replay.silences)
+                self._idle_gaps.learn(replay.idle_gaps)
             if adopted and replay.parked.was_gone and not replay.is_gone:
                 self._outbox.start_carried(self._slots.hot(adopted[0]), self._appended_at_ms)
             for record in self._replays.followers(replay):
@@ -285,7 +287,7 @@ class Partition:
         sent = slot.sent
         assert sent is not None
         if workflow.is_quiet:
-            self._leases.set(slot, soonest_ms(workflow, self._silences, now_ms, sent.proposed))
+            self._leases.set(slot, soonest_ms(workflow, self._idle_gaps, now_ms, sent.proposed))
             return
         self._backlog.note(slot, workflow)
         if _is_running_child(workflow) and has_pending_replay(self._slots.of(slot.workflow_key)):
@@ -296,7 +298,7 @@ class Partition:
         made = self._plan_commands(slot, workflow, sent, now_ms) if may_command else None
         wake_ms = self._outbox.fill(workflow, sent, made, now_ms)
         self._wakes.set(slot, wake_ms)
-        self._leases.set(slot, soonest_ms(workflow, self._silences, now_ms, sent.proposed))
+        self._leases.set(slot, soonest_ms(workflow, self._idle_gaps, now_ms, sent.proposed))
         self._schedule_snapshot(slot, header)
         if is_settled(workflow):
             self._slots.cool(slot)
@@ -411,7 +413,7 @@ class Partition:
         sent = slot.sent
         assert sent is not None
         before, sent.proposed = sent.proposed, {}
-        for timer in armed_timers(workflow, self._silences, folded_time_ms):
+        for timer in armed_timers(workflow, self._idle_gaps, folded_time_ms):
             if before.get(timer.name, timer.due_ms) <= folded_time_ms:
                 again_ms = folded_time_ms + self._terms.timeout_again_ms(timer.lease_ms)
                 if not put_off(workflow, timer, again_ms):
@@ -419,7 +421,7 @@ class Partition:
                 made.append(self._outbox.timeout(build_timeout(workflow, timer), folded_time_ms))
             elif timer.name in before:
                 sent.proposed[timer.name] = before[timer.name]
-        self._leases.set(slot, soonest_ms(workflow, self._silences, folded_time_ms, sent.proposed))
+        self._leases.set(slot, soonest_ms(workflow, self._idle_gaps, folded_time_ms, sent.proposed))
         return made
 
     def _reset_timers(self, folded_time_ms: int) -> None:
@@ -429,7 +431,7 @@ class Partition:
             assert slot.sent is not None
             slot.sent.proposed = {}
             workflow.reconciliations.invalidate_all()
-            self._leases.set(slot, soonest_ms(workflow, self._silences, folded_time_ms, slot.sent.proposed))
+            self._leases.set(slot, soonest_ms(workflow, self._idle_gaps, folded_time_ms, slot.sent.proposed))
 
     def _build_snapshot(self, slot: Slot, now_ms: int) -> list[OutputRecord]:
         if slot.parked is not None:
@@ -439,7 +441,7 @@ class Partition:
             self._slots.cool(slot)  # a restore sets this timer for closed runs too
             return []
         self._snapshot_timers.set(slot, now_ms + self._terms.carry_again_ms)  # repeat until it appears in the ledger
-        parts = build_snapshot_events(workflow, self._contracts, self._silences, self.folded_to, now_ms, self._layout)
+        parts = build_snapshot_events(workflow, self._contracts, self._idle_gaps, self.folded_to, now_ms, self._layout)
         return [self._outbox.carry(part) for part in parts]
 
     def next_due_ms(self) -> int | None:
@@ -477,7 +479,7 @@ class Partition:
         if made or self._kept_to < self.folded_to or self._lanes_kept != self._outbox.lanes_missing:
             self._kept_to = self.folded_to
             self._lanes_kept = set(self._outbox.lanes_missing)
-            value = changelog.encode_partition(self._silences, self._outbox.lanes_missing, self._layout)
+            value = changelog.encode_partition(self._idle_gaps, self._outbox.lanes_missing, self._layout)
             made.append((changelog.PARTITION_KEY, value))
         self._dropped.clear()
         self._dirty = {}

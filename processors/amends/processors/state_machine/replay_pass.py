@@ -45,7 +45,7 @@ class RunReplay:
     """The replay of one run: applies the records of its workflow id from the run's start to `to_offset`.
 
     Args:
-        silences: The idle gaps of the pass, which sees every record of the partition.
+        idle_gaps: The idle gaps of the pass, which sees every record of the partition.
         carried: A snapshot to start from. Only the records after it are read.
         begins: Offsets at which runs are known to begin, when a range is read for the second time.
     """
@@ -56,7 +56,7 @@ class RunReplay:
         parked: PendingReplay,
         to_offset: int,
         config: PartitionConfig,
-        silences: IdleGaps,
+        idle_gaps: IdleGaps,
         carried: RunSnapshot | None = None,
         begins: frozenset[int] = frozenset(),
     ) -> None:
@@ -68,7 +68,7 @@ class RunReplay:
         if self.from_ms is not None:
             self.from_offset = 0  # until `located` supplies the offset
         self.to_offset = to_offset
-        self.silences = silences if carried is None else carried.silences
+        self.idle_gaps = idle_gaps if carried is None else carried.idle_gaps
         self.is_carried = carried is not None
         self.contracts = PartitionContracts()
         self.slots = WorkflowStore(self.contracts, lambda _: SentRecords())
@@ -98,7 +98,7 @@ class RunReplay:
         """Before this offset, only rollback requests from parents are applied."""
         self.heard = UndoOutcomeBuffer(parked.since_offset)
         """Undo outcomes that this replay is the first to see. The partition has already counted the earlier ones."""
-        self._applier = EventApplier(self.slots, self.contracts, self.silences, config, self.heard)
+        self._applier = EventApplier(self.slots, self.contracts, self.idle_gaps, config, self.heard)
         if carried is not None:
             carried.put_into(self.slots, self.contracts, key, parked.workflow_offset)
 
@@ -283,7 +283,7 @@ class ReplayPass:
         self.to_offset = max(g.to_offset for g in gatherings)
         self._by_key = {g.key: g for g in gatherings}
         assert len(self._by_key) == len(gatherings), "a pass replays at most one run per workflow id"
-        self._silences = tuple({id(g.silences): g.silences for g in gatherings}.values())
+        self._idle_gaps = tuple({id(g.idle_gaps): g.idle_gaps for g in gatherings}.values())
 
     @property
     def from_ms(self) -> int | None:
@@ -311,8 +311,8 @@ class ReplayPass:
     def take(self, record: LedgerRecord) -> None:
         """Process the partition's next record, whatever its key."""
         self._index.take(record)
-        for silences in self._silences:
-            silences.record(record.appended_at_ms)
+        for idle_gaps in self._idle_gaps:
+            idle_gaps.record(record.appended_at_ms)
         replay = self._by_key.get(record.key or b"")
         if replay is not None:
             replay.take(record)

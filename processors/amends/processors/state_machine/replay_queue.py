@@ -115,7 +115,7 @@ class ReplayQueue:
         Only the first replay of each workflow id is included, because its result decides which run the buffered events
         belong to.
         """
-        silences = IdleGaps()
+        idle_gaps = IdleGaps()
         wanted: dict[bytes, QueuedReplay] = {}
         later: list[QueuedReplay] = []
         for each in self._wanted[:RUNS_PER_PASS_MAX]:
@@ -126,7 +126,7 @@ class ReplayQueue:
         for slot, to_offset, announced_at_ms, begins in wanted.values():
             if slot.parked is not None:
                 key, parked = slot.workflow_key, slot.parked
-                replay = RunReplay(key, parked, to_offset, self._terms, silences, begins=begins)
+                replay = RunReplay(key, parked, to_offset, self._terms, idle_gaps, begins=begins)
                 made.append(replay if announced_at_ms is None else replay.from_announcement(announced_at_ms))
         return made
 
@@ -142,7 +142,7 @@ class ReplayQueue:
                     self.want(slot, replay.to_offset)
             elif carried is not None:
                 to_offset = max(replay.to_offset, carried.folded_to)
-                again = RunReplay(replay.key, replay.parked, to_offset, self._terms, carried.silences, carried)
+                again = RunReplay(replay.key, replay.parked, to_offset, self._terms, carried.idle_gaps, carried)
                 again.unplaced = [record for record in replay.unplaced if record.offset <= carried.folded_to]
                 self._alone.append(again)
             elif replay.parked.overflowed:

@@ -196,9 +196,9 @@ def is_live(data: bytes) -> bool:
     return data.startswith(_LIVE)
 
 
-def encode_partition(silences: IdleGaps, lanes_missing: set[tuple[str, str]], layout: int = LAYOUT) -> bytes:
+def encode_partition(idle_gaps: IdleGaps, lanes_missing: set[tuple[str, str]], layout: int = LAYOUT) -> bytes:
     """Encode the partition record: idle gaps, missing lanes and the layout number."""
-    return _encode([silences.last_at_ms, silences.gaps, sorted(lanes_missing), layout])
+    return _encode([idle_gaps.last_at_ms, idle_gaps.gaps, sorted(lanes_missing), layout])
 
 
 def decode_layout(data: bytes) -> int:

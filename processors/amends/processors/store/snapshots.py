@@ -43,7 +43,7 @@ class RunSnapshot:
     header: Header
     steps: list[Step]
     contracts: list[bytes]
-    silences: IdleGaps
+    idle_gaps: IdleGaps
 
     def put_into(self, slots: WorkflowStore, contracts: PartitionContracts, key: bytes, started: int) -> Slot:
         """Add this state to `slots` as a run."""
@@ -57,12 +57,12 @@ class RunSnapshot:
 
 
 def build_snapshot_events(
-    workflow: Workflow, contracts: PartitionContracts, silences: IdleGaps, folded_to: int, now_ms: int, layout: int
+    workflow: Workflow, contracts: PartitionContracts, idle_gaps: IdleGaps, folded_to: int, now_ms: int, layout: int
 ) -> list[Carry]:
     """Return a workflow's snapshot as one or more events. `folded_to` is the partition's last applied offset."""
     header = workflow.header
     named = {step.contract for step in workflow.steps if step.contract}
-    counting = IdleGaps(silences.last_at_ms, [gap for gap in silences.gaps if gap[0] > header.armed_at_ms])
+    counting = IdleGaps(idle_gaps.last_at_ms, [gap for gap in idle_gaps.gaps if gap[0] > header.armed_at_ms])
     state = {
         "header": changelog.encode_header(header, layout).decode(),
         "steps": [changelog.encode_step(step, layout).decode() for step in workflow.steps],
@@ -161,13 +161,13 @@ class SnapshotScan:
         else:
             self.refused.discard(named)
 
-    def silences_before(self, carried: RunSnapshot, folded_to: int) -> IdleGaps:
+    def idle_gaps_before(self, carried: RunSnapshot, folded_to: int) -> IdleGaps:
         """Return the snapshot's idle gaps up to the ledger's oldest record.
 
         Args:
             folded_to: The offset just before the oldest record.
         """
-        known = IdleGaps(carried.silences.last_at_ms, list(carried.silences.gaps))
+        known = IdleGaps(carried.idle_gaps.last_at_ms, list(carried.idle_gaps.gaps))
         if carried.folded_to == folded_to:
             known.record(self.first_at_ms)
         return IdleGaps(gaps=[gap for gap in known.gaps if gap[0] <= self.first_at_ms])
@@ -189,13 +189,13 @@ def has_valid_parts(carry: Carry) -> bool:
 def _unpack_snapshot(folded_to: int, packed: bytes) -> RunSnapshot | None:
     try:
         state = json.loads(zlib.decompress(packed))
-        silences, _ = changelog.decode_partition(state["silences"].encode())
+        idle_gaps, _ = changelog.decode_partition(state["silences"].encode())
         return RunSnapshot(
             folded_to,
             changelog.decode_header(state["header"].encode()),
             [changelog.decode_step(data.encode()) for data in state["steps"]],
             [base64.b64decode(data) for data in state["contracts"]],
-            silences,
+            idle_gaps,
         )
     except (ValueError, TypeError, KeyError, IndexError, zlib.error):  # written by another program
         return None

@@ -101,7 +101,7 @@ def is_from_other_scope(header: Header, event: WorkflowEvent) -> bool:
     return bool(event.instance and header.instance) and truncate_text(event.instance) != header.instance
 
 
-def timeout_reason(header: Header, event: Timeout, silences: IdleGaps, at_ms: int) -> str | None:
+def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: int) -> str | None:
     """Return why a heartbeat or deadline Timeout is accepted, or None if it is early, stale or of another epoch."""
     if event.epoch != header.epoch:
         return None
@@ -110,7 +110,7 @@ def timeout_reason(header: Header, event: Timeout, silences: IdleGaps, at_ms: in
             return None
         if header.is_vacant:
             return _finish_overdue_reason(header, at_ms)
-        due_ms = lease_due_ms(header, silences, at_ms)
+        due_ms = lease_due_ms(header, idle_gaps, at_ms)
         lease, silent_ms = spell_duration(header.lease_ms), at_ms - header.armed_at_ms
         if at_ms >= due_ms and (pause := header.pause) is not None:
             return truncate_text(f"the pause ({pause.detail}) expired after {lease}")

@@ -81,12 +81,12 @@ UNREAD_MAX = 64
 """How many offsets of unreadable records are stored per workflow. Further ones are only counted."""
 
 
-def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_ms: int, silences: IdleGaps) -> None:
+def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_ms: int, idle_gaps: IdleGaps) -> None:
     """Apply the event at `offset`, appended at `at_ms`, to the workflow. An offset already applied is ignored.
 
     Args:
         contract: The digest of the contract that the event carried, or "".
-        silences: The partition's idle gaps, with `at_ms` already recorded.
+        idle_gaps: The partition's idle gaps, with `at_ms` already recorded.
     """
     header = workflow.header
     if offset <= header.folded_to:
@@ -134,7 +134,7 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
     elif isinstance(event, Resolution):
         _apply_resolution(workflow, event, offset, at_ms)
     elif isinstance(event, Timeout):
-        apply_timeout(workflow, event, offset, at_ms, silences)
+        apply_timeout(workflow, event, offset, at_ms, idle_gaps)
     elif is_last_part(event):
         workflow.put_header(replace(workflow.header, carried_at_ms=at_ms, carried_to=event.folded_to))
     if workflow.header.phase is not RUNNING:

@@ -24,12 +24,12 @@ from amends.schemas.facts import (
 from amends.schemas.policy import FailedBy
 
 
-def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, silences: IdleGaps) -> None:
+def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, idle_gaps: IdleGaps) -> None:
     """Apply a Timeout, unless it was appended too early or a later event has re-armed its timer."""
     step = workflow.find(event.step_id) if event.step_id is not None else None
     match event.kind:
         case TimeoutKind.HEARTBEAT | TimeoutKind.DEADLINE:
-            reason = failure_detection.timeout_reason(workflow.header, event, silences, at_ms)
+            reason = failure_detection.timeout_reason(workflow.header, event, idle_gaps, at_ms)
             if reason is None:
                 return
             if workflow.header.is_vacant or (workflow.header.finishing_since_ms and event.kind is TimeoutKind.DEADLINE):

@@ -64,8 +64,8 @@ def test_what_waited_is_judged_by_what_stands_before_it(gaps: list[int], data: s
 
 
 def test_a_timeout_that_waited_is_judged_as_at_once_though_append_times_jitter_behind_it() -> None:
-    silences = IdleGaps(10_000)
-    silences.record(13_004)
-    at_once = silences.heartbeat_due_ms(7_000, 6_000, 13_004)
-    silences.record(12_995)
-    assert silences.heartbeat_due_ms(7_000, 6_000, 13_004) == at_once
+    idle_gaps = IdleGaps(10_000)
+    idle_gaps.record(13_004)
+    at_once = idle_gaps.heartbeat_due_ms(7_000, 6_000, 13_004)
+    idle_gaps.record(12_995)
+    assert idle_gaps.heartbeat_due_ms(7_000, 6_000, 13_004) == at_once

@@ -87,8 +87,8 @@ def test_state_of_a_newer_layout_is_refused_when_it_is_restored() -> None:
 
 @pytest.mark.parametrize("kept", [[7, [[5, 2]]], [7, [[5, 2]], [["w", "lane"]]], [7, [[5, 2]], [["w", "lane"]], 2]])
 def test_state_of_every_layout_there_was_is_read(kept: list[object]) -> None:
-    silences, lanes_missing = records.decode_partition(json.dumps(kept).encode())
-    assert (silences.last_at_ms, silences.gaps) == (7, [(5, 2)])
+    idle_gaps, lanes_missing = records.decode_partition(json.dumps(kept).encode())
+    assert (idle_gaps.last_at_ms, idle_gaps.gaps) == (7, [(5, 2)])
     assert lanes_missing == ({("w", "lane")} if len(kept) > 2 else set())
 
 

@@ -309,12 +309,12 @@ def test_a_record_from_the_future_does_not_keep_silent_agents_alive_for_ever() -
 
 
 def test_a_clock_that_goes_back_takes_its_jump_from_a_silence_and_no_more() -> None:
-    silences = IdleGaps()
+    idle_gaps = IdleGaps()
     for at_ms in (1_000, 11_000, 9_000, 9_100):  # ten seconds of outage, then a leader that is two behind
-        silences.record(at_ms)
-    assert silences.gaps == [(9_000, 8_000)]
-    silences.record(20_000)
-    assert silences.gaps == [(9_000, 8_000), (20_000, 10_900)]
+        idle_gaps.record(at_ms)
+    assert idle_gaps.gaps == [(9_000, 8_000)]
+    idle_gaps.record(20_000)
+    assert idle_gaps.gaps == [(9_000, 8_000), (20_000, 10_900)]
 
 
 def test_a_clock_that_jumped_an_hour_ahead_and_back_stops_no_timer() -> None:
