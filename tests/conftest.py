@@ -101,7 +101,7 @@ def pipeline(monkeypatch: pytest.MonkeyPatch) -> Iterator[MemoryPipeline]:
 def work_while_agents_wait(pipeline: MemoryPipeline, monkeypatch: pytest.MonkeyPatch) -> None:
     """An agent that waits for the fold lets it work, on the test's clock."""
 
-    def wait(board: SharedCondition, look: Callable[[], Any], within_ms: int) -> Any:
+    def wait(condition: SharedCondition, look: Callable[[], Any], within_ms: int) -> Any:
         until_ms = pipeline.now_ms + within_ms
         while (found := look()) is None and until_ms - pipeline.now_ms >= 1_000:
             pipeline.work(1)

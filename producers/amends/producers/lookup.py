@@ -51,11 +51,11 @@ async def look_up_async(
 def _after_rollback(ledger: Ledger, id: str, within_ms: int) -> WorkflowEcho | None:
     """Return the latest status, once any rollback has finished or `within_ms` has passed."""
     seen: list[WorkflowEcho] = []
-    board = SharedCondition()
+    changed = SharedCondition()
 
     def observe(status: WorkflowEcho) -> None:
         seen.append(status)
-        board.announce()
+        changed.announce()
 
     def latest() -> WorkflowEcho:
         return max(reversed(seen), key=lambda status: status.folded_to)
@@ -66,7 +66,7 @@ def _after_rollback(ledger: Ledger, id: str, within_ms: int) -> WorkflowEcho | N
         if stored is None:
             return None
         seen.append(stored)
-        board.wait(lambda: is_rollback_over(latest()) or None, within_ms)
+        changed.wait(lambda: is_rollback_over(latest()) or None, within_ms)
         return latest()
     finally:
         unfollow()
