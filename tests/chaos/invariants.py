@@ -192,7 +192,7 @@ def _out_of_order(case: Case) -> Iterable[str]:
             waits = later.stands or later.undone_serials[0] > first.undone_serials[0]
             if _called_at(case, later.kind) < _called_at(case, first.kind):
                 continue
-            if waits and _was_owed(case, later.kind, began):
+            if waits and _was_outstanding(case, later.kind, began):
                 yield f"3: {first.identity} was undone before {later.identity}, which was made after it"
 
 
@@ -215,7 +215,7 @@ def _undo_began(case: Case, kind: str) -> int:
     return max(starts, default=-1)
 
 
-def _was_owed(case: Case, kind: str, before: int) -> bool:
+def _was_outstanding(case: Case, kind: str, before: int) -> bool:
     """Whether the ledger knew, before an offset, of a call of this kind, and neither that it was absent nor that a
     person must decide."""
     tool = f"chaos.{kind}"

@@ -151,7 +151,7 @@ def agents_have_no_fence(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(tool_call, "fenced", open_fence)
 
 
-def claims_do_not_wait_for_what_is_owed(patch: pytest.MonkeyPatch) -> None:
+def claims_do_not_wait_for_pending_writes(patch: pytest.MonkeyPatch) -> None:
     real = Scope._looked_for
 
     def looked_for(self: Any, effect: Any) -> Any:

@@ -207,7 +207,7 @@ MUTATIONS = (
 )
 
 
-def calls_are_made_while_an_outcome_is_owed() -> None:
+def calls_are_made_while_an_outcome_is_pending() -> None:
     WORLD.clear()
     with memory_runtime() as memory:
         test_scope.test_an_outcome_that_cannot_be_written_is_owed_and_holds_up_further_calls(memory.ledger)
@@ -235,7 +235,7 @@ BY_FACTS: dict[m.Break, Callable[[], None]] = {
     m.rulings_name_no_version: test_reducer.test_a_ruling_on_a_state_that_has_passed_does_nothing,
     m.evidence_speaks_for_every_attempt: test_reducer.test_evidence_speaks_only_for_the_attempts_it_names,
     m.open_attempts_do_not_block_the_undo: test_reducer.test_nothing_is_undone_while_an_attempt_of_its_call_is_open,
-    m.claims_do_not_wait_for_what_is_owed: calls_are_made_while_an_outcome_is_owed,
+    m.claims_do_not_wait_for_pending_writes: calls_are_made_while_an_outcome_is_pending,
 }
 
 

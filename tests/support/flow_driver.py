@@ -68,7 +68,7 @@ class FlowDriver:
     standing: StatusView | None = RUNNING
     echo: StatusView | None = RUNNING
     end: StatusView | None = None
-    owed: bool = True
+    are_writes_done: bool = True
     writes: list[Write] = field(default_factory=lambda: [Acknowledged(8)])
     body: Result = field(default_factory=lambda: Returned({"id": "ch_1"}))
     clock_ms: list[int] = field(default_factory=lambda: [0])
@@ -96,7 +96,7 @@ class FlowDriver:
             case AwaitStatus():
                 return self.standing
             case AwaitPendingWrites():
-                return self.owed
+                return self.are_writes_done
             case AwaitEnd():
                 return self.end
             case ReadStatus():

@@ -19,7 +19,7 @@ from amends.schemas.rules.incident_decisions import (
     BREAKER_OPEN,
     BREAKER_RESET_TOOL,
     KIND,
-    OWED,
+    OUTSTANDING_UNDO,
     UNCONFIRMED,
     UNDO_ANYWAY,
     confirming,
@@ -109,7 +109,11 @@ def _build_events(
         raise Refused(
             "the call is still in progress, and any effect it has later would be undone: decide after it ends"
         )
-    if incident.kind == "unknown" and phase in (Phase.RUNNING, Phase.FINISHING) and OWED not in incident.attributes:
+    if (
+        incident.kind == "unknown"
+        and phase in (Phase.RUNNING, Phase.FINISHING)
+        and OUTSTANDING_UNDO not in incident.attributes
+    ):
         raise Refused(
             "the workflow is not being rolled back, so there is no undo to decide on. It is waiting for the outcome of "
             "this call: find out whether the call took effect, then decide present or mark-absent"

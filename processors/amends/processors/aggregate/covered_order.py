@@ -56,10 +56,10 @@ def _is_built_on_later(workflow: WorkflowView, step: Step, coverer: Step, at_ms:
             if base.first_offset <= coverer.first_offset or base.number in seen:
                 continue
             seen.add(base.number)
-            is_owed = base.number in workflow.outstanding
-            if is_owed and _goes_with(workflow, base) != coverer.number:
+            is_outstanding = base.number in workflow.outstanding
+            if is_outstanding and _goes_with(workflow, base) != coverer.number:
                 return True
-            if not (is_owed and _has_own_undo(workflow, base, at_ms)):  # otherwise `base` gets this check itself
+            if not (is_outstanding and _has_own_undo(workflow, base, at_ms)):  # otherwise `base` gets this check itself
                 waiting.append(base.number)
     return False
 

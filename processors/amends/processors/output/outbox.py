@@ -44,7 +44,7 @@ from amends.schemas.contract import lane_of
 from amends.schemas.facts import Carry, Resolution, Timeout
 from amends.schemas.keys import archive_key, digest, incident_id
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
-from amends.schemas.rules.incident_decisions import OWED
+from amends.schemas.rules.incident_decisions import OUTSTANDING_UNDO
 from amends.schemas.rules.operator_actions import (
     ACKNOWLEDGED_BY,
     DECIDED_BY,
@@ -65,7 +65,7 @@ class IncidentSignature(NamedTuple):
     version: int
     named: int  # the version that a decision must name; 0 once closed
     waits_from: int  # the offset of a decision that awaits confirmation
-    is_owed: bool  # it is open and concerns an unknown call that is marked for compensation
+    is_outstanding: bool  # it is open and concerns an unknown call that is marked for compensation
     acknowledged_by: str = ""
 
 
@@ -188,8 +188,8 @@ class Outbox:
         signature = _signature(workflow, step, incident)
         detail = summaries.incident_detail(workflow, step, incident, name)
         asked = approvals.attributes_of(step) if step is not None and incident.kind == APPROVAL_INCIDENT else {}
-        if signature.is_owed:
-            asked = {OWED: "true"}
+        if signature.is_outstanding:
+            asked = {OUTSTANDING_UNDO: "true"}
         if signature.acknowledged_by:
             asked = {**asked, ACKNOWLEDGED_BY: signature.acknowledged_by}
         if by and incident.closed_at_ms is not None:
@@ -514,11 +514,16 @@ def _signature(workflow: Workflow, step: Step | None, incident: StoredIncident) 
     waiting = two_person_rule.waiting_on(workflow, step, incident)
     waits_from = NOWHERE if waiting is None else waiting.offset
     if incident.closed_at_ms is not None:
-        return IncidentSignature(IncidentState.CLOSED, incident.version, 0, waits_from, is_owed=False)
+        return IncidentSignature(IncidentState.CLOSED, incident.version, 0, waits_from, is_outstanding=False)
     is_marked_step = step is not None and step.number in workflow.marked and not workflow.header.observe
-    is_owed = is_marked_step and incident.kind == "unknown"
+    is_outstanding = is_marked_step and incident.kind == "unknown"
     return IncidentSignature(
-        IncidentState.OPEN, incident.version, incident_version(step, incident), waits_from, is_owed, incident.closed_by
+        IncidentState.OPEN,
+        incident.version,
+        incident_version(step, incident),
+        waits_from,
+        is_outstanding,
+        incident.closed_by,
     )
 
 

@@ -135,10 +135,10 @@ def _is_commanded(workflow: Workflow, fresh: Mapping[tuple[object, ...], int], n
         first = workflow.first_in_order()
         if first is not None and first.undo is not None and first.undo.state is UNDO_DEAD:
             return False  # it halts the other steps, so their earlier commands no longer apply
-        owed_now = [] if first is None else [first]
+        outstanding = [] if first is None else [first]
     else:
-        owed_now = [workflow.steps[number] for number in workflow.outstanding]
-    return _are_commanded(owed_now, fresh, now_ms, made)
+        outstanding = [workflow.steps[number] for number in workflow.outstanding]
+    return _are_commanded(outstanding, fresh, now_ms, made)
 
 
 def _are_commanded(steps: list[Step], fresh: Mapping[tuple[object, ...], int], now_ms: int, made: Plan) -> bool:

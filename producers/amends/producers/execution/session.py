@@ -524,7 +524,7 @@ class Session:
 
         live.runtime.run_outside_collection(leave)
         if isinstance(error, SystemExit | KeyboardInterrupt) and not live.observe:
-            scope.status.changed.wait(lambda: None if scope.events.owed() else True, EXITING_WAITS_MS)
+            scope.status.changed.wait(lambda: None if scope.events.count_pending_writes() else True, EXITING_WAITS_MS)
 
     def _left(self, reason: str) -> None:
         """End the scope without reporting an outcome or waiting. The processor notices when the lease expires."""

@@ -58,7 +58,7 @@ IF_OPEN = "if_open"
 ACCEPTED_RISK = "accepted_risk"
 """Attribute of an operator's event: the warning that the operator was given, and accepted."""
 
-OWED = "owed"
+OUTSTANDING_UNDO = "owed"
 """Attribute of an `unknown` incident: the call is marked for compensation, although the workflow may continue."""
 
 BREAKER_WAITING = "waiting"

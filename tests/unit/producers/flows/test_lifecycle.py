@@ -101,7 +101,7 @@ def test_without_the_word_of_the_fold_a_success_is_not_confirmed() -> None:
     for world, written in (
         (FlowDriver(standing=None), []),
         (FlowDriver(end=None), ["SUCCEEDED"]),
-        (FlowDriver(owed=False), ["SUCCEEDED*"]),
+        (FlowDriver(are_writes_done=False), ["SUCCEEDED*"]),
         (FlowDriver(writes=[Uncertain("?")]), ["SUCCEEDED", "SUCCEEDED*"]),
         (FlowDriver(writes=[Unwritten("down")]), ["SUCCEEDED", "SUCCEEDED*"]),
     ):

@@ -152,7 +152,7 @@ def test_a_turned_workflow_makes_no_call_and_writes_nothing() -> None:
 
 
 def test_without_a_processor_or_with_an_outcome_owed_no_call_is_made() -> None:
-    for world in (FlowDriver(standing=None), FlowDriver(owed=False)):
+    for world in (FlowDriver(standing=None), FlowDriver(are_writes_done=False)):
         with pytest.raises(LedgerUnavailable):
             world.drive(call_flow(call(), TERMS))
         assert not world.written()
@@ -342,7 +342,9 @@ def test_an_interruption_at_any_point_passes_and_leaves_no_attempt_open(
 
 @pytest.mark.parametrize("body", [GOOD, Raised(ValueError()), Raised(KeyboardInterrupt())])
 def test_an_observed_call_waits_for_nothing_but_its_body(body: Result) -> None:
-    world = FlowDriver(body=body, standing=None, owed=False, writes=[DOWN], echo=StatusView(7, 3, Phase.TURNED))
+    world = FlowDriver(
+        body=body, standing=None, are_writes_done=False, writes=[DOWN], echo=StatusView(7, 3, Phase.TURNED)
+    )
     assert world.drive(observed_flow(call(), TERMS, RUNNING)) is body
     assert world.kinds() == ["ReadClock", "Admit", "QueueEvent", "Invoke", "ReadClock", "QueueEvent"]
 

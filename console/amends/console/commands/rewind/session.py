@@ -37,7 +37,7 @@ STALLED_AFTER_S = 60
 OUTAGE_MAX_S = 300
 """How long a command waits for a console that does not answer, such as during a restart."""
 
-_NOTHING_OWED = frozenset(
+_NO_UNDO_OUTSTANDING = frozenset(
     {SkipCause.ROLLED_BACK, SkipCause.NO_EFFECTS, SkipCause.NOT_MATCHED, SkipCause.EARLIER_RUN}
     | {SkipCause.STARTED_EARLIER}
 )
@@ -57,7 +57,7 @@ def find_exit_code(rewind: Rewind) -> int:
         and not rewind.notices  # for example, the period begins before the ledger does
         and not rewind.states.get(MemberStatus.PARTLY_UNDONE.value)
         and not rewind.states.get(MemberStatus.NEEDS_CHECK.value)
-        and all(each.cause in _NOTHING_OWED for each in rewind.skipped)
+        and all(each.cause in _NO_UNDO_OUTSTANDING for each in rewind.skipped)
     )
     return OK if is_complete else NEEDS_ATTENTION
 

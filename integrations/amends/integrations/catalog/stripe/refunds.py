@@ -61,7 +61,7 @@ class Share:
     def check(self) -> Check:
         """Check that the share is refunded."""
         refunds, id = self._list_refunds(), self.charge["id"]
-        if self._owed(refunds):
+        if self._remaining_amount(refunds):
             return StillThere(f"{self.charge['amount_refunded']} of {self.charge['amount']} are refunded on {id}")
         own = [each for each in refunds if _mark_of(each) == self.mark]
         if any(each["status"] in _OPEN for each in (own if own and self._is_partial else refunds)):
@@ -71,7 +71,7 @@ class Share:
     def find_use(self) -> str | None:
         """Return why an operator has to decide on a share that is not refunded, or None."""
         id, refunds = self.charge["id"], self._list_refunds()
-        if not self._owed(refunds):
+        if not self._remaining_amount(refunds):
             return None
         if self.charge.get("disputed"):
             return f"{id} is disputed, so the cardholder's bank may return the money too"
@@ -80,7 +80,7 @@ class Share:
         return None
 
     def refund(self) -> Reversal:
-        """Refund what is still owed of the share. For a charge that is not captured, that releases the hold."""
+        """Refund the remaining amount of the share. For a charge that is not captured, that releases the hold."""
         charge, state = self.charge, self.check()
         if not isinstance(state, StillThere):
             return state if isinstance(state, Undone) else Accepted(state.evidence)
@@ -91,7 +91,7 @@ class Share:
         fields: Json = {"charge": charge["id"], "metadata": {UNDO_FIELD: self.mark}}
         # Without an amount, Stripe refunds the remainder and localstripe the whole charge.
         if self._is_partial or self.is_open or "amount_captured" not in charge:
-            fields["amount"] = self._owed(self._list_refunds())
+            fields["amount"] = self._remaining_amount(self._list_refunds())
         if charge.get("transfer"):
             fields["reverse_transfer"] = True
         if charge.get("application_fee"):
@@ -114,7 +114,7 @@ class Share:
     def _is_partial(self) -> bool:
         return self.amount is not None and self.amount < self.charge.get("amount_captured", 0)
 
-    def _owed(self, refunds: list[Json]) -> int:
+    def _remaining_amount(self, refunds: list[Json]) -> int:
         if self.amount is None or not self._is_partial:
             return self.left
         refunded = sum(each["amount"] for each in refunds if _mark_of(each) == self.mark)

@@ -312,7 +312,7 @@ class EventTracker:
         self.queue(ended)
         self._withdrawn[ended.attempt] = ended
 
-    def owed(self) -> int:
+    def count_pending_writes(self) -> int:
         """Return the number of pending writes."""
         return len(self.outbox or ())
 
