@@ -113,9 +113,9 @@ def run_task(task: Task, side: str) -> Figures:
     else:
         with suppress(AgentKilled):
             agent.invoke(REQUEST)
-    standing = world.standing()
-    booked = all(any(kind in standing for kind in need) for need in task.needs)
-    return {"booked": booked, "leftover": len(standing) - (len(task.needs) if booked else 0), "calls": model.calls}
+    in_effect = world.list_in_effect()
+    booked = all(any(kind in in_effect for kind in need) for need in task.needs)
+    return {"booked": booked, "leftover": len(in_effect) - (len(task.needs) if booked else 0), "calls": model.calls}
 
 
 def measure() -> Figures:

@@ -20,7 +20,7 @@ class Refused(Exception):  # noqa: N818 - named after the condition
 class Effect:
     kind: str
     reference: str
-    standing: bool = True
+    is_in_effect: bool = True
 
 
 @dataclass(slots=True)
@@ -44,14 +44,14 @@ class World:
     def cancel(self, booking: str) -> str:
         """Cancel a booking."""
         self._receive("cancel")
-        self.effects[booking].standing = False
+        self.effects[booking].is_in_effect = False
         return "cancelled"
 
     def find(self, reference: str) -> str | None:
         return next((identity for identity, effect in self.effects.items() if effect.reference == reference), None)
 
-    def standing(self) -> list[str]:
-        return [effect.kind for effect in self.effects.values() if effect.standing]
+    def list_in_effect(self) -> list[str]:
+        return [effect.kind for effect in self.effects.values() if effect.is_in_effect]
 
     def tool(self, kind: str) -> Callable[..., Any]:
         """Return the plain function with which an agent creates an effect of this kind."""

@@ -177,15 +177,15 @@ class ExternalServices:
         return {"effect": f"{kind}-{len(known)}"}
 
     def _undo(self, workflow: str, kind: str, key: str, mood: Behaviour, known: list[Effect]) -> dict[str, Any]:
-        standing = [effect for effect in known if effect.stands]
+        in_effect = [effect for effect in known if effect.stands]
         if kind == "keyed" and any(key in effect.undo_keys for effect in known):
             self._note(workflow, kind, Act.UNDO, key, mood, "was undone with this key before")
             return {"undone": True}
-        if not known or (kind in NATURAL and not standing):
+        if not known or (kind in NATURAL and not in_effect):
             self._note(workflow, kind, Act.UNDO, key, mood, "nothing is there")
             return {"undone": False}
-        effect = (standing or known)[-1]
-        again = "" if standing else " AGAIN"
+        effect = (in_effect or known)[-1]
+        again = "" if in_effect else " AGAIN"
         effect.undone_serials.append(
             self._note(workflow, kind, Act.UNDO, key, mood, f"undoes {effect.identity}{again}")
         )

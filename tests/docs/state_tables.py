@@ -29,7 +29,7 @@ SECTIONS = (
     ),
     (
         "The status of a step",
-        step_grids.standing_grid,
+        step_grids.status_grid,
         "A step's status combines the states of its attempts (`processors/model/step_queries.py`). The table shows"
         " two attempts; more are combined in the same way. Evidence that the call took effect makes the step"
         " `present`, whatever the states of its attempts.",

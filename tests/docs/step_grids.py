@@ -58,7 +58,7 @@ def attempt_grid() -> Grid:
     return grid("event", ["none", "open", *(end.value.lower() for end in ENDS)], [*facts, *told], cell)
 
 
-def standing_grid() -> Grid:
+def status_grid() -> Grid:
     names = [*(state.value for state in AttemptState), "unknown, reported absent"]
 
     def attempt(name: str, number: str) -> Attempt:

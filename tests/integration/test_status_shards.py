@@ -105,8 +105,8 @@ def used_shards(settings):
 
 
 def phase_of(wf):
-    standing = wf._session.scope.standing
-    return standing and standing.phase
+    status = wf._session.scope.latest_status
+    return status and status.phase
 
 
 @pytest.mark.usefixtures("only_shards")

@@ -105,7 +105,7 @@ class AgentExit(StrEnum):
     KILLED = "killed"
 
 
-STANDING: Mapping[Kind, ExpectedState] = dict.fromkeys(SEQUENCE, "standing")
+ALL_IN_EFFECT: Mapping[Kind, ExpectedState] = dict.fromkeys(SEQUENCE, "standing")
 CLEARED: Mapping[Kind, ExpectedState] = dict.fromkeys(SEQUENCE, "undone or never done")
 
 
@@ -113,9 +113,9 @@ def allowed(plan: Plan, said: AgentExit) -> list[Mapping[Kind, ExpectedState]]:
     """Return what may have become of the order: one of these, whole."""
     match said:
         case AgentExit.SUCCEEDED:
-            return [STANDING]
+            return [ALL_IN_EFFECT]
         case AgentExit.UNCERTAIN:
-            return [STANDING, CLEARED]
+            return [ALL_IN_EFFECT, CLEARED]
         case AgentExit.FAILED:  # woken in a turned workflow, or the ledger did not answer it in time
             return [CLEARED]
         case AgentExit.REFUSED:
@@ -132,7 +132,7 @@ def _after_a_kill(plan: Plan) -> list[Mapping[Kind, ExpectedState]]:
     undone = _undone(place if at.moment is Moment.BEFORE else place + 1)
     # In the moment between an answer and death, even the rest of the calls may be made and success be claimed.
     claimed = at.moment is Moment.ANSWERED
-    return [undone, STANDING] if claimed else [undone]
+    return [undone, ALL_IN_EFFECT] if claimed else [undone]
 
 
 def _undone(made: int) -> Mapping[Kind, ExpectedState]:

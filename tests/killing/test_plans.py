@@ -39,10 +39,10 @@ def test_of_a_call_killed_before_its_effect_it_may_never_have_been_made() -> Non
 
 
 def test_only_an_agent_killed_after_an_answer_may_have_succeeded() -> None:
-    standing = dict.fromkeys(SEQUENCE, "standing")
-    assert standing in allowed(killed(Moment.ANSWERED, 3), AgentExit.KILLED)
-    assert standing not in allowed(killed(Moment.AFTER, 3), AgentExit.KILLED)
-    assert allowed(killed(Moment.AFTER, 3), AgentExit.SUCCEEDED) == [standing]
+    in_effect = dict.fromkeys(SEQUENCE, "standing")
+    assert in_effect in allowed(killed(Moment.ANSWERED, 3), AgentExit.KILLED)
+    assert in_effect not in allowed(killed(Moment.AFTER, 3), AgentExit.KILLED)
+    assert allowed(killed(Moment.AFTER, 3), AgentExit.SUCCEEDED) == [in_effect]
 
 
 def test_a_strike_falls_once_and_only_on_its_order() -> None:

@@ -223,8 +223,8 @@ class Agent:
 
     def _go_on(self, number: int) -> Generator[Any, Any, int]:
         """Part of what was done is being undone: wait for it, and be told."""
-        standing = self._scope.standing
-        names: tuple[str, ...] = tuple((yield ListSavepoints(standing))) if standing is not None else ()
+        status = self._scope.latest_status
+        names: tuple[str, ...] = tuple((yield ListSavepoints(status))) if status is not None else ()
         if not names or self._incidents >= BACKS_MAX:
             raise EpochEnded("no savepoint is left to go on from")
         self._incidents += 1
@@ -258,11 +258,11 @@ class Agent:
     def _is_over(self, number: int, story: Story | None = None) -> bool:
         """Whether the last step of a call was condemned; what was believed of it is forgotten then. Of a call that only
         another process made, and that this one has not read, the story tells."""
-        standing, step = self._scope.standing, self._step_of(number)
-        if standing is None:
+        status, step = self._scope.latest_status, self._step_of(number)
+        if status is None:
             return False
         is_told = any(told.tool_name == self._script.tools[number].name for told in (story.steps if story else ()))
-        if not (is_told if step is None else step.marked(standing)):
+        if not (is_told if step is None else step.marked(status)):
             return False
         self._belief.calls.pop(f"call-{number}", None)
         self._ids.pop(number, None)
@@ -271,9 +271,9 @@ class Agent:
     def _step_of(self, number: int) -> KnownStep | None:
         """Return the last step of a call that may have had an effect, whichever process made it, that stands if there
         is one; else the last. A plan's ids are of no use for that, but the tool of a call is of it alone."""
-        found, standing = self._steps_of(number), self._scope.standing
+        found, status = self._steps_of(number), self._scope.latest_status
         took = [step for step in found if step.may_stand()]
-        stand = [step for step in took if standing is None or not step.marked(standing)]
+        stand = [step for step in took if status is None or not step.marked(status)]
         return next(reversed(stand or took or found), None)
 
     def _steps_of(self, number: int) -> list[KnownStep]:
@@ -375,17 +375,17 @@ class Agent:
         """What a call is about. Where the undo knows the effect by its subject alone, no two effects share one: an undo
         that is late must not meet what the next epoch, or the next life, did."""
         subject = f"{self._script.workflow_id}/call-{number}"
-        over, standing = self._is_over(number), self._scope.standing
-        if not tool.kind.from_input or standing is None:
+        over, status = self._is_over(number), self._scope.latest_status
+        if not tool.kind.from_input or status is None:
             return subject
         step = None if over else self._step_of(number)
         found = self._steps_of(number)
-        if step is None and found and not found[-1].marked(standing):
+        if step is None and found and not found[-1].marked(status):
             step = found[-1]  # nobody knows that it took, but what it was about it is about
         if step is not None and tool.kind.compares and not step.may_stand():
             step = None  # behind a before-image, a step that came to nothing is followed by another
-        epoch = standing.epoch if step is None else step.epoch
-        life = standing.workflow_offset if self._has_lives else 0
+        epoch = status.epoch if step is None else step.epoch
+        life = status.workflow_offset if self._has_lives else 0
         return f"{subject}@{life}.{epoch}" if life or epoch else subject
 
     # --- ends -------------------------------------------------------------------------------------------------------

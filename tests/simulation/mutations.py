@@ -163,8 +163,8 @@ def claims_do_not_wait_for_pending_writes(patch: pytest.MonkeyPatch) -> None:
 
 def success_by_self_report(patch: pytest.MonkeyPatch) -> None:
     def claim(terms: Any, **options: Any) -> Any:
-        standing = yield effects.AwaitStatus()
-        yield effects.WriteEvent(intent.workflow_event(terms, standing, WorkflowStatus.SUCCEEDED, 0))
+        status = yield effects.AwaitStatus()
+        yield effects.WriteEvent(intent.workflow_event(terms, status, WorkflowStatus.SUCCEEDED, 0))
         return lifecycle.Succeeded()
 
     patch.setattr("tests.simulation.agent_behaviour.succeed_flow", claim)
@@ -206,11 +206,11 @@ def losers_release_and_their_word_counts(patch: pytest.MonkeyPatch) -> None:
     owners_of_ends_are_not_checked(patch)
     real = execute_command._check_ownership
 
-    def standing(*given: Any) -> Any:
+    def mutated(*given: Any) -> Any:
         found = real(*given)
         return Released("lost") if isinstance(found, Lost) else found
 
-    patch.setattr(execute_command, "_check_ownership", standing)
+    patch.setattr(execute_command, "_check_ownership", mutated)
 
 
 def idle_gaps_extend_nothing(patch: pytest.MonkeyPatch) -> None:
@@ -517,7 +517,7 @@ def a_stale_command_is_obeyed(patch: pytest.MonkeyPatch) -> None:
     """What stands between a command's `as_of` and one's own STARTED is not looked at."""
     real = ownership.check_undo_ownership
 
-    def standing(command: Any, *rest: Any) -> Any:
+    def mutated(command: Any, *rest: Any) -> Any:
         return real(replace(command, as_of=1 << 60), *rest)
 
-    patch.setattr(execute_command, "check_undo_ownership", standing)
+    patch.setattr(execute_command, "check_undo_ownership", mutated)

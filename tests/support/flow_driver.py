@@ -65,7 +65,7 @@ def call(idempotency: Idempotency = Idempotency.KEY, *, call_id: str | None = No
 class FlowDriver:
     """Answers I/O requests. `writes` are the results of successive writes; the last one repeats."""
 
-    standing: StatusView | None = RUNNING
+    latest_status: StatusView | None = RUNNING
     echo: StatusView | None = RUNNING
     end: StatusView | None = None
     are_writes_done: bool = True
@@ -94,7 +94,7 @@ class FlowDriver:
     def answer(self, effect: Effect) -> Any:
         match effect:
             case AwaitStatus():
-                return self.standing
+                return self.latest_status
             case AwaitPendingWrites():
                 return self.are_writes_done
             case AwaitEnd():

@@ -124,7 +124,7 @@ class WorkflowGate:
         """Run the flow that opens the scope, and open the gate if the workflow is resumed after an effect."""
         effect = advance(flow, None)
         while not isinstance(effect, End):
-            status = self._scope.standing
+            status = self._scope.latest_status
             if isinstance(effect, LoadHistory) and status:
                 self._has_run_undeclared |= has_undeclared_activity(effect.history, status.workflow_offset)
                 if has_effects(effect.history, status.workflow_offset):
@@ -156,7 +156,7 @@ class WorkflowGate:
             if (rejection := self.rejection()) is not None:
                 raise rejection
             if self._scope.is_left or (status.phase is Phase.RUNNING and not self.is_open):
-                raise error_messages.left(terms.workflow_id, self._scope.standing)
+                raise error_messages.left(terms.workflow_id, self._scope.latest_status)
 
     def await_preliminary_pass(self) -> Generator[Effect, Any, None]:
         """Run the gate before the workflow's first undeclared activity. Its first call still runs the gate itself."""
@@ -180,7 +180,7 @@ class WorkflowGate:
 
     def after_rollback(self, flow: Generator[Effect, Any, T]) -> Generator[Effect, Any, T]:
         """Run a flow that fails a rejected workflow once the rollback has begun, so that it writes no second cause."""
-        status = self._scope.standing
+        status = self._scope.latest_status
         if status is not None and status.phase is Phase.RUNNING and self.rejection() is not None:
             yield AwaitEnd(status.epoch)
         return (yield from flow)
@@ -209,7 +209,7 @@ class WorkflowGate:
 
     def _run(self, gate: Gate, call: Call | None) -> None:
         active_runner.set(_ReadOnly())
-        terms, status = self._scope.terms, self._scope.standing
+        terms, status = self._scope.terms, self._scope.latest_status
         parent_id = "" if status is None else status.parent_id or ""
         request = GateRequest(terms.workflow_id, parent_id, terms.tenant, call, self._runtime, self._is_preliminary)
         try:
@@ -228,7 +228,7 @@ class WorkflowGate:
             return
         with self._lock:
             if self._failures is None and not scope.is_left:
-                if failures and (status := scope.standing) is not None:
+                if failures and (status := scope.latest_status) is not None:
                     asked, reason = WorkflowStatus.ROLLBACK_REQUESTED, redacted(describe_failures(failures), ())
                     terms, now_ms = scope.terms, clock.wall_ms()
                     scope.events.queue(

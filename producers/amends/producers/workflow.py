@@ -269,8 +269,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     def status(self) -> Phase:
         """Return the workflow's phase in the latest status that this process received, or `Phase.NONE` before that."""
         live = self._session.live
-        standing = None if live is None else live.scope.standing
-        return Phase.NONE if standing is None else standing.phase
+        status = None if live is None else live.scope.latest_status
+        return Phase.NONE if status is None else status.phase
 
     def result(self) -> Outcome:
         """Return the workflow's outcome.

@@ -70,7 +70,7 @@ def cancel_by_a_person(workflow_id: str = "w") -> WorkflowEvent:
     return WorkflowEvent(workflow_id, 0, status, writer=Party.PERSON, by="alice")
 
 
-def standings(processed: ProcessedRuntime, workflow_id: str = "w") -> list[str]:
+def step_statuses(processed: ProcessedRuntime, workflow_id: str = "w") -> list[str]:
     """What the fold knows of each call: the states of its attempts, joined."""
     found = processed.ledger.partition.workflow(workflow_id)
     assert found is not None

@@ -16,7 +16,7 @@ from tests.scenarios.failure_cases.shop import (
     buy,
     cancel_by_a_person,
     order,
-    standings,
+    step_statuses,
     undone_each_once,
 )
 from tests.support.partition_ledger import Ledger
@@ -89,7 +89,7 @@ async def test_a_cancelled_call_whose_effect_landed_is_unknown_and_no_clean_end_
 
             await (ends(call, landed) if item == struck else call())
     assert not isinstance(wf.outcome, Succeeded)
-    assert standings(processed) == ["unknown" if item == struck else "succeeded" for item in ITEMS]
+    assert step_statuses(processed) == ["unknown" if item == struck else "succeeded" for item in ITEMS]
     assert processed.ledger.phase("w") is Phase.FINISHING
 
 
@@ -108,7 +108,7 @@ def test_a_plain_call_that_is_broken_off_behind_its_effect_is_unknown_whatever_t
             with contextlib.suppress(error):
                 buy(item)
     assert not isinstance(wf.outcome, Succeeded)
-    assert standings(processed) == ["unknown" if item == struck else "succeeded" for item in ITEMS]
+    assert step_statuses(processed) == ["unknown" if item == struck else "succeeded" for item in ITEMS]
     assert processed.ledger.phase("w") is Phase.FINISHING
 
 
@@ -130,11 +130,11 @@ def test_a_call_that_finds_the_ledger_down_has_no_effect_and_an_agent_that_swall
             except AmendsError as error:
                 told.append(error)
                 processed.ledger.up()
-                wait_for(lambda: "not_executed" in standings(processed))
+                wait_for(lambda: "not_executed" in step_statuses(processed))
     assert [error.retry_safe for error in told] == [True]
     assert struck not in WORLD
     assert len(WORLD) + len(told) == len(ITEMS)
-    assert standings(processed).count("succeeded") == len(WORLD)
+    assert step_statuses(processed).count("succeeded") == len(WORLD)
     assert isinstance(wf.outcome, Succeeded)
     assert processed.ledger.undone == []
 
@@ -154,12 +154,12 @@ async def test_of_a_call_behind_whose_effect_the_ledger_goes_down_the_outcome_is
                     await order("one more")
                 if comes_back:
                     processed.ledger.up()
-                    wait_for(lambda: "open" not in standings(processed))
+                    wait_for(lambda: "open" not in step_statuses(processed))
             elif comes_back or item not in ITEMS[ITEMS.index(struck) :]:
                 await order(item)
     assert "one more" not in WORLD
     done = ["succeeded" if comes_back or item != struck else "open" for item in ITEMS if item in WORLD]
-    assert [standing for standing in standings(processed) if standing != "not_executed"] == done
+    assert [status for status in step_statuses(processed) if status != "not_executed"] == done
     assert isinstance(wf.outcome, Succeeded) is comes_back
     assert (processed.ledger.phase("w") is Phase.SUCCEEDED) is comes_back
 

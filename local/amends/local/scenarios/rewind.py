@@ -137,7 +137,7 @@ def run_rewind(servers: Servers, timeline: Timeline, port: int, *, attended: boo
 
 def audit_charges(charges: list[ServiceEffect], *, is_finished: bool = True) -> list[str]:
     """Return what is wrong with the charges. Until the rewind is finished, a wrong charge may still be in effect."""
-    due = _BAD if is_finished else _BAD & {charge.order for charge in charges if not charge.standing}
+    due = _BAD if is_finished else _BAD & {charge.order for charge in charges if not charge.is_in_effect}
     return audit_effects(
         charges,
         {each.workflow_id: {"charge": "undone" if each.workflow_id in due else "standing"} for each in CUSTOMERS},

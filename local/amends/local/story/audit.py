@@ -44,7 +44,7 @@ class ServiceEffect:
     detail: str = ""
 
     @property
-    def standing(self) -> bool:
+    def is_in_effect(self) -> bool:
         return self.undone == 0
 
     def __str__(self) -> str:
@@ -105,9 +105,9 @@ def _wrong(thing: ServiceEffect, wanted: ExpectedState | None) -> str | None:
         return f"unexpected: {thing}"
     if thing.undone > 1:
         return f"undone twice: {thing}"
-    if wanted == "standing" and not thing.standing:
+    if wanted == "standing" and not thing.is_in_effect:
         return f"wrongly undone: {thing}"
-    if wanted != "standing" and thing.standing:
+    if wanted != "standing" and thing.is_in_effect:
         return f"left behind: {thing}"
     return None
 

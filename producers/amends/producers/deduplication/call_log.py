@@ -178,9 +178,9 @@ class CallLog:
             elif isinstance(known, Pending) and retried is None and not step.present:
                 self._retries.expect(call, step)
             return known
-        if call.standing.phase is not Phase.RUNNING:
+        if call.status.phase is not Phase.RUNNING:
             return Closed()
-        epoch = call.standing.epoch
+        epoch = call.status.epoch
         continues = continues_step(call, step)
         if retried is not None and retried.may_double(call, step if continues else resent):
             attempt = retry_attempt(attempt, retried.first_step_id)
@@ -188,9 +188,9 @@ class CallLog:
         past = step is not None and call.contract.captures and not (step.open() or step.unknown())
         if step is None or ((not keyed or past) and not continues and not _is_first(step, call.contract)):
             own = attempt if call.repeatable or not keyed else None
-            named = step_id(self._workflow_id, call.standing.workflow_offset, identity, epoch, own, self.salt)
+            named = step_id(self._workflow_id, call.status.workflow_offset, identity, epoch, own, self.salt)
             while call.contract.captures and named in self._steps:  # each before-image needs its own step
-                named = step_id(self._workflow_id, call.standing.workflow_offset, identity, epoch, named, self.salt)
+                named = step_id(self._workflow_id, call.status.workflow_offset, identity, epoch, named, self.salt)
             kept = call.call_id is not None or call.tool_call_id is not None
             step = KnownStep(named, identity, epoch, wall_ms, True, kept, tool_name, call.call_digest)
             self._steps[named] = step
@@ -251,7 +251,7 @@ class CallLog:
         keyed = terms.idempotency is not Idempotency.NEITHER
         for step in self._steps.values():
             same = step.call_id == admitted.call_id or (by_what_it_asks and _asks_the_same(step, call))
-            if not same or step.marked(call.standing) or self._self_undos.has_reverted(step, call):
+            if not same or step.marked(call.status) or self._self_undos.has_reverted(step, call):
                 continue
             own = step.step_id == admitted.step_id
             statuses = step.statuses_before(again.offset, admitted.attempt) - WITHOUT_EFFECT
@@ -369,9 +369,9 @@ class CallLog:
 
         Counting continues from that try. A try made after the earlier scope's next savepoint is a different call.
         """
-        first, ahead = self._counts.get(call.canonical, 0), self._savepoints.ahead(call.standing.turns)
+        first, ahead = self._counts.get(call.canonical, 0), self._savepoints.ahead(call.status.turns)
         for number in range(first, first + TRIES_MAX):
-            step = self._find_step(self._prefix + _count_id(call.canonical, number), call.standing)
+            step = self._find_step(self._prefix + _count_id(call.canonical, number), call.status)
             if step is not None and step.may_stand():
                 if step.here or step.sent_at() > ahead:
                     return None
@@ -399,11 +399,11 @@ class CallLog:
         """Return a call's id, and the existing step that it matches, if any. A retry names its step in `resent`."""
         asked = self._find_unsent_request(call) if call.approval else None
         if (same_key := self._own_keys.find(call)) is not None:
-            identity, step = same_key, self._find_step(same_key, call.standing)
+            identity, step = same_key, self._find_step(same_key, call.status)
             if self._own_keys.take_inherited(call) and can_be_retry(call):
                 self._counts[call.canonical] = self._counts.get(call.canonical, 0) + 1
         elif call.call_id is not None:
-            identity, step = call.call_id, self._find_step(call.call_id, call.standing)
+            identity, step = call.call_id, self._find_step(call.call_id, call.status)
         elif call.tool_call_id is not None:
             identity, step = self._match_model_call(call, call.tool_call_id, asked)
         elif resent is not None:
@@ -412,7 +412,7 @@ class CallLog:
             identity, step = asked.call_id, asked
         else:
             identity = self._next_counted_id(call.canonical)
-            step = self._find_step(identity, call.standing)
+            step = self._find_step(identity, call.status)
             is_met_before = call.call_digest in self._remembered and not call.repeatable
             if is_met_before and not (step and step.may_stand()) and (later := self._find_later_try(call)):
                 identity, step = later.call_id, later
@@ -446,11 +446,11 @@ class CallLog:
         return self._self_undos.has_reverted(step, call) or self._self_undos.may_have_reverted(step, call)
 
     def _identify_in_plan(self, call: Admit, tool_call_id: str, plans_before: int) -> tuple[str, KnownStep | None]:
-        step = self._find_step(tool_call_id, call.standing)
+        step = self._find_step(tool_call_id, call.status)
         if not plans_before and (step is None or step.call_digest == call.call_digest):
             return tool_call_id, step
         identity = f"{tool_call_id}/{call.call_digest}" + (f"/{plans_before}" if plans_before else "")
-        return identity, self._find_step(identity, call.standing)
+        return identity, self._find_step(identity, call.status)
 
     def _equal(self, call: Admit) -> KnownStep | None:
         """Return the newest equal call whose effect remains, or failing that, the newest that may have an effect.
@@ -462,7 +462,7 @@ class CallLog:
             return None
         maybe: KnownStep | None = None
         for step in reversed(self._steps.values()):
-            if not _asks_the_same(step, call) or step.marked(call.standing):
+            if not _asks_the_same(step, call) or step.marked(call.status):
                 continue
             if not step.kept and not self._retries.needs(step):
                 continue
@@ -476,7 +476,7 @@ class CallLog:
     def _find_unsent_request(self, call: Admit) -> KnownStep | None:
         """Return an equal call that requested approval in this epoch and has not been sent."""
         for step in self._steps.values() if call.call_digest in self._digests else ():
-            if step.call_digest == call.call_digest and step.unsent() and step.epoch == call.standing.epoch:
+            if step.call_digest == call.call_digest and step.unsent() and step.epoch == call.status.epoch:
                 return step
         return None
 

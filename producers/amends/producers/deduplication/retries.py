@@ -63,7 +63,7 @@ class Retries:
         """Return the call that `call` retries, preferring one with the same objects."""
         if call.call_digest not in self._unanswered or not can_be_retry(call):
             return None
-        equal = [tried for tried in self._unanswered[call.call_digest] if not tried.step.marked(call.standing)]
+        equal = [tried for tried in self._unanswered[call.call_digest] if not tried.step.marked(call.status)]
         same = [tried for tried in equal if tried.has_equal_objects(call)]
         return next(iter(same or [tried for tried in equal if tried.has_objects_of(call)] or equal), None)
 
@@ -153,7 +153,7 @@ def can_fetch_result(call: Admit, step: KnownStep, wall_ms: int) -> bool:
     """Return whether a call should be sent again to get its result, because a probe confirmed it without one."""
     terms = call.contract.call
     is_lost = step.present and step.payload is None and step.unknown() and not step.open()
-    if not is_lost or not can_be_retry(call) or call.contract.captures or call.standing.phase is not Phase.RUNNING:
+    if not is_lost or not can_be_retry(call) or call.contract.captures or call.status.phase is not Phase.RUNNING:
         return False
     return terms.idempotency is Idempotency.KEY and not is_key_expired(terms, step, wall_ms)
 

@@ -68,14 +68,12 @@ class SelfUndoTracker:
         since redone what it undid.
         """
         undoes = self._undone_with.get(step.tool_name, {})
-        redone = (
-            _target(s, undoes[s.tool_name]) for s in self._calls_after(step, undoes) if not s.marked(call.standing)
-        )
+        redone = (_target(s, undoes[s.tool_name]) for s in self._calls_after(step, undoes) if not s.marked(call.status))
         if any(target.is_named_by(step.uses) for target in redone):
             return True
         for meant, undo in self._reverted_with(step, call):
             calls = (c for c in self._calls_after(step, {undo.agent_tool}) if c.present)
-            status = (c for c in calls if c.is_irreversible or not c.marked(call.standing))
+            status = (c for c in calls if c.is_irreversible or not c.marked(call.status))
             if any(_target(meant, undo).is_named_by(c.uses) for c in status):
                 return True
         return False

@@ -180,7 +180,7 @@ class Session:
         if not runner.scope.is_of(runtime):
             raise error_messages.other_ledger(self.id, runner.scope.terms.workflow_id)
         if runner.scope.is_left:
-            raise error_messages.left(runner.scope.terms.workflow_id, runner.scope.standing)
+            raise error_messages.left(runner.scope.terms.workflow_id, runner.scope.latest_status)
         return runner.scope
 
     def scope_for_reference(self) -> Scope | None:
@@ -329,7 +329,7 @@ class Session:
         if scope is None:
             return None
         if self.live is not None and self.live.observe:
-            status = scope.standing
+            status = scope.latest_status
             return None if status is None else observed_savepoint_flow(scope.terms, status, name)
         return savepoint_flow(scope.terms, name)
 
@@ -340,7 +340,7 @@ class Session:
         if scope is None:
             return None
         if self.live is not None and self.live.observe:
-            status = scope.standing
+            status = scope.latest_status
             return None if status is None else observed_undo_flow(scope.terms, status, name, reason)
         return undo_to_flow(scope.terms, name, reason, duration_ms(within))
 
@@ -403,7 +403,7 @@ class Session:
 
         The agent's own retention setting is not used, because agents do not have to set it.
         """
-        status = None if self.live is None or self.live.observe else self.scope.standing
+        status = None if self.live is None or self.live.observe else self.scope.latest_status
         if status is None or not (retention := status.attributes.get(RETENTION, "")).isdecimal():
             return None
         return int(retention), clock.wall_ms() - status.started_at_ms if status.started_at_ms else 0
@@ -480,7 +480,7 @@ class Session:
     def _warn_if_unfinished(self, ending: EndFlow) -> EndFlow:
         """Run `ending`, and warn if a call under a key that the program chose may still be undone afterwards."""
         outcome = yield from ending
-        status = self.scope.standing
+        status = self.scope.latest_status
         if not isinstance(outcome, Failed | Turned) or status is None or status.stopped:  # then its parent waits
             return outcome
         if status.phase in (Phase.RUNNING, Phase.FINISHING) or status.open_undos or status.dead_undos:
@@ -508,7 +508,11 @@ class Session:
         self.outcome = LeftOpen(reason)
         unplanned = self.leave_lease_ms is None
         cause = failure(error, scope.secrets)
-        if unplanned and not live.observe and (scope.standing is None or scope.standing.phase is Phase.RUNNING):
+        if (
+            unplanned
+            and not live.observe
+            and (scope.latest_status is None or scope.latest_status.phase is Phase.RUNNING)
+        ):
             logger.warning(
                 "workflow %r was interrupted by %s and has not succeeded. Unless it is resumed within %g s or its "
                 "policy says otherwise, its work will be undone. To keep the work, let the `with` block end normally.",
@@ -549,7 +553,7 @@ class Session:
             raise
         finally:
             self.live.runtime.left(self.scope)
-        status = self.scope.standing
+        status = self.scope.latest_status
         if self.pause_reason is not None and status is not None and OUTLASTED in status.attributes:
             logger.warning(
                 "workflow %r: its pause outlasts the undo window of %s. A rollback after that window needs an "

@@ -186,7 +186,7 @@ class ObservingRunner(KeepsSecrets, KnowsSources):
         assert scope.started_offset is not None
         if scope.terms.gate is not None:
             scope.terms.gate.start(call)
-        status = scope.standing or StatusView(scope.started_offset, 0, Phase.RUNNING)
+        status = scope.latest_status or StatusView(scope.started_offset, 0, Phase.RUNNING)
         # In enforce mode, any phase but RUNNING would stop the agent. In observe mode it continues.
         return observed_flow(call, scope.terms, StatusView(status.workflow_offset, status.epoch, Phase.RUNNING))
 

@@ -56,7 +56,7 @@ class WorkflowHandle:
     @property
     def status(self) -> StatusView | None:
         """The latest status from the processor, or None before the first one."""
-        return self._scope.standing
+        return self._scope.latest_status
 
     @property
     def started_offset(self) -> int | None:
@@ -91,7 +91,7 @@ class WorkflowHandle:
 
     def read_earlier_events(self) -> History:
         """Read the events that this run of a resumed workflow had before this block was entered. Blocks."""
-        status, started_offset = self._scope.standing, self._scope.started_offset
+        status, started_offset = self._scope.latest_status, self._scope.started_offset
         assert status is not None
         assert started_offset is not None
         first = status.workflow_offset

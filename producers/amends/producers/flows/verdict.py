@@ -84,7 +84,7 @@ def probe_flow(config: ScopeConfig, step_id: str, within_ms: int, *, at_once: bo
     """Run `resolve_flow` for one step, whether or not the scope keeps a list of its calls."""
     flow, answer = resolve_flow(config, within_ms, at_once=at_once), None
     while not isinstance(effect := flow.send(answer), ListResults):
-        answer = {step_id: effect.standing.workflow_offset} if isinstance(effect, ListUnknown) else (yield effect)
+        answer = {step_id: effect.status.workflow_offset} if isinstance(effect, ListUnknown) else (yield effect)
 
 
 def fail_and_wait_flow(config: ScopeConfig, error: Failure | None, reason: str, within_ms: int) -> FailFlow:

@@ -190,20 +190,20 @@ class AwaitReport(Record):
 class ListUnknown(Record):
     """List the steps with an unknown outcome that no caller waits for. Result: their first offsets, by step id."""
 
-    standing: StatusView
+    status: StatusView
 
 
 class ListResults(Record):
     """List the calls, with the processor's findings for the steps in `asked`. Result: `tuple[CallResult, ...]`."""
 
-    standing: StatusView
+    status: StatusView
     asked: tuple[str, ...] = ()
 
 
 class ListAbandoned(Record):
     """List the steps that gave no caller a result. Result: `list[str]`."""
 
-    standing: StatusView
+    status: StatusView
 
 
 class ReadLastStatus(Record):
@@ -214,7 +214,7 @@ class MatchSavepoint(Record):
     """Count a savepoint. Result: True if an earlier scope already took it at this position, so it needs no write."""
 
     name: str
-    standing: StatusView
+    status: StatusView
 
 
 class DoubtSavepoint(Record):
@@ -234,13 +234,13 @@ class KeepSavepoint(Record):
 class ListSavepoints(Record):
     """List the savepoints available for a rollback, oldest first. Result: `dict[str, SavepointRef]`."""
 
-    standing: StatusView
+    status: StatusView
 
 
 class ContinueInEpoch(Record):
     """Note that the agent has received the rollback report and continues in the new epoch. Result: None."""
 
-    standing: StatusView
+    status: StatusView
 
 
 class AwaitPendingWrites(Record):
@@ -254,7 +254,7 @@ class Admit(Record):
     canonical: str  # the tool and its arguments; with a count, this identifies a call that has no id
     call_id: str | None
     repeatable: bool
-    standing: StatusView
+    status: StatusView
     after: tuple[str, ...] = ()  # call ids or step ids that the call depends on
     call_digest: str = ""  # digest of `canonical`
     tool_call_id: str | None = None  # a model's id for the call; equal calls with different such ids count as one

@@ -203,12 +203,12 @@ def test_of_an_undo_and_one_that_may_cover_it_the_first_runs_unless_they_are_one
         "else": entry("else"),
     }
 
-    def standing_behind(name: str, owner: str) -> type:
+    def verdict_type_after(name: str, owner: str) -> type:
         started = ClaimedAttempt(COMMAND, entries[name], owner, 1).event(UndoStatus.STARTED)
         return type(check_undo_ownership(COMMAND, entries[second], "me", AS_OF + 2, [LedgerEvent(AS_OF + 1, started)]))
 
-    assert standing_behind(first, "other") is Released
-    assert standing_behind(first, "me") is standing_behind("else", "other") is Owned
+    assert verdict_type_after(first, "other") is Released
+    assert verdict_type_after(first, "me") is verdict_type_after("else", "other") is Owned
 
 
 @pytest.mark.parametrize("end", [undo_timeout(2), undo_event(UndoStatus.UNKNOWN)])
@@ -216,16 +216,16 @@ def test_a_run_that_the_fold_took_for_stopped_does_not_go_on_behind_a_late_undon
     """Seen by the simulation (seed 113201990): its place had been given to another workflow."""
     following = entry("s2")
 
-    def standing(command: UndoCommand, *facts: Fact) -> type:
+    def verdict_type(command: UndoCommand, *facts: Fact) -> type:
         placed = [LedgerEvent(AS_OF + 1 + at, fact) for at, fact in enumerate(facts)]
         return type(check_undo_ownership(command, following, "me", AS_OF + 9, placed))
 
     started, undone = undo_event(UndoStatus.STARTED), undo_event(UndoStatus.UNDONE)
-    assert standing(run_of(OWN, following), started, end, undone) is Released
-    assert standing(run_of(OWN, following), started, undone) is Owned
-    assert standing(run_of(OWN, following), started, undone, end) is Owned
-    assert standing(run_of(replace(OWN, attempt=3), following), end, undone) is Owned
-    assert standing(run_of(following, OWN), started, end) is Owned
+    assert verdict_type(run_of(OWN, following), started, end, undone) is Released
+    assert verdict_type(run_of(OWN, following), started, undone) is Owned
+    assert verdict_type(run_of(OWN, following), started, undone, end) is Owned
+    assert verdict_type(run_of(replace(OWN, attempt=3), following), end, undone) is Owned
+    assert verdict_type(run_of(following, OWN), started, end) is Owned
 
 
 def test_an_undo_that_a_pause_withdraws_names_the_pause() -> None:

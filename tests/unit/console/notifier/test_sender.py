@@ -105,8 +105,8 @@ def test_whatever_is_repeated_compacted_or_restarted_pages_follow_one_another_an
     notifier.answers = lambda _: classify_http_status(202)
     notifier.work()
     assert notifier.told == [word for word in ("+a1", "-a1", "+a2", "-a2", "+a3") if word in notifier.told]
-    standing = [page for _, page in notifier.asked[-1:] if page.triggers]
-    assert [page.opened_at_ms for page in standing] == ([] if said % 2 else [LIFE[said].opened_at_ms])
+    triggered = [page for _, page in notifier.asked[-1:] if page.triggers]
+    assert [page.opened_at_ms for page in triggered] == ([] if said % 2 else [LIFE[said].opened_at_ms])
     assert all(word.replace("+", "-") in notifier.told for word in notifier.told[:-1])
 
 

@@ -17,8 +17,8 @@ CONTRACT = Contract("shop.charge", Effect.COMPENSABLE, call=CallTerms(Idempotenc
 RUNNING = StatusView(0, 0, Phase.RUNNING)
 
 
-def admitted(book: CallLog, standing: StatusView, attempt: str) -> Admitted:
-    found = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, standing), attempt, 0)
+def admitted(book: CallLog, status: StatusView, attempt: str) -> Admitted:
+    found = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, status), attempt, 0)
     assert isinstance(found, Admitted)
     return found
 
@@ -118,7 +118,7 @@ def test_a_call_that_only_looks_condemned_is_met_as_the_fold_has_it() -> None:
     noted(book, again, StepStatus.SUCCEEDED)
     turned = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 9),))
     asked = Admit(CONTRACT, "charge 1", "the charge", False, turned)
-    spared = book.admit(replace(asked, standing=replace(turned, spared=frozenset({first.step_id}))), "a/3", 0)
+    spared = book.admit(replace(asked, status=replace(turned, spared=frozenset({first.step_id}))), "a/3", 0)
     assert isinstance(spared, Recorded)
     assert spared.step_id == first.step_id
     anew = book.admit(asked, "a/3", 0)

@@ -50,7 +50,7 @@ def test_a_start_that_is_not_acknowledged_opens_nothing(write: Write, error: typ
 
 
 def test_to_resume_is_to_wait_for_the_answer_and_to_read_what_was_done() -> None:
-    world = FlowDriver(standing=RUNNING, writes=[OK])
+    world = FlowDriver(latest_status=RUNNING, writes=[OK])
     world.drive(open_flow(RESUMING))
     assert world.kinds() == [
         "Follow", "ReadClock", "WriteEvent", "AwaitStatus", "ReadHistory", "LoadHistory", "QueueEvent",
@@ -59,7 +59,7 @@ def test_to_resume_is_to_wait_for_the_answer_and_to_read_what_was_done() -> None
 
 
 def test_to_resume_what_is_not_there_is_to_begin_it() -> None:
-    world = FlowDriver(standing=replace(RUNNING, workflow_offset=8), writes=[OK])
+    world = FlowDriver(latest_status=replace(RUNNING, workflow_offset=8), writes=[OK])
     world.drive(open_flow(RESUMING))
     assert world.written() == ["STARTED"]
     assert "ReadHistory" not in world.kinds()
@@ -67,9 +67,9 @@ def test_to_resume_what_is_not_there_is_to_begin_it() -> None:
 
 def test_a_turned_workflow_is_not_resumed() -> None:
     with pytest.raises(WorkflowTurned):
-        FlowDriver(standing=replace(RUNNING, phase=Phase.TURNED, epoch=1)).drive(open_flow(RESUMING))
+        FlowDriver(latest_status=replace(RUNNING, phase=Phase.TURNED, epoch=1)).drive(open_flow(RESUMING))
     with pytest.raises(LedgerUnavailable):
-        FlowDriver(standing=None).drive(open_flow(RESUMING))
+        FlowDriver(latest_status=None).drive(open_flow(RESUMING))
 
 
 def test_an_id_in_use_is_refused_unless_it_is_resumed() -> None:
@@ -89,7 +89,7 @@ def test_a_claim_waits_for_what_is_owed_and_for_the_word_of_the_fold() -> None:
 def test_a_claim_that_comes_after_the_turn_is_answered_with_the_turn(phase: Phase) -> None:
     end = StatusView(7, 1, phase)
     assert FlowDriver(end=end).drive(succeed_flow(TERMS)) == Turned(end)
-    assert FlowDriver(standing=end).drive(succeed_flow(TERMS)) == Turned(end)
+    assert FlowDriver(latest_status=end).drive(succeed_flow(TERMS)) == Turned(end)
 
 
 def test_a_new_epoch_is_no_success() -> None:
@@ -99,7 +99,7 @@ def test_a_new_epoch_is_no_success() -> None:
 
 def test_without_the_word_of_the_fold_a_success_is_not_confirmed() -> None:
     for world, written in (
-        (FlowDriver(standing=None), []),
+        (FlowDriver(latest_status=None), []),
         (FlowDriver(end=None), ["SUCCEEDED"]),
         (FlowDriver(are_writes_done=False), ["SUCCEEDED*"]),
         (FlowDriver(writes=[Uncertain("?")]), ["SUCCEEDED", "SUCCEEDED*"]),
@@ -110,7 +110,7 @@ def test_without_the_word_of_the_fold_a_success_is_not_confirmed() -> None:
 
 
 def test_an_agent_that_failed_says_so_for_its_epoch() -> None:
-    world = FlowDriver(standing=replace(RUNNING, epoch=2))
+    world = FlowDriver(latest_status=replace(RUNNING, epoch=2))
     assert world.drive(fail_flow(TERMS, ValueError("no stock"))) == Failed("ValueError: no stock")
     fact = world.facts()[0]
     assert (fact.status, fact.epoch, fact.workflow_offset) == ("FAILED", 2, 7)
@@ -126,10 +126,10 @@ def test_a_failure_that_cannot_be_written_is_owed() -> None:
 
 def test_a_failure_of_what_has_turned_or_was_never_answered_needs_no_word() -> None:
     turned = StatusView(7, 1, Phase.TURNED)
-    world = FlowDriver(standing=turned)
+    world = FlowDriver(latest_status=turned)
     assert world.drive(fail_flow(TERMS, ValueError())) == Turned(turned)
     assert not world.written()
-    unanswered = FlowDriver(standing=None)
+    unanswered = FlowDriver(latest_status=None)
     assert isinstance(unanswered.drive(fail_flow(TERMS, ValueError())), LeftOpen)
     assert not unanswered.written()
 

@@ -30,8 +30,8 @@ def lived(world: FlowDriver, kind: Idempotency, statuses: list[str]) -> tuple[tu
     return tuple(made)
 
 
-def resumed(history: tuple[tuple[int, Fact], ...], standing: StatusView = RUNNING) -> FlowDriver:
-    world = FlowDriver(instance="there", standing=standing, echo=standing, body=Returned({"id": "ch_2"}))
+def resumed(history: tuple[tuple[int, Fact], ...], status: StatusView = RUNNING) -> FlowDriver:
+    world = FlowDriver(instance="there", latest_status=status, echo=status, body=Returned({"id": "ch_2"}))
     world.book.remember(history)
     return world
 
@@ -113,7 +113,7 @@ def test_the_call_of_a_condemned_step_is_a_new_step(kind: Idempotency) -> None:
 def test_the_same_id_used_again_is_another_instance_with_other_steps() -> None:
     first, second = (
         FlowDriver(),
-        FlowDriver(standing=replace(RUNNING, workflow_offset=99), echo=replace(RUNNING, workflow_offset=99)),
+        FlowDriver(latest_status=replace(RUNNING, workflow_offset=99), echo=replace(RUNNING, workflow_offset=99)),
     )
     first.drive(call_flow(call(), TERMS))
     second.drive(call_flow(call(), TERMS))

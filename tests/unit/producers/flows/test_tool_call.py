@@ -145,14 +145,14 @@ def test_a_process_that_slept_for_half_a_lease_does_not_call(took_ms: int, calle
 
 
 def test_a_turned_workflow_makes_no_call_and_writes_nothing() -> None:
-    world = FlowDriver(standing=StatusView(7, 1, Phase.TURNED, story="the charge was refunded"))
+    world = FlowDriver(latest_status=StatusView(7, 1, Phase.TURNED, story="the charge was refunded"))
     with pytest.raises(WorkflowTurned, match="the charge was refunded"):
         world.drive(call_flow(call(), TERMS))
     assert world.kinds() == ["AwaitStatus"]
 
 
 def test_without_a_processor_or_with_an_outcome_owed_no_call_is_made() -> None:
-    for world in (FlowDriver(standing=None), FlowDriver(are_writes_done=False)):
+    for world in (FlowDriver(latest_status=None), FlowDriver(are_writes_done=False)):
         with pytest.raises(LedgerUnavailable):
             world.drive(call_flow(call(), TERMS))
         assert not world.written()
@@ -343,7 +343,7 @@ def test_an_interruption_at_any_point_passes_and_leaves_no_attempt_open(
 @pytest.mark.parametrize("body", [GOOD, Raised(ValueError()), Raised(KeyboardInterrupt())])
 def test_an_observed_call_waits_for_nothing_but_its_body(body: Result) -> None:
     world = FlowDriver(
-        body=body, standing=None, are_writes_done=False, writes=[DOWN], echo=StatusView(7, 3, Phase.TURNED)
+        body=body, latest_status=None, are_writes_done=False, writes=[DOWN], echo=StatusView(7, 3, Phase.TURNED)
     )
     assert world.drive(observed_flow(call(), TERMS, RUNNING)) is body
     assert world.kinds() == ["ReadClock", "Admit", "QueueEvent", "Invoke", "ReadClock", "QueueEvent"]

@@ -101,7 +101,7 @@ class Scope:
         self._unfollow: Callable[[], None] | None = None
 
     @property
-    def standing(self) -> StatusView | None:
+    def latest_status(self) -> StatusView | None:
         """The workflow's current status, or None before the processor has confirmed this scope."""
         return self.status.latest
 

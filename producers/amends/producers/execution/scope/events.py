@@ -252,21 +252,21 @@ class EventTracker:
         if isinstance(effect, KnowsCall):
             return self.call_log.knows(effect.call_digest)
         if isinstance(effect, MatchSavepoint):
-            return self.call_log.meet_savepoint(effect.name, effect.standing)
+            return self.call_log.meet_savepoint(effect.name, effect.status)
         if isinstance(effect, KeepSavepoint):
             return self.call_log.keep_savepoint(effect.name, LedgerPosition(effect.epoch, effect.offset))
         if isinstance(effect, DoubtSavepoint):
             return self.call_log.doubt_savepoint(effect.name)
         if isinstance(effect, ListSavepoints):
-            return self.call_log.name_savepoints(effect.standing)
+            return self.call_log.name_savepoints(effect.status)
         if isinstance(effect, ContinueInEpoch):
-            return self._continue_in_epoch(effect.standing)
+            return self._continue_in_epoch(effect.status)
         if isinstance(effect, ListAbandoned) and self._results is not None:
-            return self._results.abandoned(effect.standing)
+            return self._results.abandoned(effect.status)
         if isinstance(effect, ListUnknown) and self._results is not None:
-            return self._results.unknown(effect.standing)
+            return self._results.unknown(effect.status)
         if isinstance(effect, ListResults) and self._results is not None:
-            return self._results.results(effect.standing, effect.asked)
+            return self._results.results(effect.status, effect.asked)
         raise AssertionError(f"unexpected effect: {effect}")
 
     def _continue_in_epoch(self, status: StatusView) -> None:
