@@ -49,7 +49,7 @@ def judge(case: Case) -> list[str]:
     """Return what is wrong."""
     if case.echo is None:
         return _unknown_to_the_fold(case)
-    wrong = [*_left_or_twice(case), *_told_lies(case), *_needless(case), *_out_of_order(case), *_of_family(case)]
+    wrong = [*_left_or_twice(case), *_told_lies(case), *_needless(case), *_out_of_order(case), *_of_tree(case)]
     if case.echo.phase is Phase.SUCCEEDED:
         wrong += _missing_of_a_success(case)
     return wrong
@@ -116,7 +116,7 @@ def _undone_by_parent(case: Case) -> bool:
     return bool(begun) and (not _may_stand(parent) or _is_behind_a_turn(parent, begun))
 
 
-def _of_family(case: Case) -> Iterable[str]:
+def _of_tree(case: Case) -> Iterable[str]:
     """What a parent undoes has no child that succeeds; and where all of a child was done before its parent went on,
     all of it is undone before what the parent did earlier."""
     assert case.echo is not None

@@ -206,7 +206,7 @@ def test_an_agent_that_is_told_what_is_not_so_breaks_the_seventh_promise() -> No
     assert World().judged(Phase.SUCCEEDED, "told WorkflowTurned") == ["7"]
 
 
-def _family() -> tuple[World, World]:
+def _parent_and_child() -> tuple[World, World]:
     """A parent that made something and then began a child, which did so too."""
     above = World()
     above.make("keyed")
@@ -217,7 +217,7 @@ def _family() -> tuple[World, World]:
 
 
 def test_what_a_child_did_and_said_may_be_taken_back_by_its_parent() -> None:
-    above, child = _family()
+    above, child = _parent_and_child()
     child.undo(child.effects[0])
     child.parent = above.case(Phase.COMPENSATED, name="above")
     above.effects[0].undone_serials.append(30)
@@ -227,7 +227,7 @@ def test_what_a_child_did_and_said_may_be_taken_back_by_its_parent() -> None:
 
 
 def test_a_child_that_stands_below_a_parent_that_is_undone_breaks_the_first_promise() -> None:
-    above, child = _family()
+    above, child = _parent_and_child()
     child.parent = above.case(Phase.TURNED, name="above")
     assert child.judged(Phase.SUCCEEDED, "Succeeded") == ["1"]
     child.parent = above.case(Phase.SUCCEEDED, undone_to=1, name="above")
@@ -237,7 +237,7 @@ def test_a_child_that_stands_below_a_parent_that_is_undone_breaks_the_first_prom
 
 
 def test_what_a_parent_made_before_a_child_and_undid_before_it_breaks_the_third_promise() -> None:
-    above, child = _family()
+    above, child = _parent_and_child()
     above.effects[0].undone_serials.append(11)
     child.parent = above.case(Phase.COMPENSATED, name="above")
     child.undo(child.effects[0])

@@ -7,8 +7,8 @@ import json
 
 import pytest
 from tests.integration.console_fixtures import STEP, Amends, ManualProcessor, call
-from tests.support.families import Families
 from tests.support.pipeline import MemoryPipeline
+from tests.support.workflow_trees import WorkflowTrees
 
 from amends.console.cli.exit_codes import FAILED, NEEDS_ATTENTION, NOT_FOUND, OK, USAGE
 from amends.producers import workflow
@@ -122,10 +122,10 @@ def test_all_dead_undos_of_a_workflow_are_shown_asked_about_and_tried_again(
 def test_a_retry_of_a_parent_names_the_descendant_whose_undo_remains(
     processor: ManualProcessor, amends: Amends, pipeline: MemoryPipeline
 ) -> None:
-    families = Families(pipeline)
-    families.stuck.add("hotel")
-    with pipeline.failing(families.charge), workflow("stay"):
-        families.child("hotel")
+    trees = WorkflowTrees(pipeline)
+    trees.stuck.add("hotel")
+    with pipeline.failing(trees.charge), workflow("stay"):
+        trees.child("hotel")
     pipeline.work(3)
     for entry in pipeline._entries:
         processor.publisher.publish_sync(processor.settings.topics.ledger, key=entry.key, value=entry.value)

@@ -181,12 +181,12 @@ class Components:
 
 def signal_tree(pid: int, number: signal.Signals) -> None:
     """Send a signal to a process and all its descendants."""
-    for process in _family(pid):
+    for process in _process_tree(pid):
         with contextlib.suppress(psutil.NoSuchProcess):
             process.send_signal(number)
 
 
-def _family(pid: int) -> Iterator[psutil.Process]:
+def _process_tree(pid: int) -> Iterator[psutil.Process]:
     with contextlib.suppress(psutil.NoSuchProcess):
         process = psutil.Process(pid)
         yield from [process, *process.children(recursive=True)]

@@ -22,14 +22,14 @@ class Play:
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)
-        self.families = ParentChildCluster(PartitionConfig(grace_ms=GRACE_MS))
+        self.cluster = ParentChildCluster(PartitionConfig(grace_ms=GRACE_MS))
         self.open: list[str] = ["root"]
         self.steps: dict[str, tuple[str, int]] = {}  # (workflow, order of its start)
         self.children: list[tuple[str, str, int]] = []  # (parent, child, order)
         self.announced: dict[str, tuple[str, int]] = {}  # children whose STARTED is under way
         self.late_steps: dict[str, str] = {}
         self.strangers: set[str] = set()
-        self.families.start("root")
+        self.cluster.start("root")
         self._order = 0
 
     def move(self) -> None:
@@ -45,19 +45,19 @@ class Play:
         id = self.chance.choice(self.open)
         order = self._next()
         self.steps[f"s{order}"] = (id, order)
-        self.families.did(id, f"s{order}", PAY)
+        self.cluster.did(id, f"s{order}", PAY)
 
     def child(self) -> None:
         parent = self.chance.choice(self.open)
         order = self._next()
-        self.families.child(parent, f"c{order}")
+        self.cluster.child(parent, f"c{order}")
         self.children.append((parent, f"c{order}", order))
         self.open.append(f"c{order}")
 
     def announce(self) -> None:
         """A child's STARTED is late."""
         parent, order = self.chance.choice(self.open), self._next()
-        self.announced[f"c{order}"] = (parent, self.families.announce(parent, f"c{order}"))
+        self.announced[f"c{order}"] = (parent, self.cluster.announce(parent, f"c{order}"))
         self.children.append((parent, f"c{order}", order))
 
     def arrive(self) -> None:
@@ -66,16 +66,16 @@ class Play:
             return
         id = self.chance.choice(sorted(self.announced))
         parent, at = self.announced.pop(id)
-        self.families.start(id, parent=parent, announced=at)
+        self.cluster.start(id, parent=parent, announced=at)
         order = self._next()
         self.late_steps[f"s{order}"] = id
-        self.families.did(id, f"s{order}", PAY)
+        self.cluster.did(id, f"s{order}", PAY)
 
     def stranger(self) -> None:
         parent, order = self.chance.choice(self.open), self._next()
-        self.families.announce(parent, f"d{order}", detached=True)
-        self.families.start(f"d{order}")
-        self.families.did(f"d{order}", f"s{order}", PAY)
+        self.cluster.announce(parent, f"d{order}", detached=True)
+        self.cluster.start(f"d{order}")
+        self.cluster.did(f"d{order}", f"s{order}", PAY)
         self.strangers.add(f"s{order}")
 
     def _end(self) -> str | None:
@@ -88,11 +88,11 @@ class Play:
 
     def succeed(self) -> None:
         if (id := self._end()) is not None:
-            self.families.succeeded(id)
+            self.cluster.succeeded(id)
 
     def fail(self) -> None:
         if (id := self._end()) is not None:
-            self.families.failed(id)
+            self.cluster.failed(id)
             self._turn(id)
 
     def _turn(self, id: str) -> None:
@@ -105,36 +105,36 @@ class Play:
 
     def some(self) -> None:
         """Some partitions are behind."""
-        there = {p for p in range(self.families.partitions) if self.chance.random() < 0.6}
-        self.families.settle(only=lambda partition: partition in there)
+        there = {p for p in range(self.cluster.partitions) if self.chance.random() < 0.6}
+        self.cluster.settle(only=lambda partition: partition in there)
 
     def crash(self) -> None:
         number = self.chance.randrange(2)
-        engine = self.families.engines[number]
+        engine = self.cluster.engines[number]
         for partition in engine.partitions:
             for _ in range(self.chance.randrange(6)):
                 engine.fold_next(partition)
                 if self.chance.random() < 0.5:
                     engine.send_next(partition)
-        self.families.crash(number)
+        self.cluster.crash(number)
 
     def late(self) -> None:
         """The grace of what is closed runs out, and the ledger shows it."""
         self.announced.clear()  # half a lease is over: what has not begun never does
-        self.families.settle()
-        self.families.now_ms += GRACE_MS + 1
-        for partition in range(self.families.partitions):
-            self.families.start(self.families.other_id(partition))
-        self.families.settle()
+        self.cluster.settle()
+        self.cluster.now_ms += GRACE_MS + 1
+        for partition in range(self.cluster.partitions):
+            self.cluster.start(self.cluster.other_id(partition))
+        self.cluster.settle()
 
     def end(self) -> None:
-        self.families.failed("root")
+        self.cluster.failed("root")
         self.some()
         self.crash()
         for _ in range(8):
-            self.families.wait(6_000, step_ms=3_000)
+            self.cluster.wait(6_000, step_ms=3_000)
             self.arrive()
-        self.families.wait(6_000, step_ms=3_000)
+        self.cluster.wait(6_000, step_ms=3_000)
 
     def below(self, id: str) -> set[str]:
         found = {id}
@@ -151,11 +151,11 @@ def test_a_root_that_fails_has_its_whole_family_undone_in_order_and_nobody_else(
     for _ in range(MOVES):
         play.move()
     play.end()
-    undone, families = play.families.undone, play.families
+    undone, cluster = play.cluster.undone, play.cluster
     assert sorted(undone) == sorted([*play.steps, *play.late_steps]), f"seed {seed}"
     assert len(undone) == len(set(undone))
-    assert families.phase("root") == "COMPENSATED", f"seed {seed}"
-    assert {families.phase(id) for _, id, _ in play.children} <= {"COMPENSATED", ""}, f"seed {seed}"
+    assert cluster.phase("root") == "COMPENSATED", f"seed {seed}"
+    assert {cluster.phase(id) for _, id, _ in play.children} <= {"COMPENSATED", ""}, f"seed {seed}"
     for parent, child, order in play.children:
         members = play.below(child)
         theirs = [undone.index(step) for step, (id, _) in play.steps.items() if id in members]

@@ -8,7 +8,7 @@ from contextvars import Context
 import pytest
 
 from amends.producers import workflow
-from amends.producers.deduplication import family_undos
+from amends.producers.deduplication import tree_undos
 from amends.schemas.contract import Around
 from amends.schemas.policy import Policy
 from amends.testing import AgentKilled, Sandbox
@@ -278,7 +278,7 @@ def test_more_refunds_than_a_request_can_list_are_not_repeated(sandbox, shop):
 
 @pytest.mark.parametrize("charger", ["remote child", "remote grandchild", "parent of a remote child", ""])
 def test_an_undo_that_a_relative_could_make_unnoticed_is_reported_once(shop, caplog, charger):
-    family_undos._log_warning.cache_clear()
+    tree_undos._log_warning.cache_clear()
     charges = ["charge 1", "charge 2"]
 
     def serve():

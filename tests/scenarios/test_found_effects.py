@@ -9,7 +9,7 @@ import pytest
 from tests.support.sandbox_console import read_into_console
 
 from amends.producers import workflow
-from amends.producers.deduplication import family_ids
+from amends.producers.deduplication import tree_ids
 from amends.schemas.facts import Decision, Origin, Party, Resolution
 from amends.testing import Sandbox
 from amends.tools import KEY, Absent, InUse, Present, Step, compensable, current_step
@@ -355,7 +355,7 @@ def test_a_child_that_receives_its_parents_order_does_not_refund_it(sandbox, par
 def test_a_child_keeps_its_parents_order_after_many_ids_or_through_another_tool(
     sandbox, monkeypatch, child_tool, earlier_orders
 ):
-    monkeypatch.setattr(family_ids, "IDS_MAX", 2)
+    monkeypatch.setattr(tree_ids, "IDS_MAX", 2)
     orders = {}
     tools = {name: get_or_create(orders, name) for name in {"shop.order", child_tool}}
     with workflow("test"):

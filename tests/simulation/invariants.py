@@ -101,8 +101,8 @@ def of_the_owner(
         told = {workflow.header.started_offset: workflow for workflow in case.instances(workflow_id)}
         slots = owner._slots
         there = {slot.started for slot in slots.of(workflow_id.encode())}
-        families = (workflow.header.family for started, workflow in told.items() if started not in there)
-        forgotten = {at for family in families if family is not None for at in family.announced}
+        parent_links = (workflow.header.parent_link for started, workflow in told.items() if started not in there)
+        forgotten = {at for parent_link in parent_links if parent_link is not None for at in parent_link.announced}
         for held in [slots.hot(slot) for slot in slots.of(workflow_id.encode()) if slot.parked is None]:
             if (
                 held.header.phase not in (*CLOSED, Phase.NONE) and not held.list_open_incidents()
@@ -171,11 +171,13 @@ def _whenever_asked(header: Header, forgotten: Set[int]) -> Header:
 
     The held instance then receives the repeats of that request, whereas the reference fold forgets no instance.
     """
-    if header.family is None or forgotten.isdisjoint(header.family.announced):
+    if header.parent_link is None or forgotten.isdisjoint(header.parent_link.announced):
         return header
-    asks = (a._replace(offset=NOWHERE, as_of=NOWHERE) if a.announced in forgotten else a for a in header.family.asks)
-    family = header.family._replace(asks=tuple(asks))
-    return replace(header, family=family, folded_to=NOWHERE, destroyed_by="", relative_calls=())
+    asks = (
+        a._replace(offset=NOWHERE, as_of=NOWHERE) if a.announced in forgotten else a for a in header.parent_link.asks
+    )
+    parent_link = header.parent_link._replace(asks=tuple(asks))
+    return replace(header, parent_link=parent_link, folded_to=NOWHERE, destroyed_by="", relative_calls=())
 
 
 def _difference(held: Header, expected: Header) -> str:

@@ -285,7 +285,7 @@ class Case:
                 words = f"a {fact.status if isinstance(fact, WorkflowEvent) else fact.kind} of epoch {fact.epoch}"
                 self.stale[header.started_offset].append(f"{words} ended epoch {header.epoch - 1}")
             is_parents = isinstance(fact, WorkflowEvent) and fact.writer is Party.PARENT
-            is_unborn = header.family is not None and header.family.unborn
+            is_unborn = header.parent_link is not None and header.parent_link.unborn
             if is_parents and not is_unborn and header.started_offset not in self.born:
                 self.stale[header.started_offset].append("its undoing was asked for by a parent, and it stands alone")
             self.triggers[header.started_offset].append((header.epoch - 1, offset))

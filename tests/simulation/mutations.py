@@ -422,8 +422,8 @@ def calls_planned_again_are_new(patch: pytest.MonkeyPatch) -> None:
 
 
 def who_stands_alone_is_a_child(patch: pytest.MonkeyPatch) -> None:
-    family_of, announced = child_side.parent_link_from, parent_side.announced
-    patch.setattr(child_side, "parent_link_from", lambda fact: family_of(replace(fact, detached=False)))
+    real_parent_link, announced = child_side.parent_link_from, parent_side.announced
+    patch.setattr(child_side, "parent_link_from", lambda fact: real_parent_link(replace(fact, detached=False)))
     patch.setattr(
         parent_side,
         "announced",

@@ -103,7 +103,7 @@ class _Account:
         if fact.status is WorkflowStatus.STARTED:
             resumes = before.phase is Phase.RUNNING and fact.attributes.get("on_existing") == "resume"
             if fact.parent_workflow_id is not None and not fact.detached:
-                resumes = resumes and (before.family or ())[:2] == (
+                resumes = resumes and (before.parent_link or ())[:2] == (
                     fact.parent_workflow_id,
                     fact.parent_workflow_offset,
                 )

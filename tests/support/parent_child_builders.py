@@ -10,7 +10,7 @@ GRACE_MS = 60_000
 TERMS = PartitionConfig(grace_ms=GRACE_MS)
 
 
-def family(child: str = "d") -> tuple[ParentChildCluster, int]:
+def parent_with_child(child: str = "d") -> tuple[ParentChildCluster, int]:
     """A parent that booked, had a child ship, which has succeeded, and paid."""
     made = ParentChildCluster(TERMS)
     made.start("p")

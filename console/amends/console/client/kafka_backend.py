@@ -16,7 +16,6 @@ from amends.console.client.interface import LEDGER, Backend, Listing
 from amends.console.client.local_rewinds import LocalRewinds, open_local_rewinds
 from amends.console.client.messages import LedgerRecord, NameKind
 from amends.console.operations.cluster import existing_lanes
-from amends.console.operations.read_family import read_family
 from amends.console.operations.read_topics import (
     decode_ledger_entry,
     read_one,
@@ -26,6 +25,7 @@ from amends.console.operations.read_topics import (
     read_topics,
     read_workflow_status,
 )
+from amends.console.operations.read_tree import read_tree
 from amends.console.operations.write_decision import login_name
 from amends.console.store import AuditQuery, Store, WorkflowQuery
 from amends.console.store.audit.coverage import Coverage
@@ -126,7 +126,7 @@ class KafkaBackend(Backend):
         return read_workflow_status(self._settings, workflow_id, self._workflows)
 
     def case(self, workflow_id: str, workflow_offset: int, started_at_ms: int) -> Case:
-        records, topics = read_family(self._settings, workflow_id, started_at_ms), self._settings.topics
+        records, topics = read_tree(self._settings, workflow_id, started_at_ms), self._settings.topics
         if records is None:
             return Case(incomplete="The ledger is too long to scan for them. Set AMENDS_CONSOLE__URL to ask a console.")
         keys = {record.key for record in records}

@@ -39,14 +39,14 @@ def find_unfinished(
     """Return the runs that are not known to be finished, oldest first. `read` is called up to three times."""
     parents: dict[RunName, RunName] = {}  # of the children that succeeded
     succeeded: set[RunName] = set()  # of the runs that have children
-    families = _Families()
+    trees = _WorkflowTrees()
 
     def judge(groups: Iterable[tuple[bytes, list[Record]]], *, are_whole: bool = False) -> Iterator[ExportedRun]:
         for key, records in groups:
             for judged in judge_runs(key.decode(), _screen(records, keyring)):
                 run, is_success, _ = judged
                 if are_whole or not run.reason:  # otherwise it is read again, and this may be only a part of it
-                    families.add(judged)
+                    trees.add(judged)
                 succeeded.discard(run.name)
                 parents.pop(run.name, None)
                 if is_success and run.children:
@@ -73,13 +73,13 @@ def find_unfinished(
     found = [
         replace(run, reason=run.reason or reason)
         for key, records in groups
-        for run, _, _ in judge_runs(key.decode(), _screen(records, keyring), families.find_relatives(key.decode()))
+        for run, _, _ in judge_runs(key.decode(), _screen(records, keyring), trees.find_relatives(key.decode()))
         if run.reason or run.name in provisional
     ]
     return sorted(found, key=lambda run: (run.started_at_ms, run.name))
 
 
-class _Families:
+class _WorkflowTrees:
     """Links parents and children by their ids. Runs that share an id count as one, which can only add doubt."""
 
     def __init__(self) -> None:
@@ -97,17 +97,17 @@ class _Families:
             self._members[run.workflow_id] = _merge([self._members.get(run.workflow_id), judged.as_relative])
 
     def find_relatives(self, workflow_id: str) -> Relatives:
-        """Return what a workflow's whole family has done. Call it only after the last `add`."""
+        """Return what a workflow's whole tree has done. Call it only after the last `add`."""
         if workflow_id not in self._links:
             return Relatives()
         if workflow_id not in self._merged:
-            family, queue = {workflow_id}, [workflow_id]
+            tree, queue = {workflow_id}, [workflow_id]
             while queue:
-                new = self._links[queue.pop()] - family
-                family |= new
+                new = self._links[queue.pop()] - tree
+                tree |= new
                 queue += new
             missing = Relatives(frozenset({ANY_TOOL}))
-            self._merged |= dict.fromkeys(family, _merge(self._members.get(member, missing) for member in family))
+            self._merged |= dict.fromkeys(tree, _merge(self._members.get(member, missing) for member in tree))
         return self._merged[workflow_id]
 
 

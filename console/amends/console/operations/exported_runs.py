@@ -79,7 +79,7 @@ class ExportedRun:
 
 
 class Relatives(NamedTuple):
-    """What some workflows of one family have done that can concern the undos of the others.
+    """What some workflows of one tree have done that can concern the undos of the others.
 
     Attributes:
         tools: The tools that they have called, or `ANY_TOOL` if calls may be missing.
@@ -184,12 +184,12 @@ def _judge(workflow_id: str, run: _Run, relatives: Relatives | None) -> JudgedRu
     start = first if isinstance(first, WorkflowEvent) and child_side.may_begin(first) else None
     snapshot = _restore_snapshot(workflow_id, run)
     replayed = None if start is None or _is_later_start(start, events) else _replay(workflow_id, run)
-    family = None if (state := replayed or snapshot) is None else state.header.family
+    parent_link = None if (state := replayed or snapshot) is None else state.header.parent_link
     is_partial = replayed is None or any(event is None for _, event in run.entries)
     unverified = tuple(event for record, event in run.entries if event is not None and record.ignored)
     context = RunContext(replayed, None, snapshot, is_partial, unverified)
     if relatives is not None:
-        is_closed = relatives.has_closed_child and family is not None
+        is_closed = relatives.has_closed_child and parent_link is not None
         context = replace(
             context,
             rolled_back=None if replayed is None else _replay(workflow_id, run, then_roll_back=True),
@@ -212,8 +212,8 @@ def _judge(workflow_id: str, run: _Run, relatives: Relatives | None) -> JudgedRu
         any(event.status is WorkflowStatus.SUCCEEDED for event in reports),
         next((event.agent_id for event in events if isinstance(event, StepEvent | WorkflowEvent)), ""),
         0 if start is None else start.timestamp_ms,
-        None if family is None else family.parent_id,
-        UNKNOWN_OFFSET if family is None else family.parent_offset,
+        None if parent_link is None else parent_link.parent_id,
+        UNKNOWN_OFFSET if parent_link is None else parent_link.parent_offset,
         children,
         calls,
     )

@@ -29,7 +29,7 @@ from amends.console.rewind.model import (
 from amends.console.rewind.selection import Candidate, OtherRun
 from amends.console.views.effects.footprint import (
     Call,
-    Family,
+    RunTree,
     list_calls,
     list_reversals,
     list_unsettled,
@@ -53,7 +53,7 @@ def build_members(
     now_ms: int,
 ) -> list[Member]:
     """Return the members, each after those that it waits for. `others` are the runs outside the selection."""
-    calls = [list_uses(each.family) for each in candidates]
+    calls = [list_uses(each.tree) for each in candidates]
     order = find_order([own if each.cause in _ORDERED else [] for each, own in zip(candidates, calls, strict=True)])
     causes = [each.cause or (SkipCause.INTERLEAVED if n in order.unsafe else None) for n, each in enumerate(candidates)]
     to_undo = [own if cause is None else [] for cause, own in zip(causes, calls, strict=True)]
@@ -62,7 +62,7 @@ def build_members(
         later.add(other.use, other.calls)
         rollbacks.add(other.use.workflow_id, other.reversals, is_awaited=False)
     for each in candidates:
-        rollbacks.add(each.row.workflow_id, list_reversals(each.family), is_awaited=each.cause in _ORDERED)
+        rollbacks.add(each.row.workflow_id, list_reversals(each.tree), is_awaited=each.cause in _ORDERED)
     causes = [SkipCause.OTHER_ROLLBACK if n in rollbacks.found else cause for n, cause in enumerate(causes)]
     for each, cause, own in zip(candidates, causes, calls, strict=True):
         if cause not in (None, SkipCause.ROLLING_BACK, SkipCause.NO_EFFECTS):
@@ -70,29 +70,29 @@ def build_members(
     numbers = {index: number for number, index in enumerate(order.sequence)}
     members = []
     for index, number in numbers.items():
-        row, family, cause = candidates[index].row, candidates[index].family, causes[index]
+        row, tree, cause = candidates[index].row, candidates[index].tree, causes[index]
         outside = _name_resources(later.find(index))
         member = Member(
             *(number, row.workflow_id, row.offset, MemberStatus.READY if cause is None else MemberStatus.SKIPPED),
             *(row.agent, row.tenant, row.release, row.started_at_ms),
-            children=tuple(family)[1:],
-            impact=build_impact([sum_calls(list_unsettled(family), now_ms)]),
+            children=tuple(tree)[1:],
+            impact=build_impact([sum_calls(list_unsettled(tree), now_ms)]),
             cause=cause,
-            note=explain_rollback(other_id) if (other_id := rollbacks.found.get(index)) else _explain(cause, family),
+            note=explain_rollback(other_id) if (other_id := rollbacks.found.get(index)) else _explain(cause, tree),
             later=outside,
             after=tuple(sorted(numbers[other] for other in order.after[index])),
             outside=outside,
             busy=tuple(sorted(later.find_busy(index))),
-            fingerprint=take_fingerprint(family),
-            settled=tuple(key for key, call in list_calls(family) if call.is_settled),
+            fingerprint=take_fingerprint(tree),
+            settled=tuple(key for key, call in list_calls(tree) if call.is_settled),
         )
         members.append(member)
     unknown = Member(0, "", -1, MemberStatus.SKIPPED, cause=SkipCause.UNKNOWN_ID, note=SKIP_TEXTS[SkipCause.UNKNOWN_ID])
     return members + [replace(unknown, number=n, workflow_id=name) for n, name in enumerate(unknown_ids, len(members))]
 
 
-def _explain(cause: SkipCause | None, family: Family) -> str:
-    if cause is SkipCause.PARENT_NOT_SELECTED and (parent := next(iter(family.values())).parent):
+def _explain(cause: SkipCause | None, tree: RunTree) -> str:
+    if cause is SkipCause.PARENT_NOT_SELECTED and (parent := next(iter(tree.values())).parent):
         return (
             f"It is a child of {parent[0]}, which is not selected. Select the parent, or use `amends workflows undo`."
         )
@@ -106,7 +106,7 @@ def explain_rollback(other_id: str) -> str:
 
 def warn_of_unseen(candidates: Iterable[Candidate], members: Iterable[Member]) -> str:
     """Return which undos can take back changes that the preview cannot show, or "" if there are none."""
-    warning = warn_of_overwrites(call for each in candidates if each.cause is None for call in list_uses(each.family))
+    warning = warn_of_overwrites(call for each in candidates if each.cause is None for call in list_uses(each.tree))
     if any(each.busy and is_included(each) for each in members):
         warning += (
             f" Several of these workflows share an id, such as an account's, with {LATER_MAX} or more later workflows. "
@@ -119,12 +119,10 @@ def _name_resources(found: Mapping[LaterUse, str]) -> tuple[LaterUse, ...]:
     return tuple(replace(user, resource=resource) for user, resource in found.items())
 
 
-def take_fingerprint(family: Family) -> str:
-    """Return a text that changes if a rollback of the family would undo anything else than it would now."""
-    calls = sorted(
-        (key, call.tool, call.amount, call.tables) for key, call in list_calls(family) if not call.is_settled
-    )
-    return digest(repr((sorted(family), calls)).encode(errors="replace"))[:24]
+def take_fingerprint(tree: RunTree) -> str:
+    """Return a text that changes if a rollback of the tree would undo anything else than it would now."""
+    calls = sorted((key, call.tool, call.amount, call.tables) for key, call in list_calls(tree) if not call.is_settled)
+    return digest(repr((sorted(tree), calls)).encode(errors="replace"))[:24]
 
 
 def leave_out_members(

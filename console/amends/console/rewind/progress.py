@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 
 from amends.console.rewind.model import ENDED, Member, MemberStatus, Rewind, RewindStatus, SkipCause, is_included
 from amends.console.rewind.preview import list_skipped, take_fingerprint
-from amends.console.views.effects.footprint import Family, has_no_undo_left, list_unsettled, sum_calls
+from amends.console.views.effects.footprint import RunTree, has_no_undo_left, list_unsettled, sum_calls
 from amends.console.views.effects.impact import FATE_TEXTS, GONE, Fate, add_totals, group_by_tool, total_with_fate
 from amends.processors.model.undo_window import CLOSING
 from amends.processors.transitions.parent_side import CHILD_WAITS
@@ -45,13 +45,13 @@ def count_begun(rewind: Rewind) -> int:
     return sum(rewind.states.get(status.value, 0) for status in BEGUN)
 
 
-def begin_member(member: Member, family: Family | None) -> Member:
+def begin_member(member: Member, tree: RunTree | None) -> Member:
     """Return a member whose turn has come: about to be rolled back, or skipped if it is not what the preview showed."""
-    if family is None:
+    if tree is None:
         return skip_changed(member, "Its start has expired from the ledger since the preview.")
-    if next(iter(family.values())).is_rolled_back:
+    if next(iter(tree.values())).is_rolled_back:
         return replace(member, status=MemberStatus.ROLLING_BACK, note=_ELSEWHERE, is_written=True)
-    if take_fingerprint(family) != member.fingerprint or any(each.is_running for each in family.values()):
+    if take_fingerprint(tree) != member.fingerprint or any(each.is_running for each in tree.values()):
         return skip_changed(member, "Its calls have changed since the preview.")
     return replace(member, status=MemberStatus.ROLLING_BACK, note="")
 
@@ -65,23 +65,23 @@ def is_requested_elsewhere(member: Member) -> bool:
     return member.note.startswith(_ELSEWHERE)
 
 
-def has_just_ended(member: Member, family: Family) -> bool:
+def has_just_ended(member: Member, tree: RunTree) -> bool:
     """Return whether a member's last undo has ended since it was last observed."""
-    return member.status in IN_PROGRESS and not member.is_cleared and has_no_undo_left(family)
+    return member.status in IN_PROGRESS and not member.is_cleared and has_no_undo_left(tree)
 
 
-def observe_member(member: Member, family: Family | None, incidents: Sequence[OpenIncident], now_ms: int) -> Member:
+def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[OpenIncident], now_ms: int) -> Member:
     """Return a followed member as the read model has it now."""
-    if family is None:
+    if tree is None:
         note = "It has expired from the ledger, so the result of its rollback is not known."
         status = member.status if member.cause else MemberStatus.PARTLY_UNDONE
         return replace(member, status=status, note=note, incidents=(), is_cleared=True)
-    root, calls = next(iter(family.values())), list_unsettled(family, member.settled)
+    root, calls = next(iter(tree.values())), list_unsettled(tree, member.settled)
     incidents = sorted((each for each in incidents if each[1] != CLOSING), key=lambda each: each[1] == CHILD_WAITS)
     is_stuck = root.needs_operator or any(not root.is_rolled_back or not of_step for _, _, of_step in incidents)
     is_stuck &= not root.has_finished_rollback
     shown = tuple(name for name, _, _ in incidents[:INCIDENTS_MAX]) if is_stuck else ()
-    member = replace(member, incidents=shown, is_cleared=has_no_undo_left(family))
+    member = replace(member, incidents=shown, is_cleared=has_no_undo_left(tree))
     if member.cause is not None:
         return member
     results = sum_calls(calls, now_ms)
@@ -90,7 +90,7 @@ def observe_member(member: Member, family: Family | None, incidents: Sequence[Op
     if root.has_finished_rollback:
         status = MemberStatus.PARTLY_UNDONE if remaining else MemberStatus.UNDONE
         note = f"Its rollback has ended. These calls remain in effect: {remaining}." if remaining else ""
-        if any(not each.is_rolled_back for each in family.values()):
+        if any(not each.is_rolled_back for each in tree.values()):
             note += " A child was not rolled back, for example because other callers share it."
     elif is_stuck:
         kinds = ", ".join(dict.fromkeys(kind for _, kind, _ in incidents))

@@ -21,11 +21,11 @@ from amends.console.decisions.planning.workflow_plans import with_skips
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, build_rollback_event
 from amends.console.rewind import progress
 from amends.console.rewind.model import Member, MemberStatus, Rewind, RewindStatus, list_runs
-from amends.console.rewind.selection import Retention, read_families, read_retention
+from amends.console.rewind.selection import Retention, read_retention, read_trees
 from amends.console.rewind.storage import RewindStore
 from amends.console.rewind.watch import UseWatch
 from amends.console.store import Store
-from amends.console.views.effects.footprint import Family
+from amends.console.views.effects.footprint import RunTree
 from amends.kafka.errors import KafkaFault
 from amends.schemas.rules.operator_actions import BULK_ID, CONFIRMED_BY, EARLIER_WRITERS, STARTED_BY
 
@@ -118,26 +118,26 @@ class Runner:
         if any(map(_is_unwritten, followed)):
             self._state.refresh()
         found = self._read_changed(followed)
-        if any(family is None or _may_be_half_read(member, family) for member, family, _, _ in found):
+        if any(tree is None or _may_be_half_read(member, tree) for member, tree, _, _ in found):
             self._state.refresh()
             found = self._read_changed([member for member, *_ in found])
-        ended = [(member, family) for member, family, *_ in found if family and progress.has_just_ended(member, family)]
+        ended = [(member, tree) for member, tree, *_ in found if tree and progress.has_just_ended(member, tree)]
         conflicts = self._find_conflicts(rewind, ended)
         now_ms, changed = self._clock(), {}
-        for member, family, incidents, basis in found:
+        for member, tree, incidents, basis in found:
             self._seen[member.number] = basis
             checked = replace(member, conflict=conflicts[member.number]) if member.number in conflicts else member
-            if (observed := progress.observe_member(checked, family, incidents, now_ms)) != member:
+            if (observed := progress.observe_member(checked, tree, incidents, now_ms)) != member:
                 changed[member.number] = observed
         return changed
 
-    def _find_conflicts(self, rewind: Rewind, ended: Sequence[tuple[Member, Family]]) -> dict[int, str]:
+    def _find_conflicts(self, rewind: Rewind, ended: Sequence[tuple[Member, RunTree]]) -> dict[int, str]:
         """Return what has interfered with the undos of members that have just ended, by number."""
         if not ended or not (watch := self._open_watch(rewind)).is_needed:
             return {}
         self._state.refresh()
         watch.catch_up()
-        return {each.number: conflict for each, family in ended if (conflict := watch.explain_conflict(each, family))}
+        return {each.number: conflict for each, tree in ended if (conflict := watch.explain_conflict(each, tree))}
 
     def _open_watch(self, rewind: Rewind) -> UseWatch:
         self._watch = self._watch or UseWatch(self._store, rewind, self._members)
@@ -145,7 +145,7 @@ class Runner:
 
     def _read_changed(
         self, members: Sequence[Member]
-    ) -> list[tuple[Member, Family | None, list[progress.OpenIncident], object]]:
+    ) -> list[tuple[Member, RunTree | None, list[progress.OpenIncident], object]]:
         """Read the members that have had an event, or whose incidents have changed, since they were last read."""
         with self._store.reading_runs() as runs:
             names = [name for each in members for name, _ in list_runs(each)]
@@ -156,8 +156,8 @@ class Runner:
                 basis = [offsets.get(run) for run in list_runs(each)], incidents
                 if basis != self._seen.get(each.number):
                     found.append((each, incidents, basis))
-            families = read_families(runs, (list_runs(each)[0] for each, _, _ in found))
-        return [(each, families.get(list_runs(each)[0]), incidents, basis) for each, incidents, basis in found]
+            trees = read_trees(runs, (list_runs(each)[0] for each, _, _ in found))
+        return [(each, trees.get(list_runs(each)[0]), incidents, basis) for each, incidents, basis in found]
 
     def _begin(self, rewind: Rewind, turns: progress.Turns, changed: Mapping[int, Member]) -> dict[int, Member]:
         """Return the members that begin now, or turn out to have changed, by number."""
@@ -177,14 +177,14 @@ class Runner:
         watch = self._open_watch(rewind)
         watch.catch_up()
         with self._store.reading_runs() as runs:
-            families = read_families(runs, (list_runs(each)[0] for each in batch))
+            trees = read_trees(runs, (list_runs(each)[0] for each in batch))
             rows = runs.by_ids(name for each in batch for name, _ in list_runs(each))
         expired, begun = {row.id for row in rows if not self._retention.has(row)}, {}
         starts = {(row.id, row.started_at_ms) for row in rows}  # a replaced ledger may have another run at the offset
         expired.update(list_runs(m)[0] for m in batch if (list_runs(m)[0], m.started_at_ms) not in starts)
         for each in batch:
-            family = families.get(list_runs(each)[0]) if expired.isdisjoint(list_runs(each)) else None
-            member = progress.begin_member(each, family)
+            tree = trees.get(list_runs(each)[0]) if expired.isdisjoint(list_runs(each)) else None
+            member = progress.begin_member(each, tree)
             begun[each.number] = member if member.is_written else watch.skip_if_unsafe(each) or member
         self._begun_at_ms = now_ms
         return begun
@@ -243,7 +243,7 @@ def _is_unwritten(member: Member) -> bool:
     return member.status in progress.IN_PROGRESS and not member.is_written
 
 
-def _may_be_half_read(member: Member, family: Family) -> bool:
+def _may_be_half_read(member: Member, tree: RunTree) -> bool:
     """Return whether the parent's rollback has ended, but the console may not have read that far in a child's."""
-    footprints = [each.has_finished_rollback for each in family.values()]
-    return footprints[0] and not (all(footprints) and all(child in family for child in member.children))
+    footprints = [each.has_finished_rollback for each in tree.values()]
+    return footprints[0] and not (all(footprints) and all(child in tree for child in member.children))

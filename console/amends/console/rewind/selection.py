@@ -20,7 +20,7 @@ from amends.console.rewind.model import MEMBERS_MAX, LaterUse, Selection, SkipCa
 from amends.console.store import Store
 from amends.console.store.runs.footprints import RunReader, RunRow
 from amends.console.views.effects.claims import READS
-from amends.console.views.effects.footprint import Call, Family, Reversal, RunId, list_reversals, list_unsettled
+from amends.console.views.effects.footprint import Call, Reversal, RunId, RunTree, list_reversals, list_unsettled
 from amends.console.views.times import format_timestamp
 from amends.schemas.text import format_count
 
@@ -38,7 +38,7 @@ class Candidate:
     """A run that the selection names, with its descendants."""
 
     row: RunRow
-    family: Family
+    tree: RunTree
     cause: SkipCause | None
 
 
@@ -106,19 +106,19 @@ def find_candidates(runs: RunReader, selection: Selection, retention: Retention)
     """Return the runs that are not descendants of one another, oldest first, and the unknown ids. Raises Refused."""
     causes = _match_ids(runs, selection) if selection.ids else _match_period(runs, selection)
     known = {row.workflow_id for row in causes}
-    families = runs.families(runs.footprints([row.id for row in causes]))
+    trees = runs.trees(runs.footprints([row.id for row in causes]))
     # A child goes with a selected ancestor. One that is only listed to say why it is not selected takes no child.
-    below = {run for row, cause in causes.items() if cause is None for run in islice(families.get(row.id, ()), 1, None)}
-    rows = {row.id: row for row in runs.by_ids(name for f in families.values() for name, _ in islice(f, 1, None))}
+    below = {run for row, cause in causes.items() if cause is None for run in islice(trees.get(row.id, ()), 1, None)}
+    rows = {row.id: row for row in runs.by_ids(name for f in trees.values() for name, _ in islice(f, 1, None))}
     found = []
     for row, cause in sorted(causes.items(), key=lambda item: item[0].sort):
-        family = families.get(row.id, {})
-        if row.id in below or (cause is SkipCause.STARTED_EARLIER and not _has_called_since(family, row, selection)):
+        tree = trees.get(row.id, {})
+        if row.id in below or (cause is SkipCause.STARTED_EARLIER and not _has_called_since(tree, row, selection)):
             continue
-        is_whole = all(retention.has(rows.get(run, row)) for run in family)
+        is_whole = all(retention.has(rows.get(run, row)) for run in tree)
         if row.started_at_ms < retention.complete_since_ms:  # a missing child may have expired, or never started
-            is_whole &= {child for each in family.values() for child in each.children} <= {name for name, _ in family}
-        found.append(Candidate(row, family, _find_cause(family, cause, is_whole=is_whole)))
+            is_whole &= {child for each in tree.values() for child in each.children} <= {name for name, _ in tree}
+        found.append(Candidate(row, tree, _find_cause(tree, cause, is_whole=is_whole)))
     if sum(each.cause is None for each in found) > MEMBERS_MAX:
         raise Refused(_TOO_MANY)
     return found, [name for name in dict.fromkeys(selection.ids) if name not in known]
@@ -145,33 +145,33 @@ def _match_ids(runs: RunReader, selection: Selection) -> dict[RunRow, SkipCause 
     return causes | {row: SkipCause.NOT_MATCHED for name, row in latest.items() if name not in matched}
 
 
-def _has_called_since(family: Family, row: RunRow, selection: Selection) -> bool:
+def _has_called_since(tree: RunTree, row: RunRow, selection: Selection) -> bool:
     since_ms, before_ms = selection.since_ms or 0, selection.before_ms or 2**63
-    return row.id in family and any(since_ms <= call.at_ms < before_ms for call in list_unsettled(family))
+    return row.id in tree and any(since_ms <= call.at_ms < before_ms for call in list_unsettled(tree))
 
 
-def _find_cause(family: Family, unselected: SkipCause | None, *, is_whole: bool) -> SkipCause | None:
-    if not family:
+def _find_cause(tree: RunTree, unselected: SkipCause | None, *, is_whole: bool) -> SkipCause | None:
+    if not tree:
         return unselected or SkipCause.EXPIRED
-    root = next(iter(family.values()))
+    root = next(iter(tree.values()))
     if root.is_rolled_back:
         return SkipCause.ROLLED_BACK if root.has_finished_rollback else SkipCause.ROLLING_BACK
     checks = (
         (root.parent is not None, SkipCause.PARENT_NOT_SELECTED),
         (root.is_observed, SkipCause.OBSERVED),
-        (any(each.is_running for each in family.values()), SkipCause.RUNNING),
+        (any(each.is_running for each in tree.values()), SkipCause.RUNNING),
         (not is_whole, SkipCause.EXPIRED),
-        (not list_unsettled(family), SkipCause.NO_EFFECTS),
+        (not list_unsettled(tree), SkipCause.NO_EFFECTS),
     )
     return unselected or next((cause for applies, cause in checks if applies), None)
 
 
 def scan_others(runs: RunReader, candidates: Sequence[Candidate], notices: list[str]) -> Iterator[OtherRun]:
     """Yield the other runs that may have made or undone a call after a member's. Note what is not covered."""
-    calls = [call for each in candidates if each.cause is None for call in list_unsettled(each.family)]
+    calls = [call for each in candidates if each.cause is None for call in list_unsettled(each.tree)]
     if not calls:
         return
-    since_ms, own = min(call.at_ms for call in calls), {run for each in candidates for run in each.family}
+    since_ms, own = min(call.at_ms for call in calls), {run for each in candidates for run in each.tree}
     rows = runs.select({}, 0, None, SCANNED_MAX + len(own), changed_since_ms=since_ms)
     if len(rows) == SCANNED_MAX + len(own):
         notices.append(
@@ -191,7 +191,7 @@ def read_calls(runs: RunReader, rows: Sequence[RunRow]) -> Iterator[OtherRun]:
         some = {row.id: row for row in rows[first : first + _READ_AT_ONCE]}
         for run, footprint in runs.footprints(some).items():
             is_undoing = footprint.is_rolled_back and not footprint.has_finished_rollback
-            reversals = list_reversals(runs.families({run: footprint})[run]) if is_undoing else footprint.reversals
+            reversals = list_reversals(runs.trees({run: footprint})[run]) if is_undoing else footprint.reversals
             yield OtherRun(LaterUse(*run, "", some[run].agent), footprint.calls + footprint.found, reversals)
 
 
@@ -208,6 +208,6 @@ def list_notices(selection: Selection, retention: Retention, unreadable: int) ->
     return notices
 
 
-def read_families(runs: RunReader, roots: Iterable[RunId]) -> dict[RunId, Family]:
+def read_trees(runs: RunReader, roots: Iterable[RunId]) -> dict[RunId, RunTree]:
     """Return those runs that the read model has, each with its descendants."""
-    return {**runs.families(runs.footprints(list(roots)))}
+    return {**runs.trees(runs.footprints(list(roots)))}

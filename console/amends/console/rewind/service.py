@@ -29,8 +29,8 @@ from amends.console.rewind.runner import Runner
 from amends.console.rewind.selection import (
     find_candidates,
     list_notices,
-    read_families,
     read_retention,
+    read_trees,
     require_valid,
     scan_others,
 )
@@ -85,7 +85,7 @@ class RewindService:
         rewind = Rewind(
             *(ID_PREFIX + secrets.token_hex(8), replace(selection, ids=()), by, now_ms, len(set(selection.ids))),
             notices=tuple(notices),
-            lanes=tuple(sorted({(c.lane, c.tool) for each in candidates for c in list_uses(each.family) if c.lane})),
+            lanes=tuple(sorted({(c.lane, c.tool) for each in candidates for c in list_uses(each.tree) if c.lane})),
             warning=warn_of_unseen(candidates, members),
             read_to=read_to,
         )
@@ -156,8 +156,8 @@ class RewindService:
         ]
         StoredState(self._store).refresh()
         with self._store.reading_runs() as runs:
-            families = read_families(runs, ((each.workflow_id, each.workflow_offset) for each in open_to_choice))
-        calls = [list_uses(families.get((each.workflow_id, each.workflow_offset), {})) for each in members]
+            trees = read_trees(runs, ((each.workflow_id, each.workflow_offset) for each in open_to_choice))
+        calls = [list_uses(trees.get((each.workflow_id, each.workflow_offset), {})) for each in members]
         after = leave_out_members(members, calls, left_out, with_later=with_later)
         if all(new.status is old.status for new, old in zip(after, members, strict=True)):
             return self._with_obstacles(seen)
@@ -241,8 +241,8 @@ class RewindService:
         """Return the calls of each member that has yet to be rolled back, or to finish its rollback."""
         members = (m for m in self._rewinds.all_members(rewind_id) if m.status is MemberStatus.READY or is_followed(m))
         with self._store.reading_runs() as runs:
-            families = read_families(runs, ((each.workflow_id, each.workflow_offset) for each in members))
-        return {run: list_uses(family) for run, family in families.items()}
+            trees = read_trees(runs, ((each.workflow_id, each.workflow_offset) for each in members))
+        return {run: list_uses(tree) for run, tree in trees.items()}
 
     @contextmanager
     def _changing(self, rewind_id: str, started_since_ms: int | None = None) -> Iterator[Change]:

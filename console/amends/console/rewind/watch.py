@@ -25,9 +25,9 @@ from msgspec import structs
 from amends.console.rewind import progress
 from amends.console.rewind.model import LaterUse, Member, MemberStatus, Rewind, list_runs
 from amends.console.rewind.preview import explain_rollback
-from amends.console.rewind.selection import read_calls, read_families
+from amends.console.rewind.selection import read_calls, read_trees
 from amends.console.store import Store
-from amends.console.views.effects.footprint import Call, Family, list_unsettled, with_undone_claims
+from amends.console.views.effects.footprint import Call, RunTree, list_unsettled, with_undone_claims
 from amends.console.views.effects.order import LaterUses, OtherRollbacks
 from amends.console.views.effects.overlaps import Overlaps
 
@@ -42,8 +42,8 @@ class UseWatch:
         self._own = {run: each.number for each in members if each.status not in kept for run in list_runs(each)}
         unfinished = (each for each in members if each.status in (MemberStatus.READY, *progress.IN_PROGRESS))
         with store.reading_runs() as runs:
-            families = read_families(runs, (list_runs(each)[0] for each in unfinished))
-        calls = [list_unsettled(with_undone_claims(families.get(list_runs(m)[0], {})), m.settled) for m in members]
+            trees = read_trees(runs, (list_runs(each)[0] for each in unfinished))
+        calls = [list_unsettled(with_undone_claims(trees.get(list_runs(m)[0], {})), m.settled) for m in members]
         watched = [_list_watched(own, each) for own, each in zip(calls, members, strict=True)]
         self.is_needed = any(watched)
         self._later, self._rollbacks = LaterUses[LaterUse](watched), OtherRollbacks(calls)
@@ -74,13 +74,13 @@ class UseWatch:
             return progress.skip_changed(member, why)
         return None
 
-    def explain_conflict(self, member: Member, family: Family) -> str:
+    def explain_conflict(self, member: Member, tree: RunTree) -> str:
         """Return why the finished undos of a member may have left a wrong result, or "" if nothing interfered."""
-        undos = [each for footprint in family.values() for each in footprint.reversals]
+        undos = [each for footprint in tree.values() for each in footprint.reversals]
         undos = [each for each in undos if each.undone_at_ms is None or each.undone_at_ms >= self._since_ms]
         # A rollback that began while this rewind's was running may have raced it, whatever the order of their ends.
         racing = None if progress.is_requested_elsewhere(member) else self._rollbacks.found.get(member.number)
-        if other_id := next((name for name, _ in self._overlaps.find_crossed(undos, family)), racing):
+        if other_id := next((name for name, _ in self._overlaps.find_crossed(undos, tree)), racing):
             return (
                 f"The rollback of {other_id} changed the same record out of order, so the record may now "
                 "have a wrong value. Check it in the service."

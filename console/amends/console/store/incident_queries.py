@@ -42,7 +42,7 @@ from amends.console.store.paging import (
     rows_wanted,
 )
 from amends.console.store.rows import AuditRow, IncidentChange, IncidentRow, Page
-from amends.console.store.runs.family import IS_CHILD, select_steps_at_risk
+from amends.console.store.runs.parent_links import IS_CHILD, select_steps_at_risk
 from amends.console.views.causes import CHILD_DECISIONS, find_cause
 from amends.console.views.incident_versions import combine_partition_records, is_open
 from amends.console.views.lists.order import NEWEST_FIRST, TIME, Order

@@ -295,7 +295,11 @@ def _count(counts: Counts, record: Record, event: Fact | None, before: Phase | N
     header, minute = workflow.header, record.appended_at_ms // 60_000
     if isinstance(event, UndoEvent) and event.status in _UNDO_RATES:
         counts.minutes[minute, _UNDO_RATES[event.status]] += 1
-    if header.phase is before or header.phase is Phase.NONE or (header.family is not None and header.family.unborn):
+    if (
+        header.phase is before
+        or header.phase is Phase.NONE
+        or (header.parent_link is not None and header.parent_link.unborn)
+    ):
         return
     if before is None:
         counts.totals["started", ""] += 1

@@ -26,8 +26,8 @@ from amends.console.store.paging import (
 )
 from amends.console.store.rows import CallSummary, IncidentRow, Page, TimelineEvent, WorkflowDetail, WorkflowRow
 from amends.console.store.runs.archive import Archive, PayloadsUnavailableError
-from amends.console.store.runs.family import select_steps_at_risk
 from amends.console.store.runs.history import list_offsets, replay_run
+from amends.console.store.runs.parent_links import select_steps_at_risk
 from amends.console.store.runs.summaries import parse_calls
 from amends.console.store.runs.tracker import RunTracker
 from amends.console.views.event_text import classify_event, describe_ledger_event
@@ -311,7 +311,7 @@ def find_workflow(
         waits_for=tuple(filter(None, waits)),
         deadline_at_ms=min(filter(None, deadlines), default=None),
         next_retry_at_ms=min(filter(None, (step.next_retry_at_ms for step in steps)), default=None),
-        parent="" if header.family is None else header.family.parent_id,
+        parent="" if header.parent_link is None else header.parent_link.parent_id,
         children=tuple(ChildRow(c.workflow_id, offset, c.closed_as) for offset, c in children if c)[:STEPS_MAX],
         incidents=_list_run_incidents(db, row),
         steps_omitted=len(workflow.steps) - len(steps),

@@ -61,7 +61,7 @@ def _is_id(value: object) -> bool:
 
 
 def why_held(keys: Keys, recent_ms: int, workflow_id: str, parent_id: str, within_ms: int) -> str | None:
-    """Return which workflow outside this one's family holds one of the resources."""
+    """Return which workflow outside this one's tree holds one of the resources."""
     console = Console.find(within_ms)
     if console is None:
         return "it needs a console: set AMENDS_CONSOLE__URL, or pass skip=['resources'] to the gate"

@@ -127,10 +127,10 @@ class ManagedProcesses:
 def kill_tree(pid: int) -> None:
     """SIGKILL a process and all its descendants."""
     try:
-        family = [psutil.Process(pid), *psutil.Process(pid).children(recursive=True)]
+        processes = [psutil.Process(pid), *psutil.Process(pid).children(recursive=True)]
     except psutil.NoSuchProcess:
         return
-    for process in family:
+    for process in processes:
         try:
             process.kill()
         except psutil.NoSuchProcess:
@@ -141,8 +141,8 @@ def find_port_owner(port: int, among: Iterable[ManagedProcess]) -> ManagedProces
     """Return the process that owns the local TCP port `port`, directly or through a descendant."""
     for part in among:
         try:
-            family = [psutil.Process(part.pid), *psutil.Process(part.pid).children(recursive=True)]
-            if any(c.laddr.port == port for process in family for c in process.net_connections("tcp") if c.laddr):
+            processes = [psutil.Process(part.pid), *psutil.Process(part.pid).children(recursive=True)]
+            if any(c.laddr.port == port for process in processes for c in process.net_connections("tcp") if c.laddr):
                 return part
         except psutil.Error:
             continue

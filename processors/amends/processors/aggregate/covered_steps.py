@@ -20,7 +20,7 @@ they might otherwise be undone twice. Their undo windows keep running, and a war
 - Only some sends of the call, or of the agent's own undo (see `agent_undo`), name the target.
 - The agent's undo names only part of the target, and does not certainly refer to another step.
 - The step was removed by an agent's undo that is itself being undone.
-- A call in another workflow of the family may have undone the step (see `safeguards.relative_undos`).
+- A call in another workflow of the same tree may have undone the step (see `safeguards.relative_undos`).
 
 An idempotency key does not help, because the two undos have different keys. The undo runs if it is naturally
 idempotent, checks first if the service can be queried, and otherwise becomes an incident.

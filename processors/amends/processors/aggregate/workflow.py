@@ -148,7 +148,7 @@ class Workflow(Struct):
     def is_healthy(self) -> bool:
         """Whether it is running with no rollback, pause, parent, incident, note, approval or unknown outcome."""
         header = self.header
-        if header.phase is not RUNNING or header.rollbacks or header.stop is not None or header.family is not None:
+        if header.phase is not RUNNING or header.rollbacks or header.stop is not None or header.parent_link is not None:
             return False
         if header.incidents or self.with_incidents or self.with_notes:
             return False

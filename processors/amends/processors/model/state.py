@@ -169,7 +169,7 @@ class StoredIncident(Record, array_like=True, gc=False):
 
 
 class Notes(NamedTuple):
-    """What was said about a call that matters only to a later decision. Most steps have `NO_NOTES`."""
+    """What was reported about a call that matters only to a later decision. Most steps have `NO_NOTES`."""
 
     undone_alone: bool = False  # the agent abandoned it, which marks it for compensation
     left_in_place: str | None = None  # why it cannot be undone on its own, although the agent abandoned it
@@ -332,7 +332,7 @@ class Sharing(NamedTuple):
 
 
 class AgentStop(NamedTuple):
-    """Why the agent stopped, as its last heartbeat said. It is kept until an agent goes on or a rollback begins."""
+    """Why the agent stopped, as its last heartbeat reported. It is kept until an agent goes on or a rollback begins."""
 
     kind: StopKind
     detail: str  # the reason for the pause, or the error that interrupted the agent
@@ -384,17 +384,17 @@ class Header(Record, array_like=True, gc=False):
     carried_at_ms: int = 0  # when the last snapshot was written; it holds the state as of `carried_to`
     carried_to: int = NOWHERE
     fenced_offset: int = NOWHERE  # the last event whose agent waits for a status record as of that offset
-    family: ParentLink | None = None  # None if it has no parent or is detached
+    parent_link: ParentLink | None = None  # None if it has no parent or is detached
     scope: str = ""  # identifies the scope whose STARTED began it
     unconfirmed: tuple[UnconfirmedDecision, ...] = ()  # oldest first
     resumptions: tuple[tuple[str, int], ...] = ()  # (agent, when it last resumed the workflow), oldest first
     superseded_offset: int = NOWHERE  # the STARTED of the next run
-    destroyed_by: str = ""  # as its parent last said: a call outside it that destroyed data and is not undone
+    destroyed_by: str = ""  # as last reported by its parent: a call outside it that destroyed data and is not undone
     is_reviewing: bool = False  # it has succeeded, and the outcome of a handled request is still being found out
     sharing: Sharing | None = None
     shards: tuple[int, ...] = ()  # the status shards that get every status record, oldest first (`status_shards`)
     stop: AgentStop | None = None
-    relative_calls: tuple[HeardCall, ...] = ()  # calls in its family that may have undone steps
+    relative_calls: tuple[HeardCall, ...] = ()  # calls in its workflow tree that may have undone steps
     skips: Skips = ()  # offset ranges between the events applied to it (`schemas.rules.lookups`)
     has_earlier_writers: bool = False  # older workflows on the same records are rolled back after it
 

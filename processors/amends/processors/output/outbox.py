@@ -107,9 +107,9 @@ class Outbox:
     def as_sent(self, workflow: Workflow) -> SentRecords:
         """Return what a restored workflow has certainly sent: the output, except commands, of checkpointed events."""
         sent = SentRecords(echo=status_signature(workflow))
-        family = workflow.header.family
-        if family is not None:
-            sent.asks = {ask.announced: ask for ask in family.asks}
+        parent_link = workflow.header.parent_link
+        if parent_link is not None:
+            sent.asks = {ask.announced: ask for ask in parent_link.asks}
         for step, incident in _all_incidents(workflow):
             sent.incidents[incident.kind, _subject(step)] = _signature(workflow, step, incident)
             if step is not None and incident.kind in ABANDONED_KINDS and step.undo is not None:
@@ -128,8 +128,8 @@ class Outbox:
         self._publish_status(workflow, sent, now_ms)
         if workflow.with_incidents or workflow.header.incidents:
             self._incidents(workflow, sent, now_ms)
-        if workflow.header.family is not None:
-            self._answers(workflow, workflow.header.family, sent, now_ms)
+        if workflow.header.parent_link is not None:
+            self._answers(workflow, workflow.header.parent_link, sent, now_ms)
         wake_ms = None if made is None else self._commands(workflow, sent, made, now_ms)
         if workflow.header.phase in CLOSED_PHASES and (made is None or not made.commands):
             sent.commands.clear()
@@ -339,13 +339,13 @@ class Outbox:
         sent.destroyers[child.step_id] = request.destroyed_by
         self._send(self.config.topics.ledger, request, request.workflow_id, now_ms, None)
 
-    def _answers(self, workflow: Workflow, family: ParentLink, sent: SentRecords, now_ms: int) -> None:
+    def _answers(self, workflow: Workflow, parent_link: ParentLink, sent: SentRecords, now_ms: int) -> None:
         """Answer the parent once for each repeat of its request, and whenever the answer changes."""
-        for ask in family.asks:
+        for ask in parent_link.asks:
             if ask.answer and sent.asks.get(ask.announced) != ask:
                 sent.asks[ask.announced] = ask
-                answer = child_side.build_answer(workflow, family, ask, now_ms)
-                self._send(self.config.topics.ledger, answer, family.parent_id, now_ms, None)
+                answer = child_side.build_answer(workflow, parent_link, ask, now_ms)
+                self._send(self.config.topics.ledger, answer, parent_link.parent_id, now_ms, None)
 
     def _lane_missing(self, workflow: Workflow, lane: str, state: IncidentState, now_ms: int) -> None:
         """Open or close a `lane_missing` incident, unless it is already in that state."""

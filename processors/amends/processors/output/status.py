@@ -81,8 +81,8 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
         spared=tuple(workflow.steps[n].step_id for n in sorted(workflow.spared)) if goes_on else (),
         vacant_since_ms=header.rollback_at_ms if header.is_vacant else 0,  # any later rollback clears `is_vacant`
         owner="" if header.asked_offset == header.started_offset else header.instance,
-        parent_workflow_id="" if header.family is None else header.family.parent_id,
-        parent_workflow_offset=NOWHERE if header.family is None else header.family.parent_offset,
+        parent_workflow_id="" if header.parent_link is None else header.parent_link.parent_id,
+        parent_workflow_offset=NOWHERE if header.parent_link is None else header.parent_link.parent_offset,
         resumptions=tuple([Resumption(*each) for each in header.resumptions]),
     )
 

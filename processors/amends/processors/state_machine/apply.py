@@ -150,15 +150,15 @@ class EventApplier:
         """
         workflow = self.slots.hot(slot)
         late = child_side.is_late(event, record.appended_at_ms, self._terms.grace_ms)
-        family = workflow.header.family
-        late = late and not child_side.is_known(family, event)
-        outrun = original_offset(record) is not None and child_side.is_outrun(family, event)
+        parent_link = workflow.header.parent_link
+        late = late and not child_side.is_known(parent_link, event)
+        outrun = original_offset(record) is not None and child_side.is_outrun(parent_link, event)
         self._apply_to_run(slot, event, record)
         asked = find_child_placeholder(self.slots, slot.workflow_key, event)
         if outrun and (late or asked is not None):
-            workflow_events.restore_parent_link(workflow, family)
+            workflow_events.restore_parent_link(workflow, parent_link)
         elif late:
-            workflow_events.roll_back_late_child(workflow, event, family, record.offset, record.appended_at_ms)
+            workflow_events.roll_back_late_child(workflow, event, parent_link, record.offset, record.appended_at_ms)
         elif asked is not None and asked is not slot:
             workflow_events.roll_back_requested_child(
                 workflow, self.slots.hot(asked).header, record.offset, record.appended_at_ms

@@ -508,7 +508,7 @@ class Partition:
     def workflow(self, workflow_id: str) -> Workflow | None:
         """Return the newest started run of a workflow id, for tests and inspection."""
         held = [self._slots.hot(slot) for slot in self._slots.of(workflow_id.encode()) if slot.parked is None]
-        begun = [w for w in held if w.header.family is None or not w.header.family.unborn]
+        begun = [w for w in held if w.header.parent_link is None or not w.header.parent_link.unborn]
         return begun[-1] if begun else None
 
     def workflow_ids(self) -> list[str]:
@@ -536,7 +536,7 @@ class Partition:
 
 
 def _is_running_child(workflow: Workflow) -> bool:
-    return workflow.header.family is not None and workflow.header.phase is Phase.RUNNING
+    return workflow.header.parent_link is not None and workflow.header.phase is Phase.RUNNING
 
 
 def _encode_changes(slot: Slot, layout: int) -> list[tuple[bytes, bytes | None]]:

@@ -147,8 +147,8 @@ class RunReplay:
         replay from the STARTED misses it, even if the parent has repeated it since.
         """
         found = self.slots.find(self.key, self.parked.workflow_offset)
-        family = None if found is None or found.workflow is None else found.workflow.header.family
-        if self._start is None or family is None or self.is_gone:
+        parent_link = None if found is None or found.workflow is None else found.workflow.header.parent_link
+        if self._start is None or parent_link is None or self.is_gone:
             return None
         return child_side.announced_at_ms(read_event(self._start))
 

@@ -205,8 +205,8 @@ class ReplayQueue:
             workflow = found.workflow
             if workflow is None or workflow.header.phase is Phase.NONE or self._is_refused(found):
                 continue
-            family = workflow.header.family
-            is_child = family is not None and not family.unborn and child_side.is_asked(family, request)
+            parent_link = workflow.header.parent_link
+            is_child = parent_link is not None and not parent_link.unborn and child_side.is_asked(parent_link, request)
             if not self._is_requested_child(found, is_child=is_child) and not self._began_meanwhile(replay, found):
                 continue
             is_found = is_found or is_child
@@ -241,8 +241,8 @@ class ReplayQueue:
             if slot.parked is not None or found is None:
                 continue
             workflow = self._slots.hot(slot)
-            family = workflow.header.family
-            if family is None or family.unborn or not child_side.is_asked(family, request):
+            parent_link = workflow.header.parent_link
+            if parent_link is None or parent_link.unborn or not child_side.is_asked(parent_link, request):
                 continue
             has_seen_request = workflow is found.workflow and record.offset <= replay.parked.since_offset
             if not has_seen_request and record.offset < workflow.header.folded_to:
@@ -278,7 +278,7 @@ class ReplayQueue:
         from that STARTED, and everything that it has done since belongs to the ended epoch.
         """
         held = (slot for slot in self._slots.of(key) if slot.parked is None and slot not in adopted)
-        return [slot for slot in held if child_side.is_asked(self._slots.hot(slot).header.family, request)]
+        return [slot for slot in held if child_side.is_asked(self._slots.hot(slot).header.parent_link, request)]
 
     def _triggering_request(self, replay: RunReplay) -> tuple[LedgerRecord, WorkflowEvent]:
         assert replay.named_by is not None  # the record lies at or before the end of the range
@@ -353,7 +353,7 @@ class ReplayQueue:
         if held is None or held.parked is not None:
             return None
         header = self._slots.hot(held).header
-        is_unborn = header.family is not None and header.family.unborn
+        is_unborn = header.parent_link is not None and header.parent_link.unborn
         return held if is_unborn and header.folded_to < workflow.header.folded_to else None
 
     def _attach(self, workflow: Workflow) -> Workflow:

@@ -148,9 +148,9 @@ def _route_parent_request(slots: WorkflowStore, held: tuple[Slot, ...], request:
     """Route a parent's rollback request. A run with the same id under another parent is a different workflow."""
     parked = has_pending_replay(held)
     for slot in reversed(held):
-        if slot.parked is None and child_side.is_asked(family := slots.hot(slot).header.family, request):
+        if slot.parked is None and child_side.is_asked(parent_link := slots.hot(slot).header.parent_link, request):
             # A started child's own events do not wait for the replay, so a buffered request would come too late.
-            return Unrouted.WAITING if parked and family is not None and family.unborn else slot
+            return Unrouted.WAITING if parked and parent_link is not None and parent_link.unborn else slot
     return Unrouted.WAITING if parked else Unrouted.UNSEEN
 
 

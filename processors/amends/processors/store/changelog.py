@@ -273,7 +273,7 @@ def _pairs(rows: list[list[Any]]) -> tuple[object, ...]:
     return tuple(map(tuple, rows)) if rows else ()
 
 
-def _family(row: list[Any]) -> ParentLink:
+def _parent_link(row: list[Any]) -> ParentLink:
     parent_id, parent_offset, announced, asks, unborn = row
     return ParentLink(parent_id, parent_offset, tuple(announced), tuple(starmap(ParentRequest, asks)), unborn)
 
@@ -294,7 +294,7 @@ _read_header = _row_reader(
     rollbacks=_rows(StoredRollback),
     savepoints=_rows(Savepoint),
     failed_calls=_pairs,
-    family=_family,
+    parent_link=_parent_link,
     sharing=lambda row: Sharing(tuple(row[0]), *row[1:]),
     unconfirmed=_rows(UnconfirmedDecision),
     resumptions=_pairs,

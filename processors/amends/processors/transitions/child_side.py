@@ -77,27 +77,27 @@ def parent_link_from(event: WorkflowEvent) -> ParentLink | None:
     return ParentLink(event.parent_workflow_id, event.parent_workflow_offset, () if at == NOWHERE else (at,))
 
 
-def is_same_parent(family: ParentLink | None, event: WorkflowEvent) -> bool:
+def is_same_parent(parent_link: ParentLink | None, event: WorkflowEvent) -> bool:
     """Whether the link refers to the parent run that the event names."""
     named = (event.parent_workflow_id, event.parent_workflow_offset)
-    return family is not None and (family.parent_id, family.parent_offset) == named
+    return parent_link is not None and (parent_link.parent_id, parent_link.parent_offset) == named
 
 
-def may_resume(family: ParentLink | None, event: WorkflowEvent) -> bool:
+def may_resume(parent_link: ParentLink | None, event: WorkflowEvent) -> bool:
     """Whether a STARTED may resume the existing workflow. A workflow never changes its parent."""
     return event.attributes.get("on_existing") == "resume" and (
-        parent_link_from(event) is None or is_same_parent(family, event)
+        parent_link_from(event) is None or is_same_parent(parent_link, event)
     )
 
 
-def is_asked(family: ParentLink | None, event: WorkflowEvent) -> bool:
+def is_asked(parent_link: ParentLink | None, event: WorkflowEvent) -> bool:
     """Whether a request is addressed to this child, by naming one of its CHILD_STARTED offsets.
 
     A child that knows no such offset accepts every request from its parent.
     """
-    if family is None or not is_same_parent(family, event):
+    if parent_link is None or not is_same_parent(parent_link, event):
         return False
-    return not family.announced or int_attribute(event, CHILD_STARTED_OFFSET) in family.announced
+    return not parent_link.announced or int_attribute(event, CHILD_STARTED_OFFSET) in parent_link.announced
 
 
 def since_ms(event: WorkflowEvent) -> int:
@@ -128,37 +128,37 @@ def is_late(event: WorkflowEvent, at_ms: int, grace_ms: int) -> bool:
     return announced_ms is not None and at_ms > announced_ms + grace_ms // 2
 
 
-def is_known(family: ParentLink | None, event: WorkflowEvent) -> bool:
+def is_known(parent_link: ParentLink | None, event: WorkflowEvent) -> bool:
     """Whether a child's STARTED names an announcement that has already started or resumed this child.
 
     An offset in the range of announcements that were dropped from the list counts as known.
     """
-    if family is None or not is_same_parent(family, event):
+    if parent_link is None or not is_same_parent(parent_link, event):
         return False
-    at, announced = int_attribute(event, CHILD_STARTED_OFFSET), family.announced
+    at, announced = int_attribute(event, CHILD_STARTED_OFFSET), parent_link.announced
     return at in announced or (len(announced) >= ANNOUNCED_MAX and announced[0] < at < min(announced[1:]))
 
 
-def is_outrun(family: ParentLink | None, event: WorkflowEvent) -> bool:
+def is_outrun(parent_link: ParentLink | None, event: WorkflowEvent) -> bool:
     """Whether the child was started or resumed under a later announcement than the one this STARTED names."""
-    if family is None or not is_same_parent(family, event) or event.status is not WorkflowStatus.STARTED:
+    if parent_link is None or not is_same_parent(parent_link, event) or event.status is not WorkflowStatus.STARTED:
         return False
-    return int_attribute(event, CHILD_STARTED_OFFSET) < max(family.announced, default=NOWHERE)
+    return int_attribute(event, CHILD_STARTED_OFFSET) < max(parent_link.announced, default=NOWHERE)
 
 
 def resumed(workflow: Workflow, event: WorkflowEvent) -> None:
     """Record the new announcement under which the parent resumed its child."""
-    family, at = workflow.header.family, int_attribute(event, CHILD_STARTED_OFFSET)
-    if family is None or not is_same_parent(family, event) or at == NOWHERE or is_known(family, event):
+    parent_link, at = workflow.header.parent_link, int_attribute(event, CHILD_STARTED_OFFSET)
+    if parent_link is None or not is_same_parent(parent_link, event) or at == NOWHERE or is_known(parent_link, event):
         return
-    if not may_resume(family, event):  # the STARTED was rejected, so this announcement does not refer to this child
+    if not may_resume(parent_link, event):  # the STARTED was rejected, so this announcement is not about this child
         return
-    announced = (*family.announced, at)
+    announced = (*parent_link.announced, at)
     if len(announced) > ANNOUNCED_MAX:
         announced = (announced[0], *announced[2:])
     destroyed_by = workflow.header.destroyed_by or truncate_text(event.destroyed_by)
-    family = family._replace(announced=announced)
-    workflow.put_header(replace(workflow.header, family=family, destroyed_by=destroyed_by))
+    parent_link = parent_link._replace(announced=announced)
+    workflow.put_header(replace(workflow.header, parent_link=parent_link, destroyed_by=destroyed_by))
 
 
 def asked(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
@@ -166,41 +166,43 @@ def asked(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
 
     Requests are sorted by announcement, because the offsets of repeats do not show which request came first.
     """
-    family = workflow.header.family
-    assert family is not None
+    parent_link = workflow.header.parent_link
+    assert parent_link is not None
     at = int_attribute(event, CHILD_STARTED_OFFSET)
-    before = next((ask for ask in family.asks if ask.announced == at), ParentRequest(at))
-    others = (ask for ask in family.asks if ask.announced != at)
-    family = family._replace(asks=tuple(sorted((*others, before._replace(offset=offset)))))
-    workflow.put_header(replace(workflow.header, family=family, destroyed_by=truncate_text(event.destroyed_by)))
+    before = next((ask for ask in parent_link.asks if ask.announced == at), ParentRequest(at))
+    others = (ask for ask in parent_link.asks if ask.announced != at)
+    parent_link = parent_link._replace(asks=tuple(sorted((*others, before._replace(offset=offset)))))
+    workflow.put_header(
+        replace(workflow.header, parent_link=parent_link, destroyed_by=truncate_text(event.destroyed_by))
+    )
 
 
 def answer(workflow: Workflow) -> None:
     """Update the stored answers to the parent's requests."""
     header = workflow.header
-    family = header.family
-    if family is None or not family.asks:
+    parent_link = header.parent_link
+    if parent_link is None or not parent_link.asks:
         return
     said = _current_answer(workflow)
-    asks = tuple(_with_answer(ask, said, header.folded_to) for ask in family.asks)
-    if asks != family.asks:
-        workflow.put_header(replace(header, family=family._replace(asks=asks)))
+    asks = tuple(_with_answer(ask, said, header.folded_to) for ask in parent_link.asks)
+    if asks != parent_link.asks:
+        workflow.put_header(replace(header, parent_link=parent_link._replace(asks=asks)))
 
 
-def build_answer(workflow: Workflow, family: ParentLink, ask: ParentRequest, now_ms: int) -> WorkflowEvent:
+def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest, now_ms: int) -> WorkflowEvent:
     """Build the CHILD_CLOSED event that answers the parent."""
     header = workflow.header
     attributes = {CHILD_STARTED_OFFSET: str(ask.announced), AS_OF: str(max(ask.as_of, ask.offset))}
     return WorkflowEvent(
-        workflow_id=family.parent_id,
+        workflow_id=parent_link.parent_id,
         epoch=0,
         status=WorkflowStatus.CHILD_CLOSED,
-        workflow_offset=family.parent_offset,
+        workflow_offset=parent_link.parent_offset,
         writer=Party.PROCESSOR,
         child_workflow_id=header.workflow_id,
         closed_as=ask.answer,
         timestamp_ms=now_ms,
-        attributes={**attributes, UNBORN: "true"} if family.unborn and not is_gone(header) else attributes,
+        attributes={**attributes, UNBORN: "true"} if parent_link.unborn and not is_gone(header) else attributes,
         relative_calls=list_calls(workflow),
     )
 
@@ -270,8 +272,8 @@ def placeholder_child(child_id: str, event: WorkflowEvent, offset: int, at_ms: i
         offset: The request's offset, which serves as the start.
         is_gone: The ledger no longer reaches back to the announcement, so what the child did is unknown.
     """
-    family = ParentLink(event.parent_workflow_id or "", event.parent_workflow_offset, unborn=True)
-    family = family._replace(announced=(int_attribute(event, CHILD_STARTED_OFFSET),))
+    parent_link = ParentLink(event.parent_workflow_id or "", event.parent_workflow_offset, unborn=True)
+    parent_link = parent_link._replace(announced=(int_attribute(event, CHILD_STARTED_OFFSET),))
     reason = truncate_text(f"rollback requested by {event.by or 'its parent'} before it began")
     header = Header(
         child_id,
@@ -283,7 +285,7 @@ def placeholder_child(child_id: str, event: WorkflowEvent, offset: int, at_ms: i
         rollback_reason=reason,
         rollbacks=(StoredRollback(0, NOWHERE, at_ms, reason),),
         superseded=True,  # so it has no status record, and receives no event that names no run
-        family=family,
+        parent_link=parent_link,
     )
     workflow = Workflow(header, {})
     workflow.changed.add(None)
@@ -295,10 +297,10 @@ def placeholder_child(child_id: str, event: WorkflowEvent, offset: int, at_ms: i
 
 def is_gone(header: Header) -> bool:
     """Whether the child's effects are unknown because the ledger no longer holds its events."""
-    return header.family is not None and any(t.kind == CHILD_GONE for t in header.incidents)
+    return header.parent_link is not None and any(t.kind == CHILD_GONE for t in header.incidents)
 
 
 def is_placeholder_for(header: Header, event: WorkflowEvent) -> bool:
     """Whether `header` is the placeholder for the child that this STARTED starts or resumes."""
-    family = header.family
-    return family is not None and family.unborn and is_asked(family, event)
+    parent_link = header.parent_link
+    return parent_link is not None and parent_link.unborn and is_asked(parent_link, event)

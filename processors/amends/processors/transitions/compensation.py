@@ -79,7 +79,7 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
 
 
 def review_relative_calls(workflow: Workflow, offset: int, at_ms: int) -> None:
-    """Advance the steps that a call in another workflow of the family may have undone."""
+    """Advance the steps that a call in another workflow of the same tree may have undone."""
     if workflow.header.relative_calls and workflow.outstanding:
         for number in relative_undos.find_concerned(workflow):
             put(workflow, workflow.steps[number], offset, at_ms)

@@ -39,7 +39,7 @@ def close(workflow: Workflow, offset: int, at_ms: int) -> None:
     if phase is not workflow.header.phase:
         closed_at_ms = 0 if phase is Phase.TURNED else at_ms
         workflow.put_header(replace(workflow.header, phase=phase, closed_at_ms=closed_at_ms))
-    if workflow.header.family is not None:
+    if workflow.header.parent_link is not None:
         child_side.answer(workflow)
 
 

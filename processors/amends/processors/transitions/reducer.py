@@ -210,7 +210,7 @@ def _renews(workflow: Workflow, event: Fact) -> bool:
     if event.writer is not AGENT or event.workflow_offset not in (UNKNOWN_OFFSET, header.started_offset):
         return False
     if type(event) is WorkflowEvent and event.status is _WORKFLOW_STARTED:
-        return child_side.may_resume(header.family, event)
+        return child_side.may_resume(header.parent_link, event)
     if event.status is _CHILD_CLOSED:  # written by the child's agent, not the parent's
         return False
     if event.epoch == header.epoch:

@@ -37,11 +37,11 @@ VERDICT_WITHIN_MS = 5 * 60_000
 def apply_heartbeat(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Apply the join or the verdict that a heartbeat carries, if any."""
     header = workflow.header
-    if header.family is None or workflow.is_rolled_back:
+    if header.parent_link is None or workflow.is_rolled_back:
         return
     sharing = header.sharing or Sharing()
     if (caller := event.attributes.get(JOINED_BY)) is not None:
-        if caller != header.family.parent_id:
+        if caller != header.parent_link.parent_id:
             workflow.put_header(replace(header, sharing=_with_caller(sharing, caller)))
         return
     verdict = event.attributes.get(VERDICT)
@@ -75,9 +75,9 @@ def _with_caller(sharing: Sharing, caller: str) -> Sharing:
 
 
 def _decide(workflow: Workflow, sharing: Sharing, verdict: Verdict, reason: str, offset: int, at_ms: int) -> None:
-    assert workflow.header.family is not None
+    assert workflow.header.parent_link is not None
     workflow.put_header(replace(workflow.header, sharing=sharing._replace(verdict=verdict.value)))
-    why = truncate_text(f"rollback requested by its parent {workflow.header.family.parent_id}: {reason}")
+    why = truncate_text(f"rollback requested by its parent {workflow.header.parent_link.parent_id}: {reason}")
     if verdict is Verdict.UNDO:
         rollback.start_rollback(workflow, why, offset, at_ms)
     elif verdict in (Verdict.UNKNOWN, Verdict.OVERDUE):

@@ -98,7 +98,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             traceparent=event.traceparent,
             observe=event.attributes.get("mode") == "observe",
             policy=policy_text_to_store(event.policy),
-            family=child_side.parent_link_from(event),
+            parent_link=child_side.parent_link_from(event),
             destroyed_by=truncate_text(event.destroyed_by),
             sharing=Sharing() if SHARED in event.attributes and child_side.parent_link_from(event) else None,
             shards=status_shards.first_subscription(event),
@@ -159,7 +159,7 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             put(workflow, child, offset, at_ms)
         return
     if child_side.is_request(event):
-        if not child_side.is_asked(workflow.header.family, event):
+        if not child_side.is_asked(workflow.header.parent_link, event):
             parent = truncate_text(event.parent_workflow_id or "")
             workflow.with_incident("stray", f"{parent} requested its rollback, but is not its parent", offset, at_ms)
             return
@@ -225,39 +225,39 @@ def roll_back_requested_child(workflow: Workflow, asked: Header, offset: int, at
 
     `asked` is the header of the placeholder that received the request.
     """
-    family = workflow.header.family
-    if family is None or asked.family is None or family[:2] != asked.family[:2]:
+    parent_link = workflow.header.parent_link
+    if parent_link is None or asked.parent_link is None or parent_link[:2] != asked.parent_link[:2]:
         return  # the STARTED was rejected: the id belongs to another workflow
-    if family.announced and asked.family.announced[0] not in family.announced:
+    if parent_link.announced and asked.parent_link.announced[0] not in parent_link.announced:
         return  # the id belongs to an earlier child
-    known = {ask.announced for ask in family.asks}  # a duplicate STARTED adds nothing
-    asks = tuple(sorted((*family.asks, *(ask for ask in asked.family.asks if ask.announced not in known))))
-    workflow.put_header(replace(workflow.header, family=family._replace(asks=asks)))
+    known = {ask.announced for ask in parent_link.asks}  # a duplicate STARTED adds nothing
+    asks = tuple(sorted((*parent_link.asks, *(ask for ask in asked.parent_link.asks if ask.announced not in known))))
+    workflow.put_header(replace(workflow.header, parent_link=parent_link._replace(asks=asks)))
     relative_undos.hear(workflow, map(relative_undos.as_record, asked.relative_calls), offset)
     rollback.start_rollback(workflow, asked.rollback_reason, offset, at_ms)
     completion.close(workflow, offset, at_ms)
 
 
 def roll_back_late_child(
-    workflow: Workflow, event: WorkflowEvent, family: ParentLink | None, offset: int, at_ms: int
+    workflow: Workflow, event: WorkflowEvent, parent_link: ParentLink | None, offset: int, at_ms: int
 ) -> None:
     """Roll back a child that started or resumed too long after its announcement.
 
     A rollback request from its parent may have been evicted by then. The announcement is not recorded either: the
-    previous link, `family`, is restored, so that the parent's requests address only a child that started in time.
+    previous link, `parent_link`, is restored, so that the parent's requests address only a child that started in time.
     """
-    restore_parent_link(workflow, family)
+    restore_parent_link(workflow, parent_link)
     header = workflow.header
     if header.armed_offset != offset:
         return  # the STARTED was rejected, or the workflow is closed
-    if header.started_offset != offset and not child_side.is_same_parent(family, event):
+    if header.started_offset != offset and not child_side.is_same_parent(parent_link, event):
         return
     why = f"started too late after {event.parent_workflow_id} announced it: start it again from there, under another id"
     rollback.start_rollback(workflow, truncate_text(why), offset, at_ms)
     completion.close(workflow, offset, at_ms)
 
 
-def restore_parent_link(workflow: Workflow, family: ParentLink | None) -> None:
+def restore_parent_link(workflow: Workflow, parent_link: ParentLink | None) -> None:
     """Restore the previous parent link, so that the last STARTED's announcement does not refer to this child."""
-    if workflow.header.family != family:
-        workflow.put_header(replace(workflow.header, family=family))
+    if workflow.header.parent_link != parent_link:
+        workflow.put_header(replace(workflow.header, parent_link=parent_link))

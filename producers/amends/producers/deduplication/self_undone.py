@@ -4,7 +4,7 @@ An undo can name the tool with which an agent achieves the same (`agent_tool`), 
 reverts (`covers`). This module only affects duplicate detection. The processor decides separately which undos to run
 (`processors/aggregate/agent_undo.py`).
 
-If the two calls are in different workflows of one family, such as a parent and its child or sub-agent, the rollback
+If the two calls are in different workflows of one tree, such as a parent and its child or sub-agent, the rollback
 also skips the undo, but it treats the cancellation like any other call.
 
 - The agent's call must carry all of the undo's `arguments`, under the same parameter names unless there is only one id.

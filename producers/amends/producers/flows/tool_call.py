@@ -4,7 +4,7 @@
         -> (AskPreflight)                                               see `preflight`
         -> (WriteEvent(REQUESTED) -> AwaitApproval)                     see `approval`
         -> (ReadImage) -> WriteEvent(STARTED)
-        -> (AwaitPendingWrites)                                         see `family_undos`
+        -> (AwaitPendingWrites)                                         see `tree_undos`
         -> (AwaitProcessed) -> (ReadOthers) -> ReadStatus -> ReadClock  see `fencing`
         -> Invoke(key)
         -> (ReadImage) -> WriteEvent(SUCCEEDED | FAILED | UNKNOWN)

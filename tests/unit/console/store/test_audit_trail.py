@@ -6,9 +6,9 @@ import json
 
 import pytest
 from tests.compatibility.golden_console import restored
-from tests.support.families import Families
 from tests.support.reports import NOW_MS, decide, in_sqlite, synchronize, totals
 from tests.support.signing import KAFKA, Keys
+from tests.support.workflow_trees import WorkflowTrees
 from tests.unit.console.store.conftest import FakeKafka
 
 from amends.console.store import AuditQuery
@@ -119,7 +119,7 @@ def test_a_decision_that_waits_for_a_running_undo_gets_its_outcome_later(
 
 
 def test_the_rollback_of_a_parent_carries_the_amounts_of_its_descendants(pipeline, open_store):
-    shop, store = Families(pipeline), open_store()
+    shop, store = WorkflowTrees(pipeline), open_store()
     store.ledger = FakeKafka(shop.records)
     with workflow("trip"):
         shop.charge("trip", 5)

@@ -10,8 +10,8 @@ from decimal import Decimal
 
 import pytest
 from tests.compatibility.golden_records import GOLDEN
-from tests.support.families import Families
 from tests.support.sandbox_console import read_page
+from tests.support.workflow_trees import WorkflowTrees
 from tests.unit.console.store.conftest import FakeKafka
 
 from amends.console.metrics.exposition import render_metrics
@@ -27,7 +27,7 @@ from amends.schemas.serialization.codec import decode
 
 @pytest.fixture
 def shop(pipeline):
-    return Families(pipeline)
+    return WorkflowTrees(pipeline)
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ from dataclasses import replace
 from unittest.mock import DEFAULT, Mock
 
 import pytest
-from tests.support.families import Families
 from tests.support.reports import in_sqlite, synchronize, totals
+from tests.support.workflow_trees import WorkflowTrees
 from tests.unit.console.store.conftest import FakeKafka
 
 from amends.console.store.audit.report import ReportQuery
@@ -24,7 +24,7 @@ from amends.schemas.rules.shared_work import CALLERS, JOINED_BY, OUTSIDE, VERDIC
 from amends.schemas.serialization.codec import decode
 
 
-class Trip(Families):
+class Trip(WorkflowTrees):
     """A parent with a child and a grandchild, and a store that follows them."""
 
     def __init__(self, pipeline, store):

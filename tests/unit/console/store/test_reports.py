@@ -9,10 +9,10 @@ from decimal import Decimal
 import pytest
 from msgspec.structs import replace
 from tests.support.action_bench import ActionBench
-from tests.support.families import Families
 from tests.support.partition_ledger import contract_of
 from tests.support.reports import decide, in_sqlite, totals
 from tests.support.sandbox_console import read_page
+from tests.support.workflow_trees import WorkflowTrees
 
 from amends.console.decisions.model import Action, ActionRequest, Outcome, Target
 from amends.console.store.audit.coverage import Coverage
@@ -28,7 +28,7 @@ from amends.tools import KEY, compensable
 
 
 def test_the_report_agrees_with_the_bank_after_retries_lost_answers_and_children(pipeline, open_store):
-    bench, ledger, store = ActionBench(pipeline), Families(pipeline), open_store()
+    bench, ledger, store = ActionBench(pipeline), WorkflowTrees(pipeline), open_store()
     bank, charged = bench.bank, {"retried": 70, "dropped": 300, "child": 4_000, "parent": 5}
     charge = bank.tool("bank.charge", keyed=True)
 
@@ -90,7 +90,7 @@ def test_the_items_of_a_cancelled_order_are_not_added_to_its_total(pipeline, ope
         add(order, 60)
         add(order, 40)
     pipeline.work(10)
-    (store := open_store()).ingest(Families(pipeline).records())
+    (store := open_store()).ingest(WorkflowTrees(pipeline).records())
     assert totals(store, pipeline.now_ms) == expected
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from tests.support.families import Families
 from tests.support.sandbox_console import read_page
+from tests.support.workflow_trees import WorkflowTrees
 
 from amends.console.api import downloads
 from amends.console.store import DeadLetterQuery, InvalidCursorError, WorkflowQuery
@@ -102,7 +102,7 @@ def test_an_unknown_order_is_rejected(sort):
 
 
 def test_a_parent_is_sorted_by_the_amount_that_includes_its_descendants(pipeline, open_store):
-    shop = Families(pipeline)
+    shop = WorkflowTrees(pipeline)
     shop.stuck |= {"a", "b", "m"}
     with pipeline.failing(id="P"), workflow("Q"):
         shop.child("a", 10)

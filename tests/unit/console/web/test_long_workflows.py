@@ -6,8 +6,8 @@ import html
 import re
 
 import pytest
-from tests.support.families import Families
 from tests.support.sandbox_console import read_page
+from tests.support.workflow_trees import WorkflowTrees
 
 from amends.console.store import Store
 from amends.console.views.causes import simplify_error
@@ -20,7 +20,7 @@ from amends.schemas.topics import Topics
 
 @pytest.fixture
 def shop(pipeline):
-    return Families(pipeline)
+    return WorkflowTrees(pipeline)
 
 
 @pytest.fixture

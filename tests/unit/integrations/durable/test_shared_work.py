@@ -154,7 +154,7 @@ def test_a_verdict_that_a_join_has_overtaken_is_ignored(engine):
 
 def test_the_callers_survive_a_restart_of_the_processor():
     sharing = Sharing((SECOND,), Verdict.IN_USE.value, 5)
-    header = Header(WORK, 1, 2, Phase.SUCCEEDED, family=ParentLink(FIRST, 0), sharing=sharing)
+    header = Header(WORK, 1, 2, Phase.SUCCEEDED, parent_link=ParentLink(FIRST, 0), sharing=sharing)
     assert decode_header(encode_header(header)) == header
 
 

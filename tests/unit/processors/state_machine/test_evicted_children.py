@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.support.parent_child_builders import GRACE_MS, TERMS, family, time_passes
+from tests.support.parent_child_builders import GRACE_MS, TERMS, parent_with_child, time_passes
 from tests.support.parent_child_cluster import BOOK, PAY, SHIP, TOPICS, ParentChildCluster
 
 from amends.processors.engines.in_memory.engine import StoredRecord
@@ -51,7 +51,7 @@ def shipped(made: ParentChildCluster) -> int:
 
 def test_a_repeated_start_of_a_forgotten_child_does_not_hide_it_from_its_parent() -> None:
     """Seen by the simulation (seed 301332): the repeat began an instance without steps, and that answered."""
-    made, _ = family()
+    made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     assert made.held("d") is None
     made.add(made.facts("d")[0])
@@ -169,9 +169,9 @@ def test_a_repeat_of_a_resume_that_is_remembered_no_more_turns_nothing() -> None
     made.settle()
     held = made.held("d")
     assert held is not None
-    assert held.header.family is not None
+    assert held.header.parent_link is not None
     assert made.phase("d") == "RUNNING"
-    assert list(held.header.family.announced) == sorted(held.header.family.announced)
+    assert list(held.header.parent_link.announced) == sorted(held.header.parent_link.announced)
 
 
 def test_a_repeat_of_the_start_of_a_child_that_lives_long_turns_nothing() -> None:
@@ -187,7 +187,7 @@ def test_a_repeat_of_the_start_of_a_child_that_lives_long_turns_nothing() -> Non
 
 def test_a_repeated_start_of_a_forgotten_child_does_not_name_the_next_one() -> None:
     """Seen by the simulation (seed 154): the second child of the id answered for both."""
-    made, _ = family()
+    made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     second = made.announce("p", "d")
     made.start("d", parent="p", announced=second)
@@ -227,7 +227,7 @@ def test_a_new_life_of_a_parent_wakes_no_child_of_the_one_before() -> None:
 def test_a_forgotten_child_that_is_asked_again_answers_as_it_was_closed() -> None:
     """Seen by the simulation (seed 402398): asked again by a zombie, it was taken for one that never began, and its
     parent, closed with a loss, was told that all was undone."""
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
     made.settle()
@@ -395,8 +395,8 @@ def test_a_start_that_comes_again_asks_nothing_twice() -> None:
         made.settle()
     held = made.held("d")
     assert held is not None
-    assert held.header.family is not None
-    assert [ask.announced for ask in held.header.family.asks] == [announced]
+    assert held.header.parent_link is not None
+    assert [ask.announced for ask in held.header.parent_link.asks] == [announced]
 
 
 @pytest.mark.parametrize("second_life", [False, True])
@@ -465,6 +465,6 @@ def test_a_request_that_waits_is_not_overtaken_by_its_resumption(resumed: tuple[
 
 def whenever_asked(header: Header) -> Header:
     """A repeated request is heard by what stands in for the child under that announcement, if that is held."""
-    assert header.family is not None
-    asks = tuple(ask._replace(offset=NOWHERE) for ask in header.family.asks)
-    return replace(header, family=header.family._replace(asks=asks), folded_to=NOWHERE)
+    assert header.parent_link is not None
+    asks = tuple(ask._replace(offset=NOWHERE) for ask in header.parent_link.asks)
+    return replace(header, parent_link=header.parent_link._replace(asks=asks), folded_to=NOWHERE)

@@ -57,7 +57,7 @@ def read(monkeypatch):
     return offsets
 
 
-class EvictedFamilies(ParentChildCluster):
+class EvictedTrees(ParentChildCluster):
     """One partition with parents and their children, which have succeeded and are followed by much other work."""
 
     def __init__(self):
@@ -88,7 +88,7 @@ class EvictedFamilies(ParentChildCluster):
 
 
 def test_evicted_parents_and_children_that_are_rolled_back_in_turn_cost_one_scan(read):
-    made = EvictedFamilies()
+    made = EvictedTrees()
     for number in reversed(range(FAMILIES)):
         made.rewind(number)
     assert made.undone == [f"{step}-{n}" for n in reversed(range(FAMILIES)) for step in ("ship", "book")]
@@ -97,7 +97,7 @@ def test_evicted_parents_and_children_that_are_rolled_back_in_turn_cost_one_scan
 
 @pytest.mark.parametrize("is_indexed", [False, True])
 def test_a_replay_finds_a_rollback_that_happened_long_after_the_run(is_indexed):
-    made = EvictedFamilies()
+    made = EvictedTrees()
     made.rewind(0)
     made.other_work(3 * BLOCK_RECORDS)
     if is_indexed:
@@ -109,7 +109,7 @@ def test_a_replay_finds_a_rollback_that_happened_long_after_the_run(is_indexed):
 
 
 def test_a_heartbeat_timeout_is_judged_by_the_real_idle_gaps_and_not_by_skipped_blocks():
-    made = EvictedFamilies()
+    made = EvictedTrees()
     start = made.start("dead", lease_ms=1_000)
     made.did("dead", "charge", BOOK)
     last = made.add(WorkflowEvent("dead", 0, WorkflowStatus.HEARTBEAT, lease_ms=1_000))
@@ -127,7 +127,7 @@ def test_a_heartbeat_timeout_is_judged_by_the_real_idle_gaps_and_not_by_skipped_
 
 
 def test_the_index_is_dropped_after_an_hour_without_a_replay(read):
-    made = EvictedFamilies()
+    made = EvictedTrees()
     made.rewind(0)
     time_passes(made, INDEX_KEPT_MS + 1)
     read.clear()

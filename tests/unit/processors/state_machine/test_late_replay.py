@@ -136,14 +136,18 @@ def test_a_child_that_was_refused_stays_so_when_a_waiting_start_supersedes_who_r
     first = ledger.start(lease_ms=100 * GRACE_MS)
     ledger.now_ms += 2 * GRACE_MS
     at_ms = ledger.now_ms
-    family: dict[str, Any] = {"parent_workflow_id": "p", "parent_workflow_offset": 7, "child_started_at_ms": at_ms}
+    link_fields: dict[str, Any] = {"parent_workflow_id": "p", "parent_workflow_offset": 7, "child_started_at_ms": at_ms}
     told = {CHILD_STARTED_OFFSET: "9"}
-    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, attributes=told, **family))  # refused: the id is in use
+    ledger.append(
+        WorkflowEvent("w", 0, WorkflowStatus.STARTED, attributes=told, **link_fields)
+    )  # refused: the id is in use
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, workflow_offset=first))
     ledger.now_ms += GRACE_MS
     passes.hold(ledger)
     asks = WorkflowStatus.ROLLBACK_REQUESTED
-    ledger.append(WorkflowEvent("w", 0, asks, writer=Party.PARENT, attributes={**told, SINCE_MS: str(at_ms)}, **family))
+    ledger.append(
+        WorkflowEvent("w", 0, asks, writer=Party.PARENT, attributes={**told, SINCE_MS: str(at_ms)}, **link_fields)
+    )
     ledger.now_ms += 1
     second = ledger.start()
     passes.read(ledger)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.support.parent_child_builders import GRACE_MS, TERMS, family, time_passes
+from tests.support.parent_child_builders import GRACE_MS, TERMS, parent_with_child, time_passes
 from tests.support.parent_child_cluster import BOOK, PAY, SHIP, TOPICS, ParentChildCluster
 from tests.support.partition_ledger import Ledger, contract_of
 
@@ -21,7 +21,7 @@ from amends.schemas.serialization.codec import encode
 @pytest.mark.failure_case("C15")
 @pytest.mark.parametrize("child", ["d", "c"], ids=["across processors", "on one partition"])
 def test_a_finished_child_is_undone_for_its_parent_in_the_order_of_the_parent(child: str) -> None:
-    made, _ = family(child)
+    made, _ = parent_with_child(child)
     made.failed("p")
     made.settle()
     assert made.undone == ["pay", "ship", "book"]
@@ -87,7 +87,7 @@ def test_a_parents_success_waits_for_no_child() -> None:
 
 
 def test_a_succeeded_parent_that_a_person_has_undone_takes_its_children_with_it() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.succeeded("p")
     made.settle()
     made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann")
@@ -126,7 +126,7 @@ def test_a_turn_to_a_savepoint_undoes_the_children_begun_after_it() -> None:
 
 
 def test_a_request_is_repeated_until_the_answer_is_there_and_each_is_answered() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failed("p")
     theirs = made.partition_of("d")
     made.settle(only=lambda partition: partition != theirs)
@@ -145,7 +145,7 @@ def test_a_request_is_repeated_until_the_answer_is_there_and_each_is_answered() 
 
 @pytest.mark.parametrize("killed", [0, 1], ids=["the parent's", "the child's"])
 def test_a_processor_that_died_before_its_checkpoint_asks_and_answers_again(killed: int) -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failed("p")
     engine = made.engines[killed]
     for each in made.engines:
@@ -163,11 +163,11 @@ def test_a_processor_that_died_before_its_checkpoint_asks_and_answers_again(kill
 
 
 def test_both_processors_restored_from_their_checkpoints_know_the_family_as_before() -> None:
-    made, _ = family()
-    before = made.record_of("p", "d"), made.held("d").header.family  # type: ignore[union-attr]
+    made, _ = parent_with_child()
+    before = made.record_of("p", "d"), made.held("d").header.parent_link  # type: ignore[union-attr]
     made.crash(0)
     made.crash(1)
-    assert (made.record_of("p", "d"), made.held("d").header.family) == before  # type: ignore[union-attr]
+    assert (made.record_of("p", "d"), made.held("d").header.parent_link) == before  # type: ignore[union-attr]
     made.failed("p")
     made.settle()
     assert made.undone == ["pay", "ship", "book"]
@@ -179,7 +179,7 @@ def test_both_processors_restored_from_their_checkpoints_know_the_family_as_befo
 
 
 def test_an_answer_for_an_earlier_use_of_the_id_is_not_taken_for_this_one() -> None:
-    made, announced = family()
+    made, announced = parent_with_child()
     made.failed("p")
     made.settle(only=lambda partition: partition != made.partition_of("d"))
     stray = WorkflowEvent(
@@ -200,7 +200,7 @@ def test_an_answer_for_an_earlier_use_of_the_id_is_not_taken_for_this_one() -> N
 
 
 def test_an_answer_older_than_what_is_known_says_nothing() -> None:
-    made, announced = family()
+    made, announced = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
     made.settle()
@@ -235,7 +235,7 @@ def test_that_nothing_began_does_not_outweigh_a_child_that_waits_for_people(unbo
 
 
 def test_a_request_of_somebody_who_is_not_its_parent_turns_nobody() -> None:
-    made, announced = family()
+    made, announced = parent_with_child()
     made.start("parent")
     made.add(
         WorkflowEvent(
@@ -258,7 +258,7 @@ def test_a_request_of_somebody_who_is_not_its_parent_turns_nobody() -> None:
 
 
 def test_a_child_whose_rest_waits_for_people_holds_nothing_up_and_keeps_its_parent_open() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
     made.settle()
@@ -275,7 +275,7 @@ def test_a_child_whose_rest_waits_for_people_holds_nothing_up_and_keeps_its_pare
     [(Decision.MARK_UNDONE, "COMPENSATED"), (Decision.ACCEPT_LOSS, "CLOSED_WITH_LOSS")],
 )
 def test_what_people_decide_on_a_child_closes_its_parent_too(decision: Decision, phase: str) -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
     made.settle()
@@ -287,7 +287,7 @@ def test_what_people_decide_on_a_child_closes_its_parent_too(decision: Decision,
 
 
 def test_a_person_may_accept_the_loss_of_a_child_at_its_parent() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
     made.settle()
@@ -301,7 +301,7 @@ def test_a_person_may_accept_the_loss_of_a_child_at_its_parent() -> None:
 
 
 def test_a_person_may_have_a_child_asked_again() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
     made.settle()
@@ -388,7 +388,7 @@ def test_a_parent_whose_policy_halts_waits_before_what_came_before_its_child() -
 
 
 def test_a_late_effect_in_a_closed_child_opens_its_parent_again() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failed("p")
     made.settle()
     assert made.phase("p") == "COMPENSATED"
@@ -406,7 +406,7 @@ def test_a_late_effect_in_a_closed_child_opens_its_parent_again() -> None:
 
 
 def test_a_forgotten_child_is_folded_again_and_undone() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     assert made.held("d") is None
     made.failed("p")
@@ -416,7 +416,7 @@ def test_a_forgotten_child_is_folded_again_and_undone() -> None:
 
 
 def test_a_child_is_folded_again_by_a_new_owner_that_finds_it_parked() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     made.failed("p")
     made.settle(only=lambda partition: partition != made.partition_of("d"))
@@ -502,7 +502,7 @@ def test_an_id_of_somebody_else_is_left_alone() -> None:
     held = made.held("d")
     assert held is not None
     assert (held.header.started_offset, made.phase("d"), made.phase("p")) == (theirs, "RUNNING", "COMPENSATED")
-    assert held.header.family is None
+    assert held.header.parent_link is None
     assert made.undone == []
     made.starts["d"] = theirs
     made.add(WorkflowEvent("d", 0, WorkflowStatus.HEARTBEAT))
@@ -511,7 +511,7 @@ def test_an_id_of_somebody_else_is_left_alone() -> None:
 
 
 def test_a_child_resumed_in_its_parent_is_one_child() -> None:
-    made, first = family()
+    made, first = parent_with_child()
     second = made.announce("p", "d")
     begun = made.starts["d"]
     made.start("d", parent="p", announced=second, resumes=True)
@@ -519,8 +519,8 @@ def test_a_child_resumed_in_its_parent_is_one_child() -> None:
     made.settle()
     held = made.held("d")
     assert held is not None
-    assert held.header.family is not None
-    assert held.header.family.announced == (first, second)
+    assert held.header.parent_link is not None
+    assert held.header.parent_link.announced == (first, second)
     made.failed("p")
     made.settle()
     assert made.undone == ["ship", "pay", "book"]
@@ -530,7 +530,7 @@ def test_a_child_resumed_in_its_parent_is_one_child() -> None:
 
 def test_what_a_parent_asked_is_the_same_in_whatever_order_its_requests_come_again() -> None:
     """Seen by the simulation (seed 8157280): a child that is folded again hears a request first which came second."""
-    made, first = family()
+    made, first = parent_with_child()
     second = made.announce("p", "d")
     begun = made.starts["d"]
     made.start("d", parent="p", announced=second, resumes=True)
@@ -542,8 +542,8 @@ def test_what_a_parent_asked_is_the_same_in_whatever_order_its_requests_come_aga
     made.settle()
     held = made.held("d")
     assert held is not None
-    assert held.header.family is not None
-    assert [ask.announced for ask in held.header.family.asks] == [first, second]
+    assert held.header.parent_link is not None
+    assert [ask.announced for ask in held.header.parent_link.asks] == [first, second]
 
 
 def test_a_child_whose_announcement_could_not_be_read_at_first_is_undone_all_the_same() -> None:
@@ -568,7 +568,7 @@ def test_a_child_whose_announcement_could_not_be_read_at_first_is_undone_all_the
 
 
 def test_two_uses_of_an_id_by_one_parent_are_both_undone() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     made.child("p", "d")
     made.did("d", "ship again", SHIP)
@@ -581,7 +581,7 @@ def test_two_uses_of_an_id_by_one_parent_are_both_undone() -> None:
 
 
 def test_a_child_whose_facts_the_ledger_no_longer_holds_is_an_incident_and_a_loss() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     partition = made.partition_of("d")
     made.broker.forget("amends.ledger", partition, made.broker.end("amends.ledger", partition) - 1)
@@ -611,7 +611,7 @@ def test_a_child_whose_facts_the_ledger_no_longer_holds_is_an_incident_and_a_los
 
 
 def test_a_turned_child_that_was_forgotten_answers_a_request_that_comes_again() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failed("p")
     theirs = made.partition_of("p")
     made.settle(only=lambda partition: partition == theirs)
@@ -645,7 +645,7 @@ def test_children_of_a_parent_that_only_looks_on_are_left_alone() -> None:
 
 
 def test_an_open_call_of_a_child_is_awaited_before_its_parent_closes() -> None:
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failed("p")
     made.begins("d", "late")
     made.settle()

@@ -428,8 +428,8 @@ async def test_a_child_of_an_async_tool_call_is_the_workflows_child(processed: P
         await reserve("chair")
     held = processed.ledger.partition.workflow("shipping")
     assert held is not None
-    assert held.header.family is not None
-    assert held.header.family.parent_id == "order"
+    assert held.header.parent_link is not None
+    assert held.header.parent_link.parent_id == "order"
 
 
 def test_a_childs_savepoint_says_how_far_its_own_facts_were_known_and_not_its_parents(

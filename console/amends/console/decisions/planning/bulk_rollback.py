@@ -41,20 +41,20 @@ def plan_rollbacks(bulk: Bulk, context: Context) -> Bulk:
     """Return a preview with its impact and notices, and with each member after those that it waits for."""
     skipped = [each for each in bulk.members if each.state is not MemberState.READY]
     ready = [each for each in reversed(bulk.members) if each.state is MemberState.READY]
-    families = _read_families([(each.id, each.version) for each in ready], context)
-    calls = [list_uses(families[each.id, each.version]) for each in ready]
-    tools = [sum_calls(list_unsettled(families[each.id, each.version]), context.now_ms) for each in ready]
-    order, own = find_order(calls), {*families, *(run for family in families.values() for run in family)}
+    trees = _read_trees([(each.id, each.version) for each in ready], context)
+    calls = [list_uses(trees[each.id, each.version]) for each in ready]
+    tools = [sum_calls(list_unsettled(trees[each.id, each.version]), context.now_ms) for each in ready]
+    order, own = find_order(calls), {*trees, *(run for tree in trees.values() for run in tree)}
     numbers, members = {index: number for number, index in enumerate(order.sequence)}, []
     for index in order.sequence:
         member, amounts = ready[index], total_with_fate([tools[index]], {Fate.TO_UNDO}).amounts
-        family = families[member.id, member.version].values()
+        tree = trees[member.id, member.version].values()
         member = replace(
             member,
             tool=", ".join(dict.fromkeys(each.tool for each in tools[index])),
             amounts=amounts,
             after=tuple(sorted(numbers[other] for other in order.after[index])),
-            is_running=any(each.is_running for each in family),
+            is_running=any(each.is_running for each in tree),
             overwrites=any(call.overwrites for call in calls[index]),
         )
         for currency, amount in amounts.items() if len(amounts) == 1 else ():
@@ -65,9 +65,7 @@ def plan_rollbacks(bulk: Bulk, context: Context) -> Bulk:
         _describe_reach(bulk.filter, context),
         _describe_later([ready[n].id for n in order.sequence], [calls[n] for n in order.sequence], own, context),
         warning and f"{warning} They can also bring back the value of an older workflow that is already rolled back.",
-        _name(
-            "The totals lack these workflows, which cannot be replayed", [r for (r, _), f in families.items() if not f]
-        ),
+        _name("The totals lack these workflows, which cannot be replayed", [r for (r, _), f in trees.items() if not f]),
         _name(
             "These running workflows are stopped and rolled back at once, although newer ones share their resources",
             [each.id for each in members if each.is_running and each.after],
@@ -107,20 +105,20 @@ def _name(text: str, ids: Sequence[str]) -> str:
     return f"{text}: {', '.join(ids[:NAMES_MAX])}{more}." if ids else ""
 
 
-def _read_families(roots: Collection[RunId], context: Context) -> dict[RunId, dict[RunId, Footprint]]:
+def _read_trees(roots: Collection[RunId], context: Context) -> dict[RunId, dict[RunId, Footprint]]:
     """Return each run with those of its descendants that are not among `roots` themselves."""
-    families: dict[RunId, dict[RunId, Footprint]] = {root: {} for root in roots}
+    trees: dict[RunId, dict[RunId, Footprint]] = {root: {} for root in roots}
     level, seen = {root: root for root in roots}, set(roots)  # each run with its root
     while level:
         found = {run: footprint for run in level if (footprint := _read_footprint(run, context)) is not None}
         context.state.prefetch({child for footprint in found.values() for child in footprint.children})
         above, level = level, {}
         for run, footprint in found.items():
-            families[above[run]][run] = footprint
+            trees[above[run]][run] = footprint
             for child in footprint.children:
                 level |= {each: above[run] for each in _list_child_runs(child, run, context) if each not in seen}
                 seen.update(level)
-    return families
+    return trees
 
 
 def _list_child_runs(child_id: str, parent: RunId, context: Context) -> list[RunId]:
@@ -190,7 +188,7 @@ def _is_stuck(member: BulkMember, context: Context) -> bool | None:
         return False if found is not None and found.is_rolled_back and not found.has_finished_rollback else None
     if not (incidents := context.state.open_incidents(member.id)):
         return False
-    family = _read_families([run], context)[run]
-    if family and has_no_undo_left(family):
+    tree = _read_trees([run], context)[run]
+    if tree and has_no_undo_left(tree):
         return None
-    return not family or family[run].needs_operator or any(each.step_id is None for each in incidents)
+    return not tree or tree[run].needs_operator or any(each.step_id is None for each in incidents)

@@ -45,7 +45,7 @@ def find_deciding_ancestor(header: Header, context: Context) -> str:
     The console of release 0.3.0 allowed that decision while the child's incidents were open.
     """
     for _ in range(DESCENDANTS_MAX):
-        link = header.family
+        link = header.parent_link
         if link is None or not link.asks:
             break
         run, status = (link.parent_id, link.parent_offset), context.state.status(link.parent_id)

@@ -19,7 +19,7 @@ from amends.console.store.audit.results import Moment, ResultTracker, list_kept_
 from amends.console.store.database import StoreError
 from amends.console.store.events import Visitor
 from amends.console.store.runs.archive import EXPIRED, PrefetchedSource, RecordsLostError
-from amends.console.store.runs.history import find_archived_family
+from amends.console.store.runs.history import find_archived_tree
 from amends.console.store.store import Store
 from amends.console.views.effects.footprint import RunId
 from amends.console.views.money import Money, add_money
@@ -42,7 +42,7 @@ class ReplayBatch:
 
     def __init__(self, store: Store, runs: Iterable[RunId]) -> None:
         with store.database.reading() as db:
-            found = (each for run in runs for each in find_archived_family(db, *run))
+            found = (each for run in runs for each in find_archived_tree(db, *run))
             archived = set(islice(found, PREFETCHED_RUNS_MAX))
         self.store = store
         self.source = None if store.ledger is None else PrefetchedSource(store.ledger, archived)
@@ -135,7 +135,7 @@ def _list_runs(batch: ReplayBatch, child_id: str, at_ms: int) -> list[tuple[int,
 
 
 def _is_child(workflow: Workflow, parent: RunId) -> bool:
-    link = workflow.header.family
+    link = workflow.header.parent_link
     return link is not None and (link.parent_id, link.parent_offset) == parent
 
 

@@ -14,8 +14,8 @@ from amends.console.store.audit.report import AT_RISK, Calls, Report, ReportQuer
 from amends.console.store.audit.results import name_result
 from amends.console.store.database import Reader
 from amends.console.store.paging import Where
-from amends.console.store.runs.family import NEAREST_AGENT
 from amends.console.store.runs.footprints import RunReader, RunRow
+from amends.console.store.runs.parent_links import NEAREST_AGENT
 from amends.console.views.effects.footprint import Call, RunId
 from amends.console.views.money import Money
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT

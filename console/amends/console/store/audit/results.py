@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from amends.console.store.audit.entries import Result, ResultEntry
-from amends.console.store.runs.family import format_parent_term
+from amends.console.store.runs.parent_links import format_parent_term
 from amends.console.store.runs.step_rows import find_marked_at_ms
 from amends.console.views.effects.footprint import has_remaining_effect, is_at_risk
 from amends.processors.aggregate.covered_steps import may_cover
@@ -77,7 +77,11 @@ class ResultTracker:
         """Take the run's next event. This empties the run's `changed`, and returns what it held."""
         workflow, event, is_restored, self._may_be_restored = now.workflow, now.event, self._may_be_restored, False
         changed, workflow.changed = workflow.changed, set()
-        if isinstance(event, WorkflowEvent) and event.writer is Party.PERSON and workflow.header.family is not None:
+        if (
+            isinstance(event, WorkflowEvent)
+            and event.writer is Party.PERSON
+            and workflow.header.parent_link is not None
+        ):
             # An ancestor may have counted these calls as lost, and does not learn of this rollback.
             due = (workflow.steps[number] for number in workflow.outstanding if number not in self._last)
             self.results += (_build(now, step, Result.WITHDRAWN) for step in due if step.child is None)
@@ -218,7 +222,7 @@ def _build(
     began_ms = find_marked_at_ms(header, step)
     is_timed = is_timed and result is Result.RECOVERED and step.number in now.workflow.marked and not is_restored
     is_shared = step.shared_key and bool(step.generated_id) and not effect
-    inherits_agent = header.family is not None and not header.agent_id
+    inherits_agent = header.parent_link is not None and not header.agent_id
     return ResultEntry(
         identity=name_effect(header, step, effect or (undo.floor if undo else 0)),
         version=0 if is_restored else now.offset,

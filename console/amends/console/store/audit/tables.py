@@ -14,7 +14,7 @@ from msgspec.structs import astuple, replace
 from amends.console.store.audit.entries import SETTLED, DecisionEntry, Result, ResultEntry, summarize_risk
 from amends.console.store.audit.results import Settlement
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction, replacing, sort_key
-from amends.console.store.runs.family import NEAREST_AGENT, match_run
+from amends.console.store.runs.parent_links import NEAREST_AGENT, match_run
 from amends.console.views.decision_outcomes import APPLIED, IGNORED
 
 WAITS_FOR_ATTEMPT = "it waits for the running attempt of the undo, whose success would take precedence"

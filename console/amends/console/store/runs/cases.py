@@ -51,20 +51,20 @@ class CaseReader:
 
     def read(self, db: Reader, top: RunId) -> Case:
         """Return the case that begins at a run. It is empty if the run is not known."""
-        family = self._find(db, top)
-        if not family:
+        tree = self._find(db, top)
+        if not tree:
             return Case()
-        (root,) = family
-        children, gaps = self._add_descendants(db, family)
-        ids = {run.id for run in family}
+        (root,) = tree
+        children, gaps = self._add_descendants(db, tree)
+        ids = {run.id for run in tree}
         sql = f"SELECT opened_at_ms, id, workflow_id, run FROM incidents t WHERE +t.is_open AND {NEEDS_ATTENTION}"
         found = db.among(f"{sql} AND workflow_id IN", list({name for name, _ in ids}))
         incidents = sorted(tuple(row) for row in found if tuple(row[2:]) in ids)
         counts = Counter(row[2:] for row in incidents)
-        calls = {run: _list_calls(footprint) for run, footprint in family.items()}
+        calls = {run: _list_calls(footprint) for run, footprint in tree.items()}
         members = (_build_member(run, depth, counts[run.id], calls[run]) for depth, run in _walk(root, children))
         return Case(
-            ancestors=tuple(self._list_ancestors(db, family[root]))[::-1],
+            ancestors=tuple(self._list_ancestors(db, tree[root]))[::-1],
             members=tuple(members),
             amounts=_add_amounts(call for each in calls.values() for call in each),
             incidents=tuple(read_incident_row(db, row[1]) for row in incidents[:INCIDENTS_MAX]),
@@ -85,16 +85,16 @@ class CaseReader:
             self._size += 1 + len(footprint.calls)
         return {run: known[run] for run in wanted if run in known}
 
-    def _add_descendants(self, db: Reader, family: dict[_Run, Footprint]) -> tuple[dict[RunId, list[_Run]], list[str]]:
+    def _add_descendants(self, db: Reader, tree: dict[_Run, Footprint]) -> tuple[dict[RunId, list[_Run]], list[str]]:
         """Add one generation after another. Return the children of each run, and what could not be counted.
 
         A run belongs to the parent that it names itself, because an announced id may be that of another workflow.
         """
         children: defaultdict[RunId, list[_Run]] = defaultdict(list)
-        generation, missing, gaps = dict(family), list[str](), list[str]()
+        generation, missing, gaps = dict(tree), list[str](), list[str]()
         while names := list(dict.fromkeys(name for each in generation.values() for name in each.children)):
-            if len(family) + len(names) > MEMBERS_MAX:
-                del names[max(0, MEMBERS_MAX - len(family)) :]
+            if len(tree) + len(names) > MEMBERS_MAX:
+                del names[max(0, MEMBERS_MAX - len(tree)) :]
                 gaps = [f"Only the first {MEMBERS_MAX:,} workflows are counted."]
             parents, order = {run.id for run in generation}, {name: number for number, name in enumerate(names)}
             since_ms = looked_for_from_ms(min(run.started_at_ms for run in generation))
@@ -102,8 +102,8 @@ class CaseReader:
             found = self._read_footprints(db, sorted(rows, key=lambda run: (order[run.workflow_id], run.offset)))
             generation = {}
             for run, footprint in found.items():
-                if footprint.parent is not None and footprint.parent in parents and run not in family:
-                    generation[run] = family[run] = footprint
+                if footprint.parent is not None and footprint.parent in parents and run not in tree:
+                    generation[run] = tree[run] = footprint
                     children[footprint.parent].append(run)
             # A parent's rollback request leaves a placeholder for a child whose own events are not in the ledger.
             started = {run.workflow_id for run, footprint in generation.items() if footprint.phase is not Phase.NONE}

@@ -133,9 +133,9 @@ class RunReader:
         runs = ((run, tracker, replay.find_run(run)) for run, tracker in trackers.items())
         return {(workflow_id, run): each.build_footprint(replay, found) for run, each, found in runs if found}
 
-    def families(self, roots: Mapping[RunId, Footprint]) -> dict[RunId, dict[RunId, Footprint]]:
+    def trees(self, roots: Mapping[RunId, Footprint]) -> dict[RunId, dict[RunId, Footprint]]:
         """Return each run with its descendants. A child that has no run in the database is missing."""
-        families = {root: {root: footprint} for root, footprint in roots.items()}
+        trees = {root: {root: footprint} for root, footprint in roots.items()}
         parents = {root: [root] for root, footprint in roots.items() if footprint.children}  # each with its roots
         known = dict(roots)
         while parents:
@@ -145,10 +145,10 @@ class RunReader:
                 if footprint.parent is None or footprint.phase is Phase.NONE:
                     continue
                 for root in above.get(footprint.parent, ()):
-                    if run not in families[root]:
-                        known[run] = families[root][run] = footprint
+                    if run not in trees[root]:
+                        known[run] = trees[root][run] = footprint
                         parents.setdefault(run, []).append(root)
-        return families
+        return trees
 
     def open_incidents(self, workflow_ids: Iterable[str]) -> Mapping[RunId, list[tuple[str, str, bool]]]:
         """Return the id and kind of each open incident, and whether it concerns a step."""

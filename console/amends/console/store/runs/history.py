@@ -9,7 +9,7 @@ from operator import itemgetter
 from amends.console.store.database import Reader
 from amends.console.store.events import EventRow, Visitor, apply_rows, parse_row, read_rows, start_replay
 from amends.console.store.runs.archive import EXPIRED, Archive, PayloadsUnavailableError
-from amends.console.store.runs.family import select_families
+from amends.console.store.runs.parent_links import select_trees
 from amends.console.store.runs.summaries import ArchivedRun, list_archived
 from amends.console.views.replay import StoredRecord, WorkflowReplay
 from amends.processors.model.config import PartitionConfig
@@ -49,10 +49,10 @@ def replay_run(
     return apply_rows(replay, _merge(db, archive, workflow_id, near), visit)
 
 
-def find_archived_family(db: Reader, workflow_id: str, run: int) -> Iterator[ArchivedRun]:
+def find_archived_tree(db: Reader, workflow_id: str, run: int) -> Iterator[ArchivedRun]:
     """Yield the archived runs that `replay_run` fetches for a run and for its descendants."""
-    family = select_families("SELECT workflow_id, run FROM runs WHERE workflow_id = ? AND run = ?")
-    for member_id, member_run in db.all(family, workflow_id, run):
+    tree = select_trees("SELECT workflow_id, run FROM runs WHERE workflow_id = ? AND run = ?")
+    for member_id, member_run in db.all(tree, workflow_id, run):
         archived = list_archived(db, member_id)
         for index, each in enumerate(archived):
             if each.run == member_run:

@@ -1,11 +1,11 @@
-"""Adds the links of `family.py` to a database of release 0.3.0, whose parents would lack their children's amounts."""
+"""Adds parent links to a database of release 0.3.0, whose parents would otherwise lack their children's amounts."""
 
 from __future__ import annotations
 
 from amends.console.store.database import Database, Reader
 from amends.console.store.events import parse_row
-from amends.console.store.runs.family import PARENT, format_parent_term
 from amends.console.store.runs.footprints import RunReader
+from amends.console.store.runs.parent_links import PARENT, format_parent_term
 from amends.console.views.effects.footprint import RunId
 from amends.console.views.replay import parse_event
 from amends.processors.model.config import PartitionConfig

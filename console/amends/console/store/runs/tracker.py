@@ -11,7 +11,7 @@ from msgspec import json
 
 from amends.console.store.audit.results import Moment, ResultTracker, may_have_results
 from amends.console.store.database import sort_key
-from amends.console.store.runs.family import PARENT, format_parent_term
+from amends.console.store.runs.parent_links import PARENT, format_parent_term
 from amends.console.store.runs.row_batch import Row, RowBatch
 from amends.console.store.runs.step_rows import build_step_row
 from amends.console.store.runs.summaries import pack_calls, pack_offsets, summarize_call
@@ -131,7 +131,7 @@ class RunTracker:
             self._terms += [("tenant", tenant), ("agent", header.agent_id)]
             self._terms += (("release", release) for release in releases)
             self._terms += (("agent", agent) for agent, _ in header.resumptions)
-            if (link := header.family) is not None:
+            if (link := header.parent_link) is not None:
                 self._terms.append((PARENT, format_parent_term(link.parent_id, link.parent_offset)))
         self._state = (state, header.resumptions, releases)
         row = (sort, *position, *state, at_ms, len(workflow.steps), tools, header.latest_reason)

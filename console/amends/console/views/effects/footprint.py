@@ -84,7 +84,7 @@ class Footprint(Struct, array_like=True, frozen=True, gc=False):
         return self.is_rolled_back and self.phase is not Phase.TURNED and not self.is_compensating
 
 
-Family = Mapping[RunId, Footprint]
+RunTree = Mapping[RunId, Footprint]
 """A run, followed by its descendants."""
 
 
@@ -130,7 +130,7 @@ def build_footprint(
             incident_step_id=step.step_id if step.incidents else "",
         )
         calls.append(call)
-    link = header.family
+    link = header.parent_link
     return Footprint(
         phase=Phase.NONE if link is not None and link.unborn else header.phase,
         is_rolled_back=any(rollback.is_whole for rollback in header.rollbacks),
@@ -180,22 +180,22 @@ def _find_fate(step: Step, contract: Contract | None, *, is_settled: bool) -> Fa
     return Fate.WINDOW_CLOSED if any(each.kind == undo_window.CLOSED for each in step.incidents) else Fate.LOST
 
 
-def list_calls(family: Family) -> Iterator[tuple[str, Call]]:
-    """Yield the calls of a family, each with a key that identifies it."""
-    for (workflow_id, offset), footprint in family.items():
+def list_calls(tree: RunTree) -> Iterator[tuple[str, Call]]:
+    """Yield the calls of a tree, each with a key that identifies it."""
+    for (workflow_id, offset), footprint in tree.items():
         for call in footprint.calls:
             yield f"{call.number} {offset} {workflow_id}", call
 
 
-def list_unsettled(family: Family, settled: Container[str] | None = None) -> list[Call]:
+def list_unsettled(tree: RunTree, settled: Container[str] | None = None) -> list[Call]:
     """Return the calls that no rollback has dealt with, or had dealt with when `settled` listed their keys."""
-    return [call for key, call in list_calls(family) if not (call.is_settled and (settled is None or key in settled))]
+    return [call for key, call in list_calls(tree) if not (call.is_settled and (settled is None or key in settled))]
 
 
-def with_undone_claims(family: Family) -> Family:
-    """Return the family with the claims that its undone calls had. Calls of one millisecond get each other's too."""
+def with_undone_claims(tree: RunTree) -> RunTree:
+    """Return the tree with the claims that its undone calls had. Calls of one millisecond get each other's too."""
     restored = {}
-    for run, footprint in family.items():
+    for run, footprint in tree.items():
         claims = defaultdict[int, tuple[str, ...]](tuple)
         for each in footprint.reversals:
             claims[each.called_at_ms] += each.claims
@@ -204,16 +204,16 @@ def with_undone_claims(family: Family) -> Family:
     return restored
 
 
-def list_uses(family: Family) -> list[Call]:
+def list_uses(tree: RunTree) -> list[Call]:
     """Return the calls whose claims count: the unsettled ones, and those that found their effect already there."""
-    return [*list_unsettled(family), *(call for footprint in family.values() for call in footprint.found)]
+    return [*list_unsettled(tree), *(call for footprint in tree.values() for call in footprint.found)]
 
 
-def list_reversals(family: Family) -> list[Reversal]:
-    """Return the reversals of a family, including the calls of children that its rollback has yet to reach."""
-    is_undoing = any(root.is_rolled_back and not root.has_finished_rollback for root in islice(family.values(), 1))
-    due = (Reversal(call.at_ms, None, call.claims) for call in list_unsettled(family) if is_undoing)
-    return [*(each for footprint in family.values() for each in footprint.reversals), *due]
+def list_reversals(tree: RunTree) -> list[Reversal]:
+    """Return the reversals of a tree, including the calls of children that its rollback has yet to reach."""
+    is_undoing = any(root.is_rolled_back and not root.has_finished_rollback for root in islice(tree.values(), 1))
+    due = (Reversal(call.at_ms, None, call.claims) for call in list_unsettled(tree) if is_undoing)
+    return [*(each for footprint in tree.values() for each in footprint.reversals), *due]
 
 
 def warn_of_overwrites(calls: Iterable[Call]) -> str:
@@ -225,10 +225,10 @@ def warn_of_overwrites(calls: Iterable[Call]) -> str:
     )
 
 
-def has_no_undo_left(family: Family) -> bool:
+def has_no_undo_left(tree: RunTree) -> bool:
     """Return whether a rollback has ended, or only awaits decisions on irreversible calls, which nothing can undo."""
-    root = next(iter(family.values()))
-    is_irreversible = (call.fate is Fate.IRREVERSIBLE for call in list_unsettled(family))
+    root = next(iter(tree.values()))
+    is_irreversible = (call.fate is Fate.IRREVERSIBLE for call in list_unsettled(tree))
     return root.has_finished_rollback or (root.needs_operator and all(is_irreversible))
 
 

@@ -1,7 +1,7 @@
 """Tells the other workflows of a task which of their steps an agent has changed or undone. Never waits.
 
 These are the runs above the agent, and the children that they or the agent have finished. A child that is still running
-or paused learns of an undo as any related workflow does (`producers.deduplication.family_undos`).
+or paused learns of an undo as any related workflow does (`producers.deduplication.tree_undos`).
 """
 
 from __future__ import annotations

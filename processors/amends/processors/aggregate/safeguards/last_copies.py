@@ -11,7 +11,7 @@ cannot see where data went, so any call that destroyed data may have destroyed t
 - A parent applies the same rule to a child workflow as a whole, and names the destroying call in its request. While
   the child waits for an operator, the parent sends the request again whenever that name changes.
 - A child's agent tells the parent of such an earlier deletion, and a parent's agent tells the children that it starts
-  afterwards, because they may fail by themselves (`producers.deduplication.family_deletions`).
+  afterwards, because they may fail by themselves (`producers.deduplication.tree_deletions`).
 
 The field `destroyed_by` names the destroying step: in a parent's request, in a later child's STARTED, and in a
 CHILD_CLOSED with the phase RUNNING, which a child's agent writes under its parent's key.

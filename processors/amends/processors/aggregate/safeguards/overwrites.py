@@ -41,7 +41,7 @@ def follows_own_write(workflow: WorkflowView, step: Step) -> bool:
     so they are assumed to, as are those of the older workflows in a rewind. To keep planning linear, so are all but the
     nearest steps.
     """
-    if workflow.header.family is not None or workflow.header.has_earlier_writers:
+    if workflow.header.parent_link is not None or workflow.header.has_earlier_writers:
         return True
     end = bisect_left(workflow.order, (step.first_offset, step.number))
     for _, number in reversed(workflow.order[max(0, end - _EARLIER_MAX) : end]):

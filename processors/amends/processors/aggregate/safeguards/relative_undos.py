@@ -1,4 +1,4 @@
-"""Keep a rollback from repeating an undo that an agent has made in another workflow of the family.
+"""Keep a rollback from repeating an undo that an agent has made in another workflow of the same tree.
 
 The processor of a workflow that calls a refund cannot tell that this undoes anything, because only the contract of the
 charge names its `agent_tool`. So the calls that a rollback leaves in effect travel with it (`RelativeCall`): a parent's
@@ -6,7 +6,7 @@ request lists those made since it announced the child, and a child's answer list
 on what it has heard. Children are rolled back in reverse order, so the list reaches every earlier step in time.
 
 That order does not reach a child that fails by itself, or a step that began after the refunding child. For these, the
-agent announces the call to the workflows in its process (`producers.deduplication.family_undos`). The rollback later
+agent announces the call to the workflows in its process (`producers.deduplication.tree_undos`). The rollback later
 says what became of such a call, even if its effect is gone.
 
 - A call that certainly remains in effect, came after a step and names its whole target closes that step. Like an

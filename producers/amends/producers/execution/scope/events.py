@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from amends.producers.deduplication.call_log import CallLog
-from amends.producers.deduplication.family_deletions import build_deletion_notice, find_deletion
-from amends.producers.deduplication.family_ids import FamilyIds
-from amends.producers.deduplication.family_undos import FamilyUndos, build_child_note, build_withdrawal, warn_of_repeat
 from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
+from amends.producers.deduplication.tree_deletions import build_deletion_notice, find_deletion
+from amends.producers.deduplication.tree_ids import TreeIds
+from amends.producers.deduplication.tree_undos import TreeUndos, build_child_note, build_withdrawal, warn_of_repeat
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
 from amends.producers.execution.outbox import Outbox, OutboxEvent
@@ -103,8 +103,8 @@ class EventTracker:
         self._results = CallResults(opening.tracking) if opening.undo_abandoned and not opening.observe else None
         self._parent: EventTracker | None = None
         self._withdrawn: dict[str, StepEvent] = {}  # by attempt, until its flow has ended
-        self._made_ids = FamilyIds()  # shared with the parent and children in this process
-        self._family_undos = FamilyUndos()  # also shared
+        self._made_ids = TreeIds()  # shared with the parent and children in this process
+        self._tree_undos = TreeUndos()  # also shared
         self._announced: dict[str, list[WorkflowEvent]] = {}  # by attempt, what to withdraw if it has no effect
         self._noted_undos: list[UndoTerms] = []  # those of which the workflows above this one know
 
@@ -125,11 +125,11 @@ class EventTracker:
                 retried_step(admission.attempt),
             )
         if (undo := call.contract.undo) is not None and undo.agent_tool:
-            self._family_undos.declare(undo)
+            self._tree_undos.declare(undo)
             if why := self._explain_missed_undos():
                 warn_of_repeat(undo, why)
-        if type(admission) is Admitted and call.contract.tool_name in self._family_undos.deciding:
-            deciding = admission.deciding | self._family_undos.deciding[call.contract.tool_name]
+        if type(admission) is Admitted and call.contract.tool_name in self._tree_undos.deciding:
+            deciding = admission.deciding | self._tree_undos.deciding[call.contract.tool_name]
             admission = replace(admission, deciding=deciding, may_undo=True)
             if not admission.again:
                 self._announced[admission.attempt] = []
@@ -141,23 +141,23 @@ class EventTracker:
         while root._parent is not None:
             root = root._parent
         status = root._status.latest
-        if self._family_undos.has_reference or (status is not None and status.parent_id):
+        if self._tree_undos.has_reference or (status is not None and status.parent_id):
             return "its workflow may have relatives in other processes"
         return _UPGRADING if self._terms.is_upgrading and root is not self else ""
 
     def note_reference(self) -> None:
         """Note that another process may start a child of this workflow."""
-        self._family_undos.has_reference = True
+        self._tree_undos.has_reference = True
 
     def _tell_relatives(self, event: StepEvent) -> None:
         """Announce a call to the other workflows whose steps it may undo, or withdraw that if it had no effect."""
-        undo = self._family_undos.note(event)
+        undo = self._tree_undos.note(event)
         notices: list[WorkflowEvent] = []
         if event.status is not STARTED:
             announced = self._announced.pop(event.attempt, [])
             notices = [build_withdrawal(each) for each in announced if event.status in WITHOUT_EFFECT]
         elif not (self._opening.observe or self._terms.is_upgrading or event.call_id.endswith(UNDONE_BY_RELATIVE)):
-            notices = self._family_undos.build_announcements(event)
+            notices = self._tree_undos.build_announcements(event)
             if event.attempt in self._announced:
                 self._announced[event.attempt] = notices
             if undo is not None:
@@ -240,9 +240,9 @@ class EventTracker:
             self.call_log.remember(history)
         for _, event in history:
             if isinstance(event, StepEvent):
-                self._family_undos.note(event)
+                self._tree_undos.note(event)
             elif isinstance(event, WorkflowEvent):
-                self._family_undos.note_earlier_child(event)
+                self._tree_undos.note_earlier_child(event)
         self._report_deletion(find_deletion(event for _, event in history))
 
     def apply(self, effect: Effect) -> Any:
@@ -357,7 +357,7 @@ class EventTracker:
             else:
                 ended = heartbeats.attempts.pop(event.attempt, None)
                 self.call_log.note(event, is_awaited=is_awaited)
-        if self._family_undos.deciding:
+        if self._tree_undos.deciding:
             self._tell_relatives(event)
         if ended is not None and ended.started.destroys:
             self._report_deletion(find_deletion((ended.started, event)))
@@ -402,9 +402,9 @@ class EventTracker:
     def adopt(self, child: EventTracker) -> None:
         """Share ids and undos with a child in this process, and learn of its deletions. The caller holds the lock."""
         child._parent = self
-        child._made_ids, child._family_undos = self._made_ids, self._family_undos
+        child._made_ids, child._tree_undos = self._made_ids, self._tree_undos
         if self._terms.is_upgrading:
-            for undo in self._family_undos.list_undos(self._terms.workflow_id):
+            for undo in self._tree_undos.list_undos(self._terms.workflow_id):
                 warn_of_repeat(undo, _UPGRADING)
 
     def _report_deletion(self, deletion: str) -> None:

@@ -1,7 +1,7 @@
-"""Announces a call of an undo's `agent_tool` to the other workflows of a family whose steps it may undo.
+"""Announces a call of an undo's `agent_tool` to the other workflows of a tree whose steps it may undo.
 
-A rollback carries such calls through the family (`processors.aggregate.safeguards.relative_undos`), but a child can
-also fail by itself, or be rolled back alone. So the members of a family that run in one process share this record of
+A rollback carries such calls through the tree (`processors.aggregate.safeguards.relative_undos`), but a child can
+also fail by itself, or be rolled back alone. So the workflows of a tree that run in one process share this record of
 their undoable steps. The agent writes the announcement before it makes the call, and withdraws it if the call fails.
 A child with such steps leaves a note in the workflows above it, so that a process that resumes one of them knows whom
 to tell. Where an announcement may not reach a step, `warn_of_repeat` says so.
@@ -43,8 +43,8 @@ class _Undoable(NamedTuple):
         return target is None or UNKNOWN_ID in uses or target.is_named_by(uses) or target.may_be_meant_by(uses)
 
 
-class FamilyUndos:
-    """The latest steps of a family that an `agent_tool` can undo. Atomic enough for parallel calls.
+class TreeUndos:
+    """The latest steps of a workflow tree that an `agent_tool` can undo. Atomic enough for parallel calls.
 
     Attributes:
         deciding: For each such tool, the arguments that say which step a call of it undoes.
@@ -62,7 +62,7 @@ class FamilyUndos:
         self.deciding[undo.agent_tool] = self.deciding.get(undo.agent_tool, frozenset()) | deciding(undo.arguments)
 
     def note(self, event: StepEvent) -> UndoTerms | None:
-        """Apply an event of any workflow of the family. If it starts a step of this kind, return the step's undo."""
+        """Apply an event of any workflow of the tree. If it starts a step of this kind, return the step's undo."""
         key = event.step_id, event.attempt
         if event.status is STARTED:
             contract = decoded_contract(event.contract)

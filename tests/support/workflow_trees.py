@@ -12,7 +12,7 @@ from amends.schemas.topics import Topics
 from amends.tools import KEY, NotUndone, compensable
 
 
-class Families:
+class WorkflowTrees:
     """Charges whose refunds succeed, except for the orders in `stuck`."""
 
     def __init__(self, pipeline):

@@ -1,4 +1,4 @@
-"""Links each run to its parent, as a search term of the child, so that lists can add up a family in SQL.
+"""Links each run to its parent, as a search term of the child, so that lists can add up a workflow tree in SQL.
 
 The child's own start names the parent. The parent's announcement would not do, because it may name an id that belongs
 to an unrelated workflow.
@@ -44,11 +44,11 @@ def select_steps_at_risk(runs: str) -> str:
     Args:
         runs: A query for the `workflow_id` and the `run` of rows of the table `runs`.
     """
-    return f"({select_families(runs)}) AS members CROSS JOIN steps s USING (workflow_id, run) WHERE +s.at_risk"
+    return f"({select_trees(runs)}) AS members CROSS JOIN steps s USING (workflow_id, run) WHERE +s.at_risk"
 
 
-def select_families(runs: str) -> str:
+def select_trees(runs: str) -> str:
     """Extend a query for the `workflow_id` and the `run` of some runs to their descendants."""
     children = f"CROSS JOIN terms p ON {_NAMES_PARENT} CROSS JOIN runs r ON r.sort = p.sort"
-    descendants = f"SELECT r.workflow_id, r.run FROM family f {children}"
-    return f"WITH RECURSIVE family(workflow_id, run) AS ({runs} UNION {descendants}) SELECT * FROM family"
+    descendants = f"SELECT r.workflow_id, r.run FROM tree f {children}"
+    return f"WITH RECURSIVE tree(workflow_id, run) AS ({runs} UNION {descendants}) SELECT * FROM tree"

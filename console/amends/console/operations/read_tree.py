@@ -16,7 +16,7 @@ from amends.schemas.keys import partition_for, record_key
 SCANNED_MAX = 2_000_000
 
 
-def read_family(settings: KafkaSettings, workflow_id: str, started_at_ms: int) -> list[Record] | None:
+def read_tree(settings: KafkaSettings, workflow_id: str, started_at_ms: int) -> list[Record] | None:
     """Return the records in the order of each partition, or None if that needs too long a scan. Raises KafkaFault.
 
     Each generation costs one scan of its partitions, from the time at which the workflow started.

@@ -1,6 +1,6 @@
 """Notices that a parent and its child, or two children, received the same new object from a service.
 
-The processor undoes such an object once within a workflow, but the members of a family may be on different partitions.
+The processor undoes such an object once within a workflow, but the workflows of a tree may be on different partitions.
 Those that run in one process share this record instead, and the later call gets an unclear origin.
 """
 
@@ -17,8 +17,8 @@ from amends.schemas.serialization.codec import decode_as
 IDS_MAX = 10_000
 
 
-class FamilyIds:
-    """The most recent generated ids of a family. Each change is one dictionary operation, so threads can share it."""
+class TreeIds:
+    """The most recent generated ids of a tree. Each change is one dictionary operation, so threads can share it."""
 
     def __init__(self) -> None:
         self._undos: dict[str, object] = {}  # by tool; an outcome whose write is retried comes without its STARTED
