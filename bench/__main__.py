@@ -88,13 +88,13 @@ def measure(
     since, before, began = recovery.ends_of(settings), Processes({**pids, "agent": agent.part.pid}), time.monotonic()
     time.sleep(seconds)
     to, spent, took_s = recovery.ends_of(settings), before.spent(), time.monotonic() - began
-    said = json.loads(agent.wait_for("{", 90))
+    report = json.loads(agent.wait_for("{", 90))
     window = recovery.read(settings, since, to)
     # Some workflows straddle the ends of the window, so count undos instead: three undos are one workflow.
     workflows = window.undone / recovery.UNDOS
     for part in spent.values():
         part["cpu_ms"] = part.pop("cpu_s") * 1_000 / max(1.0, workflows)
-    steps_ms = [max(0.0, us - said["bare_us"]) / 1_000 for us in said["step_us"]]
+    steps_ms = [max(0.0, us - report["bare_us"]) / 1_000 for us in report["step_us"]]
     recoveries_ms = window.recoveries_ms
     return {
         "workflows_s": workflows / took_s,

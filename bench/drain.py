@@ -194,8 +194,8 @@ def warm(parts: ManagedProcesses, seconds: float, tries: int = 4) -> None:
 
 def steps_ms(agent: Agent, within_s: float) -> list[float]:
     """Wait for the agent to finish, and return the overhead that amends added to each of its steps."""
-    said = json.loads(agent.wait_for("{", within_s + 90))
-    return [max(0.0, us - said["bare_us"]) / 1_000 for us in said["step_us"]]
+    report = json.loads(agent.wait_for("{", within_s + 90))
+    return [max(0.0, us - report["bare_us"]) / 1_000 for us in report["step_us"]]
 
 
 def main(arguments: list[str]) -> int:

@@ -109,8 +109,8 @@ def _measured(
     before, began = sum(broker.cpu_times()[:2]), time.monotonic()
     told = [json.loads(lane.communicate(timeout=options.seconds + 120)[0]) for lane in lanes]
     broker_share = (sum(broker.cpu_times()[:2]) - before) / (time.monotonic() - began)
-    took = sorted(us / 1_000 for said in told for us in said["took_us"])
-    share = sum(said["cpu_s"] for said in told) / options.seconds
+    took = sorted(us / 1_000 for report in told for us in report["took_us"])
+    share = sum(report["cpu_s"] for report in told) / options.seconds
     times = " / ".join(f"{percentile(took, part):>7.2f}" for part in (0.5, 0.9, 0.99))
     reads = len(took) / options.seconds
     return f"{rate:>6g} | {mode:>7} | {reads:>8.0f} | {times} | {share:>10.3f} | {broker_share:>10.2f}"

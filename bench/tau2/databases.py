@@ -105,13 +105,13 @@ def _plain(value: Any) -> Any:
 async def _serve(databases: Databases, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     while line := await reader.readline():
         try:
-            said: dict[str, Any] = {"value": databases.answer(json.loads(line))}
+            reply: dict[str, Any] = {"value": databases.answer(json.loads(line))}
         except Refused as error:
-            said = {"refused": str(error)}
+            reply = {"refused": str(error)}
         except Silence:
             await reader.read()  # hang until the caller is killed
             break
-        writer.write(json.dumps(said).encode() + b"\n")
+        writer.write(json.dumps(reply).encode() + b"\n")
         await writer.drain()
     writer.close()
 
@@ -144,10 +144,10 @@ async def ask(case: str, do: str, **more: Any) -> Any:
         writer.close()
     if not line:
         raise ConnectionResetError("the databases closed the connection without an answer")
-    said = json.loads(line)
-    if "refused" in said:
-        raise Refused(said["refused"])
-    return said["value"]
+    reply = json.loads(line)
+    if "refused" in reply:
+        raise Refused(reply["refused"])
+    return reply["value"]
 
 
 if __name__ == "__main__":

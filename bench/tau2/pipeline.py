@@ -49,17 +49,17 @@ class Seen:
 
     def take(self, record: Record) -> None:
         try:
-            said = decode(record.value, record)
+            decoded = decode(record.value, record)
         except UnreadableRecord:
             return  # a tombstone
-        if isinstance(said, WorkflowEcho):
-            self.phases[said.workflow_id] = said.phase
-        elif isinstance(said, StepEvent):
-            self.writes[said.status] += 1
-        elif isinstance(said, UndoEvent):
-            self.undos[said.status] += 1
-        elif isinstance(said, Incident):
-            self.incidents[said.incident_id] = said
+        if isinstance(decoded, WorkflowEcho):
+            self.phases[decoded.workflow_id] = decoded.phase
+        elif isinstance(decoded, StepEvent):
+            self.writes[decoded.status] += 1
+        elif isinstance(decoded, UndoEvent):
+            self.undos[decoded.status] += 1
+        elif isinstance(decoded, Incident):
+            self.incidents[decoded.incident_id] = decoded
 
     def closed(self, workflow_id: str) -> bool:
         return self.phases.get(workflow_id) in (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS)
@@ -173,13 +173,13 @@ def running(servers: Servers, *, dry_run: bool = True) -> Iterator[Pipeline]:
 
 
 def _databases(parts: ManagedProcesses) -> int:
-    said, ready = list[str](), threading.Event()
+    lines, ready = list[str](), threading.Event()
 
     def heard(line: str) -> None:
-        said.append(line)
+        lines.append(line)
         ready.set()
 
     part = parts.python("databases", "bench.tau2.databases", on_line=heard)
     if not wait_for(ready.is_set, alive=lambda: part.child.alive, deadline_ms=READY_MS):
         raise Broken(f"the databases did not start:\n{part.log_tail()}")
-    return int(said[0].removeprefix("port "))
+    return int(lines[0].removeprefix("port "))

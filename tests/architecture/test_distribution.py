@@ -50,9 +50,9 @@ def run(command: list[str], folder: Path, *, status: int | None = 0) -> str:
     env = {name: value for name, value in os.environ.items() if not name.startswith(("AMENDS_", "PYTHON"))}
     env |= {"NO_COLOR": "1", "COLUMNS": "200"}
     done = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, check=False, timeout=200)
-    said = done.stdout + done.stderr
-    assert status is None or done.returncode == status, f"{' '.join(command)} ended with {done.returncode}:\n{said}"
-    return said
+    output = done.stdout + done.stderr
+    assert status is None or done.returncode == status, f"{' '.join(command)} ended with {done.returncode}:\n{output}"
+    return output
 
 
 @pytest.fixture(scope="module")
@@ -136,10 +136,10 @@ def test_the_sdist_can_be_built_and_tested_by_others(dist: Path) -> None:
 
 
 def test_agents_import_tools_and_producers_with_base_dependencies_alone(base: Path, tmp_path: Path) -> None:
-    said = run(
+    output = run(
         [str(base / "python"), "-c", "import amends.tools, amends.producers, amends.kafka; print('in')"], tmp_path
     )
-    assert said == "in\n"
+    assert output == "in\n"
     missing = "import importlib.util as u; print([n for n in ('redis', 'typer', 'rich', 'faust') if u.find_spec(n)])"
     assert run([str(base / "python"), "-c", missing], tmp_path) == "[]\n"
 
@@ -156,8 +156,8 @@ def test_interception_the_middleware_and_the_gate_need_no_extra(base: Path, tmp_
 def test_an_adapter_without_its_library_says_what_to_install(base: Path, name: str, tmp_path: Path) -> None:
     extra = name.replace("_", "-")
     assert extra in PROJECT["optional-dependencies"]
-    said = run([str(base / "python"), "-c", f"import amends.integrations.{name}"], tmp_path, status=1)
-    assert said.endswith(f".whl[{extra}]'\n"), said
+    output = run([str(base / "python"), "-c", f"import amends.integrations.{name}"], tmp_path, status=1)
+    assert output.endswith(f".whl[{extra}]'\n"), output
 
 
 @pytest.mark.parametrize("name", READY_MADE)
@@ -168,9 +168,9 @@ def test_the_wheel_holds_the_ready_made_contracts(cli_only: Path, name: str, tmp
 
 
 def test_the_command_without_its_extra_says_what_to_install(base: Path, tmp_path: Path) -> None:
-    said = run([str(base / "amends"), "--help"], tmp_path, status=1)
-    assert ".whl[console]'" in said
-    assert "Traceback" not in said
+    output = run([str(base / "amends"), "--help"], tmp_path, status=1)
+    assert ".whl[console]'" in output
+    assert "Traceback" not in output
 
 
 def test_the_console_extra_runs_the_operators_commands_and_names_the_extra_for_the_rest(
@@ -181,9 +181,9 @@ def test_the_console_extra_runs_the_operators_commands_and_names_the_extra_for_t
     assert [listed[name] for name in OWN if "requires amends[" in listed[name] or "Failed" in listed[name]] == []
     assert "advisor" in run([amends, "config", "show"], tmp_path)
     assert run([amends, "tokens", "create", "robot", "--role", "viewer", "--file", "tokens.json"], tmp_path)
-    said = run([amends, "console"], tmp_path, status=1)
-    assert ".whl[web]'" in said
-    assert "Traceback" not in said
+    output = run([amends, "console"], tmp_path, status=1)
+    assert ".whl[web]'" in output
+    assert "Traceback" not in output
 
 
 @pytest.mark.parametrize(("command", "extra"), [("up", "up"), ("demo", "local"), ("compensator", "compensators")])
@@ -193,11 +193,11 @@ def test_a_command_names_its_extra_and_the_wheel_that_amends_came_from(cli_only,
 
 
 def test_every_command_of_the_whole_installation_helps(whole: Path, tmp_path: Path) -> None:
-    said = run([str(whole / "amends"), "--help"], tmp_path)
-    assert "requires amends[" not in said, said
-    assert "Failed to load" not in said, said
+    output = run([str(whole / "amends"), "--help"], tmp_path)
+    assert "requires amends[" not in output, output
+    assert "Failed to load" not in output, output
     for command in {*OWN, *COMMANDS}:
-        assert command in said
+        assert command in output
         assert "Usage: amends" in run([str(whole / "amends"), command, "--help"], tmp_path)
 
 

@@ -21,7 +21,7 @@ NO_ANSWER = 75
 
 @dataclass
 class AgentPool(Components):
-    """The components plus agent processes. `said` holds the last report from each workflow's agent."""
+    """The components plus agent processes. `agent_reports` holds the last report from each workflow's agent."""
 
     seed: int = 0
     module: str = "tests.chaos.tools"
@@ -29,7 +29,7 @@ class AgentPool(Components):
     compensators_wanted: int = 3
     excused: frozenset[int] = frozenset({NO_ANSWER})
     agents: list[ManagedProcess] = field(default_factory=list)
-    said: dict[str, str] = field(default_factory=dict)
+    agent_reports: dict[str, str] = field(default_factory=dict)
     _heard: threading.Lock = field(default_factory=threading.Lock)
 
     def start(self) -> None:
@@ -60,7 +60,7 @@ class AgentPool(Components):
     def heard(self) -> dict[str, str]:
         """Return what each workflow's agent said last."""
         with self._heard:
-            return dict(self.said)
+            return dict(self.agent_reports)
 
     def _may_end(self, part: ManagedProcess, code: int | None) -> bool:
         # After a broker fault, the Kafka client can hang in a commit. The watchdog's exit is the remedy for that.
@@ -83,4 +83,4 @@ class AgentPool(Components):
     def _hear(self, line: str) -> None:
         workflow, _, word = line.partition(" ")
         with self._heard:
-            self.said[workflow] = word
+            self.agent_reports[workflow] = word

@@ -106,9 +106,9 @@ async def act(name: str, part: AgentPlan, chance: random.Random, scope: workflow
 async def have_done(child: str, part: AgentPlan, chance: random.Random, scope: workflow, own: str) -> None:
     """Have a child run by another process. Raises ChildFailed, OSError, unless all errors are swallowed."""
     try:
-        said = await hand_over(child, await scope.reference_async(), own, chance)
-        if said != SUCCEEDED:
-            raise ChildFailed(said)
+        agent_report = await hand_over(child, await scope.reference_async(), own, chance)
+        if agent_report != SUCCEEDED:
+            raise ChildFailed(agent_report)
     except (OSError, ChildFailed):
         if part.ending is not Ending.CLAIMS:
             raise
@@ -133,9 +133,9 @@ async def run(seed: int, name: str, own: str, reference: str | None = None) -> s
 async def told_run(seed: int, name: str, own: str, reference: str | None = None) -> str:
     """As `run`, and say what begins and how it ends."""
     print(f"{name} begins", flush=True)
-    said = await run(seed, name, own, reference)
-    print(f"{name} {said}", flush=True)
-    return said
+    agent_report = await run(seed, name, own, reference)
+    print(f"{name} {agent_report}", flush=True)
+    return agent_report
 
 
 async def agent(seed: int, name: str, own: str, stop: asyncio.Event) -> None:

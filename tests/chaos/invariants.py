@@ -40,7 +40,7 @@ class Case:
     facts: Sequence[tuple[int, Fact]]
     echo: WorkflowEcho | None
     incidents: Sequence[Incident]
-    said: str | None
+    agent_report: str | None
     open_incidents: Sequence[Incident] = field(default=())
     parent: Case | None = None  # of the workflow that had this one done, as a child of its own
 
@@ -125,7 +125,7 @@ def _of_tree(case: Case) -> Iterable[str]:
     assert case.parent is not None
     if case.echo.phase is Phase.SUCCEEDED:
         yield f"1: it succeeded, and its parent {case.parent.name} undoes what it did"
-    if case.said != "Succeeded" or case.incidents or case.parent.incidents:
+    if case.agent_report != "Succeeded" or case.incidents or case.parent.incidents:
         return
     for mine in case.effects:
         for earlier in case.parent.effects:
@@ -144,7 +144,7 @@ def _missing_of_a_success(case: Case) -> Iterable[str]:
     for effect in kept:
         if not effect.stands:
             yield f"4: {effect.identity} was undone, and the workflow succeeded"
-    if case.said is None or case.said != "Succeeded":
+    if case.agent_report is None or case.agent_report != "Succeeded":
         return
     kinds = [effect.kind for effect in kept]
     for kind in set(kinds):
@@ -154,14 +154,14 @@ def _missing_of_a_success(case: Case) -> Iterable[str]:
 
 def _told_lies(case: Case) -> Iterable[str]:
     assert case.echo is not None
-    phase, said = case.echo.phase, case.said or ""
-    if said == "Succeeded" and phase is not Phase.SUCCEEDED and not _undone_by_parent(case):
+    phase, agent_report = case.echo.phase, case.agent_report or ""
+    if agent_report == "Succeeded" and phase is not Phase.SUCCEEDED and not _undone_by_parent(case):
         yield f"7: the agent was told of a success, and it is {phase}"
-    if said.startswith("failed") and phase is Phase.SUCCEEDED:
-        yield f"7: the agent failed ({said}), and it is {phase}"
-    if "WorkflowTurned" in said and phase is Phase.SUCCEEDED:
+    if agent_report.startswith("failed") and phase is Phase.SUCCEEDED:
+        yield f"7: the agent failed ({agent_report}), and it is {phase}"
+    if "WorkflowTurned" in agent_report and phase is Phase.SUCCEEDED:
         yield f"7: the agent was told that it turned, and it is {phase}"
-    if "AlreadyRunning" in said:
+    if "AlreadyRunning" in agent_report:
         yield "7: the agent was told that its id is in use, and nobody else used it"
 
 

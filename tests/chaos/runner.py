@@ -63,7 +63,7 @@ class Verdict:
     waiting: int = 0
     asked: int = 0
     faults: Counter[str] = field(default_factory=Counter)
-    said: Counter[str] = field(default_factory=Counter)
+    agent_reports: Counter[str] = field(default_factory=Counter)
     phases: Counter[str] = field(default_factory=Counter)
     growth: dict[str, float] = field(default_factory=dict)
     """By how many MB a minute each part grew that lived for long enough to tell."""
@@ -74,7 +74,7 @@ class Verdict:
         words = [
             f"{self.begun} workflows, {self.closed} closed, {self.waiting} wait for a person; {self.asked} requests to "
             f"the remotes; {sum(self.faults.values())} faults of {len(self.faults)} kinds",
-            "the agents said: " + ", ".join(f"{word} {count}" for word, count in self.said.most_common()),
+            "the agents said: " + ", ".join(f"{word} {count}" for word, count in self.agent_reports.most_common()),
             "phases: " + ", ".join(f"{phase} {count}" for phase, count in self.phases.most_common()),
         ]
         grew = ", ".join(f"{name} {mb:+.1f}" for name, mb in self.growth.items())
@@ -219,13 +219,13 @@ class Chaos:
             if name in grown
         ]
         verdict.faults.update({kind.value: count for kind, count in self.faults.done.items()})
-        said = self.pool.heard()
-        verdict.said.update(said.values())
+        agent_reports = self.pool.heard()
+        verdict.agent_reports.update(agent_reports.values())
         verdict.phases.update(echo.phase.value for echo in self.watch.echoes.values())
         for name in sorted({*self.watch.facts, *self.outside.effects}):
             parent = parent_of(name)
-            above = None if parent is None else self._case(parent, said.get(parent))
-            wrong += [f"{name}: {what}" for what in judge(self._case(name, said.get(name), above))]
+            above = None if parent is None else self._case(parent, agent_reports.get(parent))
+            wrong += [f"{name}: {what}" for what in judge(self._case(name, agent_reports.get(name), above))]
         if not any(effect.undone_serials for effects in self.outside.effects.values() for effect in effects):
             wrong.append("nothing was undone, so nothing was shown: the machine is too busy, see --every")
         wrong += [f"a part crashed: {crash}" for crash in self.pool.crashed]
@@ -237,7 +237,7 @@ class Chaos:
         write_evidence(wrong, self.outside, self.folder, self._inner_environment())
         return verdict
 
-    def _case(self, name: str, said: str | None, parent: Case | None = None) -> Case:
+    def _case(self, name: str, agent_report: str | None, parent: Case | None = None) -> Case:
         incidents = [found for found in self.watch.incidents.values() if found.workflow_id == name]
         opened = [found for found in self.watch.open_incidents() if found.workflow_id == name]
         facts: list[tuple[int, Fact]] = []
@@ -246,7 +246,7 @@ class Chaos:
             if isinstance(found, Fact):
                 facts.append((record.offset, found))
         effects = self.outside.effects.get(name, [])
-        return Case(name, effects, facts, self.watch.echoes.get(name), incidents, said, opened, parent)
+        return Case(name, effects, facts, self.watch.echoes.get(name), incidents, agent_report, opened, parent)
 
     def _inner_environment(self) -> dict[str, str]:
         return {**self.parts.environment, "AMENDS_KAFKA__BOOTSTRAP_SERVERS": self.settings.bootstrap_servers}

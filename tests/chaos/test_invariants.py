@@ -54,14 +54,14 @@ class World:
         found = Incident(kind, why, IncidentState.OPEN, 1, "?", "", NAME, 0, kind, f"chaos.{kind}")
         self.incidents.append(found)
 
-    def judged(self, phase: Phase | None, said: str = "", undone_to: int | None = None) -> list[str]:
+    def judged(self, phase: Phase | None, agent_report: str = "", undone_to: int | None = None) -> list[str]:
         """Return the numbers of the promises that were broken."""
-        return sorted(problem[0] for problem in judge(self.case(phase, said, undone_to)))
+        return sorted(problem[0] for problem in judge(self.case(phase, agent_report, undone_to)))
 
-    def case(self, phase: Phase | None, said: str = "", undone_to: int | None = None, name: str = NAME) -> Case:
+    def case(self, phase: Phase | None, agent_report: str = "", undone_to: int | None = None, name: str = NAME) -> Case:
         turns = () if undone_to is None else (EndedEpoch(0, undone_to),)
         echo = None if phase is None else WorkflowEcho(name, 0, 1, phase, 99, turns=turns)
-        return Case(name, self.effects, self.facts, echo, self.incidents, said, self.incidents, self.parent)
+        return Case(name, self.effects, self.facts, echo, self.incidents, agent_report, self.incidents, self.parent)
 
     def announce_child(self) -> None:
         status = WorkflowStatus.CHILD_STARTED

@@ -282,7 +282,7 @@ def _events_of_a_failed_undo(offset: int) -> list[Any]:
     ledger = Ledger(workflow_id=IN_BACKOFF, entries=[Entry(number, 0, None, None) for number in range(offset)])
     ledger.start()
     ledger.did("step", contract_of(TEXT))
-    ledger.said(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
+    ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
     ledger.undo("step", UndoStatus.STARTED)
     ledger.undo("step", UndoStatus.FAILED)
     return [entry.value for entry in ledger.entries[offset:]]

@@ -59,8 +59,8 @@ def ran(
 ) -> subprocess.CompletedProcess[str]:
     """Run a command to its end. Raises RuntimeError with its last words if it fails and `check` is set."""
     with started(command, environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        said, complained = process.communicate(timeout=timeout_s)
-    done = subprocess.CompletedProcess(list(command), process.returncode, said, complained)
+        output, complained = process.communicate(timeout=timeout_s)
+    done = subprocess.CompletedProcess(list(command), process.returncode, output, complained)
     if check and done.returncode != 0:
         lines = (done.stdout + done.stderr).strip().splitlines()
         raise RuntimeError(f"{' '.join(command)} ended with {done.returncode}:\n" + "\n".join(lines[-30:]))

@@ -98,9 +98,9 @@ def _index(folder: Path) -> dict[str, Path]:
 
     Folders of this machine are not in a build, and a certificate authority is where the secret is.
     """
-    said = ran(["pip", "config", "list"], os.environ, check=False).stdout
+    output = ran(["pip", "config", "list"], os.environ, check=False).stdout
     settings: dict[str, str] = {}
-    for line in said.splitlines():
+    for line in output.splitlines():
         name, _, value = line.partition("=")
         settings[re.sub(r"^(global|install|:env:)\.", "", name)] = value.strip("'\"")
     secrets = {}

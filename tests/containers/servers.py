@@ -139,8 +139,8 @@ class _Container:
             remover.forget(named)
 
     def log_tail(self) -> str:
-        said: bytes = self._container.get_wrapped_container().logs(tail=8)
-        return said.decode(errors="replace")
+        output: bytes = self._container.get_wrapped_container().logs(tail=8)
+        return output.decode(errors="replace")
 
 
 class _ContainerServer:

@@ -42,9 +42,9 @@ def test_what_was_started_is_taken_down_when_it_is_told_to_end(tmp_path: Path, e
             assert time.monotonic() < deadline, did.read_text("utf-8")
             time.sleep(0.02)
         run.send_signal(ending)
-        said, _ = run.communicate(timeout=WITHIN_S)
+        output, _ = run.communicate(timeout=WITHIN_S)
     assert run.returncode == 130
-    assert "terminated: all containers were removed" in said
+    assert "terminated: all containers were removed" in output
     _, *then = did.read_text("utf-8").partition(" up ")[2].splitlines()
     assert "down --volumes --remove-orphans" in then[0]
     assert [line for line in then if line.startswith("image rm --force")]

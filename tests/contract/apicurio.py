@@ -32,19 +32,19 @@ def apicurio() -> Iterator[str]:
         "apicurio.rest.deletion.artifact.enabled": "true",
         "apicurio.rest.deletion.artifact-version.enabled": "true",
     }
-    said = folder / "log"
-    with said.open("wb") as log:
+    log_file = folder / "log"
+    with log_file.open("wb") as log:
         command = [str(find_java()), "-Xmx400m", "-XX:TieredStopAtLevel=1", *(f"-D{n}={v}" for n, v in options.items())]
         child = Child([*command, "-jar", str(program)], environment=dict(os.environ), stdout=log, stderr=log)
     try:
-        _wait(port, child, said)
+        _wait(port, child, log_file)
         yield f"http://127.0.0.1:{port}{PATH}"
     finally:
         child.kill()
         remove_folder(folder)
 
 
-def _wait(port: int, child: Child, said: Path) -> None:
+def _wait(port: int, child: Child, log_file: Path) -> None:
     until = time.monotonic() + START_S
     while time.monotonic() < until and child.alive:
         with contextlib.suppress(OSError), contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, 5)) as asks:
@@ -52,7 +52,7 @@ def _wait(port: int, child: Child, said: Path) -> None:
             if asks.getresponse().status == 200:
                 return
         time.sleep(0.2)
-    raise RuntimeError(f"Apicurio did not start:\n{said.read_text(errors='replace')[-2_000:]}")
+    raise RuntimeError(f"Apicurio did not start:\n{log_file.read_text(errors='replace')[-2_000:]}")
 
 
 def _fetched() -> Path:

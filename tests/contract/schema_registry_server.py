@@ -192,8 +192,8 @@ def _handler(registry: FakeSchemaRegistry) -> type[BaseHTTPRequestHandler]:
                 self._say(200, json.dumps(registry.answer(self.command, path, body)).encode())
             except Refused as refused:
                 code = refused.code if registry.codes else refused.status
-                said = {"error_code": code, "message": str(refused)}
-                self._say(refused.status, json.dumps(said).encode())
+                error_body = {"error_code": code, "message": str(refused)}
+                self._say(refused.status, json.dumps(error_body).encode())
 
         def _say(self, status: int, body: bytes) -> None:
             self.send_response(status)

@@ -45,8 +45,8 @@ def attempt_grid() -> Grid:
             after = call_attempts.time_out(before, "p1", None, 9, 9)
         else:
             decision = Decision(fact.removeprefix("evidence: "))
-            said = Resolution("w", decision, Party.COMPENSATOR, "probe", step_id="s", attempts=("p1",))
-            after = call_attempts.apply_evidence(before, said, 9, 9)
+            resolution = Resolution("w", decision, Party.COMPENSATOR, "probe", step_id="s", attempts=("p1",))
+            after = call_attempts.apply_evidence(before, resolution, 9, 9)
             told = call_status(after) if call_status(after) is not call_status(before) else ""
             return change("", f"step {told}" if told else "", before.incidents, after.incidents)
         old, new = (step.attempts[0].state.value if step.attempts else "none" for step in (before, after))
@@ -106,7 +106,7 @@ def _undo(state: str, *, undo: Idempotency = Idempotency.KEY, verify: bool = Fal
     ledger.start()
     tries = 1 if state == "OPEN, last attempt" else tries
     ledger.did("x", contract_of("x", undo=undo, verify=verify, attempts_max=tries))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     if state != "DUE":
         ledger.undo("x", UndoStatus.STARTED)
     if state in ("DEAD", "LOSS"):

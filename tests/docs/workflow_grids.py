@@ -44,9 +44,9 @@ def _workflow(phase: str, *, deadline_ms: int | None = None) -> Ledger:
     if phase == "FINISHING":
         ledger.started("open", contract)
     if phase in ("FINISHING", "SUCCEEDED"):
-        ledger.said(WorkflowStatus.SUCCEEDED)
+        ledger.report(WorkflowStatus.SUCCEEDED)
     if phase in ("TURNED", "COMPENSATED", "CLOSED_WITH_LOSS"):
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
     if phase == "COMPENSATED":
         ledger.undone("b")
     if phase == "CLOSED_WITH_LOSS":
@@ -65,14 +65,14 @@ def _late(ledger: Ledger, epoch: int) -> None:
 WORKFLOW_FACTS: Mapping[str, Callable[[Ledger, int], object]] = {
     "STARTED, as a new workflow": lambda on, epoch: on.start(),
     "STARTED, to resume": lambda on, epoch: on.start(on_existing="resume"),
-    "the agent reports success": lambda on, epoch: on.said(WorkflowStatus.SUCCEEDED, epoch=epoch),
-    "… in an earlier epoch": lambda on, epoch: on.said(WorkflowStatus.SUCCEEDED, epoch=epoch - 1),
-    "the agent reports failure": lambda on, epoch: on.said(WorkflowStatus.FAILED, epoch=epoch),
-    "… in an earlier epoch ": lambda on, epoch: on.said(WorkflowStatus.FAILED, epoch=epoch - 1),
-    "the agent requests a rollback": lambda on, epoch: on.said(WorkflowStatus.ROLLBACK_REQUESTED, epoch=epoch),
+    "the agent reports success": lambda on, epoch: on.report(WorkflowStatus.SUCCEEDED, epoch=epoch),
+    "… in an earlier epoch": lambda on, epoch: on.report(WorkflowStatus.SUCCEEDED, epoch=epoch - 1),
+    "the agent reports failure": lambda on, epoch: on.report(WorkflowStatus.FAILED, epoch=epoch),
+    "… in an earlier epoch ": lambda on, epoch: on.report(WorkflowStatus.FAILED, epoch=epoch - 1),
+    "the agent requests a rollback": lambda on, epoch: on.report(WorkflowStatus.ROLLBACK_REQUESTED, epoch=epoch),
     "… to a savepoint": lambda on, epoch: on.undo_to("here", epoch=epoch),
     "… to an unknown savepoint": lambda on, epoch: on.undo_to("where", epoch=epoch),
-    "an operator requests a rollback": lambda on, epoch: on.said(
+    "an operator requests a rollback": lambda on, epoch: on.report(
         WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON
     ),
     "… to a savepoint ": lambda on, epoch: on.undo_to("here", epoch=epoch, writer=Party.PERSON),
@@ -124,7 +124,7 @@ def _parent(state: str) -> Ledger:
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.CHILD_STARTED, child_workflow_id="c"))
     if state == "running with its parent":
         return ledger
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ends = {"DEAD": "TURNED", "UNDONE": "COMPENSATED", "LOSS": "CLOSED_WITH_LOSS", "LOSS, by an operator": "TURNED"}
     if state in ends:
         _answer(ledger, ends[state], 50)
@@ -140,7 +140,7 @@ def child_grid() -> Grid:
         if fact.startswith("child reports"):
             _answer(ledger, fact.split()[2].strip(","), 10 if fact.endswith("outdated") else 99)
         elif fact == "the parent fails":
-            ledger.said(WorkflowStatus.FAILED)
+            ledger.report(WorkflowStatus.FAILED)
         else:
             ledger.resolve("child/1/c", Decision(fact.removeprefix("operator: ")), writer=Party.PERSON)
         after = _child(ledger)

@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from tests.support.callback_requests import CALL, NOW_MS, SETTINGS, TOKEN_SECRET, UNDO, Post, said
+from tests.support.callback_requests import CALL, NOW_MS, SETTINGS, TOKEN_SECRET, UNDO, Post, callback_body
 from tests.support.partition_ledger import contract_of
 
 from amends.kafka.admin.topics import create_topics
@@ -66,7 +66,7 @@ async def test_a_callback_resolves_the_undos_arguments_from_the_intent_on_the_le
     offset = started(ledger)
     token = write_token(dataclasses.replace(CALL, started_offset=offset), TOKEN_SECRET)
     door = CallbackDoor(ledger, SETTINGS, now_ms=lambda: NOW_MS)
-    assert await Post(said(outcome="present", output={"id": "ch_1"}), token=token).to(door) == 204
+    assert await Post(callback_body(outcome="present", output={"id": "ch_1"}), token=token).to(door) == 204
     ((_, fact),) = ledger.history("w", offset + 1, offset + 1)
     assert isinstance(fact, Resolution)
     assert (fact.decision, fact.attempts, fact.by) == (Decision.PRESENT, ("p1",), "callback msg_1")

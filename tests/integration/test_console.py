@@ -94,8 +94,8 @@ def amends(ledger: KafkaSettings, monkeypatch: pytest.MonkeyPatch, capsys: pytes
     def call(*arguments: str) -> tuple[int, str, str]:
         capsys.readouterr()
         code = run(arguments)
-        said = capsys.readouterr()
-        return code, said.out, said.err
+        output = capsys.readouterr()
+        return code, output.out, output.err
 
     return call
 

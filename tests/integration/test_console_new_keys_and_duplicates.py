@@ -35,9 +35,9 @@ def abandon(processor, status=UndoStatus.UNKNOWN):
 
 
 def decide(processor, amends, incident, decision, *options):
-    said = amends("incidents", "resolve", incident, "--decision", decision, "--reason", "looked", "--yes", *options)
+    output = amends("incidents", "resolve", incident, "--decision", decision, "--reason", "looked", "--yes", *options)
     processor.turn()
-    return said
+    return output
 
 
 def generations(processor):

@@ -163,7 +163,7 @@ def test_a_rolled_back_workflow_is_looked_up_after_its_eviction_and_compaction(
     ledger = Ledger(PartitionConfig(settings.topics, grace_ms=1_000))
     ledger.start()
     ledger.did("pay", PAY)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undone("pay")
     ledger.now_ms += 2_000
     ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED))

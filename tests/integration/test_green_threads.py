@@ -38,16 +38,16 @@ def test_concurrent_workflows_run_and_resume(library, when, kafka, topic_prefix)
     settings = KafkaSettings(bootstrap_servers=servers, topic_prefix=topic_prefix, partitions=2, replication_factor=1)
     create_topics(settings)
     with Answerer(settings) as processor:
-        said = run_agent(
+        output = run_agent(
             library, when, KAFKA__BOOTSTRAP_SERVERS=servers, KAFKA__TOPIC_PREFIX=topic_prefix, KAFKA__PARTITIONS="2"
         )
         assert [processor.statuses(name).count("shop.charge SUCCEEDED") for name in "abc"] == [1, 1, 1]
-    assert said == {"outcomes": ["Succeeded"] * 3, "world": [f"charge {name} 1" for name in "abc"]}
+    assert output == {"outcomes": ["Succeeded"] * 3, "world": [f"charge {name} 1" for name in "abc"]}
 
 
 def test_observe_mode_runs_every_call_while_kafka_is_down(library):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         servers = f"127.0.0.1:{closed.getsockname()[1]}"
-        said = run_agent(library, "early", MODE="observe", KAFKA__BOOTSTRAP_SERVERS=servers)
-    assert len(said["world"]) == 6
+        output = run_agent(library, "early", MODE="observe", KAFKA__BOOTSTRAP_SERVERS=servers)
+    assert len(output["world"]) == 6

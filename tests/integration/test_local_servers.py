@@ -212,9 +212,9 @@ def test_two_processes_that_fetch_the_jars_at_once_both_get_them_whole(tmp_path:
         subprocess.Popen([sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE, text=True)
         for _ in range(2)
     ]
-    said = [process.communicate(timeout=200)[0] for process in both]
-    assert said[0] == said[1]
-    assert re.fullmatch(r"4\.\d+\.\d+ \d\d\n", said[0])
+    output = [process.communicate(timeout=200)[0] for process in both]
+    assert output[0] == output[1]
+    assert re.fullmatch(r"4\.\d+\.\d+ \d\d\n", output[0])
     assert sorted(entry.suffix for entry in cache.glob("amends/kafka-*")) == ["", ".lock"]
     assert not list(cache.glob("amends/*.partial"))
 

@@ -38,8 +38,8 @@ async def test_a_start_without_a_handler_that_waiting_commands_name_is_refused_w
     with pytest.raises(HandlersMissing) as raised:
         await Worker(rig.kafka, rig.settings()).run(asyncio.Event())
     words = str(raised.value)
-    for said in ("tests.integration.undo_tools", "the undo of files.renamed", "2 steps of w", "MODULE", "old name"):
-        assert said in words
+    for expected in ("tests.integration.undo_tools", "the undo of files.renamed", "2 steps of w", "MODULE", "old name"):
+        assert expected in words
     assert "files.plain" not in words
     assert "AMENDS_COMPENSATOR__MISSING_HANDLERS=incident" in words
     assert waiting_in(rig.kafka) == ["w1", "w2", "w3"], "a look takes nothing"

@@ -98,12 +98,12 @@ class Deployment:
         asks = HTTPConnection("127.0.0.1", self.health_port, timeout=10)
         try:
             asks.request("GET", "/healthz")
-            said: str = json.loads(asks.getresponse().read())["schema_registry"]["encoding"]
+            encoding: str = json.loads(asks.getresponse().read())["schema_registry"]["encoding"]
         except OSError:
             return None
         finally:
             asks.close()
-        return said
+        return encoding
 
     def read(self, topic: str) -> list[Record]:
         with PartitionReader(self.kafka) as reader:

@@ -24,7 +24,7 @@ def test_what_an_agent_wrote_in_a_domain_nobody_here_made_is_as_it_was_before(tm
     command = [sys.executable, "-m", "bench.tau2", "--cases", str(CASES), "--lease", "6s", "--json", str(figures)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    said = json.loads(figures.read_text())
-    assert (said["cases"], said["equal"], said["changed"], said["incidents"]) == (CASES, CASES, CASES, 0)
-    assert said["undos"] == said["writes_done"] >= CASES
-    assert said["equal_with_inverses_alone"] < CASES
+    report = json.loads(figures.read_text())
+    assert (report["cases"], report["equal"], report["changed"], report["incidents"]) == (CASES, CASES, CASES, 0)
+    assert report["undos"] == report["writes_done"] >= CASES
+    assert report["equal_with_inverses_alone"] < CASES

@@ -84,9 +84,9 @@ class Project:
         )
 
     def fail_workflow(self, *arguments: str) -> None:
-        said = self.run(sys.executable, *arguments).stderr
-        assert "RuntimeError: failed on purpose" in said
-        assert said.count("uses the `amends up` of") == 1
+        output = self.run(sys.executable, *arguments).stderr
+        assert "RuntimeError: failed on purpose" in output
+        assert output.count("uses the `amends up` of") == 1
 
     def refusal(self, *arguments: str, **env: str) -> str:
         ended = self.run(*AMENDS, "up", *arguments, **env)

@@ -92,8 +92,8 @@ def play_all(played: KillRunner, plans: Sequence[Plan], at_once: int, folder: Pa
 
 def _print(run: Run, number: int, of: int) -> None:
     verdict = "passed" if not run.problems else "FAILED"
-    said = "" if run.said is None else f"agent {run.said.value}"
-    about = f"{number:4}/{of}  seed {run.plan.seed:<8} {verdict} {run.took_s:5.1f} s  {run.phase:11} {said}"
+    agent_exit = "" if run.agent_exit is None else f"agent {run.agent_exit.value}"
+    about = f"{number:4}/{of}  seed {run.plan.seed:<8} {verdict} {run.took_s:5.1f} s  {run.phase:11} {agent_exit}"
     print(f"{about}: {run.plan}", flush=True)
     for problem in run.problems:
         print(f"           {problem}", flush=True)

@@ -109,9 +109,9 @@ ALL_IN_EFFECT: Mapping[Kind, ExpectedState] = dict.fromkeys(SEQUENCE, "standing"
 CLEARED: Mapping[Kind, ExpectedState] = dict.fromkeys(SEQUENCE, "undone or never done")
 
 
-def allowed(plan: Plan, said: AgentExit) -> list[Mapping[Kind, ExpectedState]]:
+def allowed(plan: Plan, agent_exit: AgentExit) -> list[Mapping[Kind, ExpectedState]]:
     """Return what may have become of the order: one of these, whole."""
-    match said:
+    match agent_exit:
         case AgentExit.SUCCEEDED:
             return [ALL_IN_EFFECT]
         case AgentExit.UNCERTAIN:
@@ -122,7 +122,7 @@ def allowed(plan: Plan, said: AgentExit) -> list[Mapping[Kind, ExpectedState]]:
             return [_undone(len(SEQUENCE) - 1)]
         case AgentExit.KILLED:
             return _after_a_kill(plan)
-    assert_never(said)
+    assert_never(agent_exit)
 
 
 def _after_a_kill(plan: Plan) -> list[Mapping[Kind, ExpectedState]]:

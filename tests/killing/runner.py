@@ -50,7 +50,7 @@ class Run:
     begun_s: float = field(default_factory=time.monotonic)
     took_s: float = 0.0
     agent: ManagedProcess | None = None
-    said: AgentExit | None = None
+    agent_exit: AgentExit | None = None
     phase: str = ""
     killed: bool = False
     problems: list[str] = field(default_factory=list)
@@ -108,7 +108,7 @@ class KillRunner:
         run.agent = self.parts_of(run).python(
             f"agent-{run.order}", "amends.local.story.agent", *arguments, on_line=lambda line: self._tell(line, run)
         )
-        run.said = self._await_agent(run, run.agent)
+        run.agent_exit = self._await_agent(run, run.agent)
         self._await_closed(run)
         self.judge(run, self.outside.world())
         run.took_s = time.monotonic() - run.begun_s
@@ -120,11 +120,11 @@ class KillRunner:
 
     def judge(self, run: Run, world: list[ServiceEffect]) -> None:
         """Add what is wrong with the world of this run, and what nobody should have been asked about."""
-        assert run.said is not None
+        assert run.agent_exit is not None
         things = [thing for thing in world if thing.order == run.order]
-        verdicts = [audit_effects(things, {run.order: wanted}) for wanted in allowed(run.plan, run.said)]
+        verdicts = [audit_effects(things, {run.order: wanted}) for wanted in allowed(run.plan, run.agent_exit)]
         run.problems += [problem for problem in min(verdicts, key=len) if problem not in run.problems]
-        if run.said is AgentExit.SUCCEEDED and run.phase not in ("", "SUCCEEDED", "FINISHING"):
+        if run.agent_exit is AgentExit.SUCCEEDED and run.phase not in ("", "SUCCEEDED", "FINISHING"):
             run.problems.append(f"the agent was told of a success, and the workflow is {run.phase}")
         for incident in self.listener.ask(lambda narrator: narrator.open_incidents(run.order)):
             told = f"an incident that no one needs: {incident.summary}"

@@ -98,7 +98,7 @@ class Play:
             self.ledger.ended("set", StepStatus.SUCCEEDED, written=encode_payload(OURS))
         else:
             self.ledger.ended("set", StepStatus.UNKNOWN)
-        self.ledger.said(WorkflowStatus.FAILED)
+        self.ledger.report(WorkflowStatus.FAILED)
 
     def compensators(self) -> None:
         """Deliver each command when it comes, until the workflow is closed or a person is asked."""

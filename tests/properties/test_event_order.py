@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.support.event_samples import CONTRACTS, START, Said, ledger_of, partition
+from tests.support.event_samples import CONTRACTS, START, Sample, ledger_of, partition
 
 from amends.processors.model.state import CallStatus, UndoState
 from amends.processors.model.step_queries import call_status
@@ -155,7 +155,7 @@ def _undo(happened: Happened, step: str, needs: tuple[int, ...], draw: st.DrawFn
 def decisions(happened: Happened, order: list[int]) -> object:
     """Return what the fold came to: the phase and, per step, its standing and where its undo stands."""
     fold = partition()
-    for record in ledger_of([Said(START, 0), *(Said(happened.facts[n], 1) for n in order)]):
+    for record in ledger_of([Sample(START, 0), *(Sample(happened.facts[n], 1) for n in order)]):
         fold.apply_record(record)
     workflow = fold.workflow("w")
     assert workflow is not None

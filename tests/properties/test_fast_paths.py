@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.support.call_counter import Calls
-from tests.support.event_samples import CONTRACTS, START, Said, ledger_of, partition, returning_stories, stories
+from tests.support.event_samples import CONTRACTS, START, Sample, ledger_of, partition, returning_stories, stories
 from tests.support.partition_ledger import Entry, Ledger, contract_of
 
 from amends.processors.aggregate.workflow import Workflow
@@ -39,9 +39,9 @@ def names_of(command: Command) -> list[tuple[object, ...]]:
     return [command_name(command)]
 
 
-def check_plans(said: list[Said]) -> None:
+def check_plans(samples: list[Sample]) -> None:
     fold, fresh = partition(), dict[tuple[object, ...], int]()
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         fold.apply_record(record)
         workflow, now_ms = held(fold), record.appended_at_ms
         whole = plan(workflow, record.offset, now_ms).commands
@@ -53,19 +53,19 @@ def check_plans(said: list[Said]) -> None:
 
 
 @given(stories())
-def test_a_plan_that_knows_what_was_commanded_leaves_out_nothing_else(said: list[Said]) -> None:
-    check_plans(said)
+def test_a_plan_that_knows_what_was_commanded_leaves_out_nothing_else(samples: list[Sample]) -> None:
+    check_plans(samples)
 
 
 @given(returning_stories())
-def test_nor_does_it_where_agents_go_back_to_savepoints(said: list[Said]) -> None:
-    check_plans(said)
+def test_nor_does_it_where_agents_go_back_to_savepoints(samples: list[Sample]) -> None:
+    check_plans(samples)
 
 
 @given(returning_stories())
-def test_the_next_timeout_is_the_soonest_of_all_that_are_armed(said: list[Said]) -> None:
+def test_the_next_timeout_is_the_soonest_of_all_that_are_armed(samples: list[Sample]) -> None:
     fold, idle_gaps = partition(), IdleGaps()
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         fold.apply_record(record)
         idle_gaps.record(record.appended_at_ms)
         workflow, now_ms = held(fold), record.appended_at_ms
@@ -77,9 +77,9 @@ def test_the_next_timeout_is_the_soonest_of_all_that_are_armed(said: list[Said])
 
 
 @given(st.one_of(stories(), returning_stories()))
-def test_skipping_quiet_workflows_changes_no_output(said: list[Said]) -> None:
+def test_skipping_quiet_workflows_changes_no_output(samples: list[Sample]) -> None:
     skipping, examining = partition(), partition()
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         for fold in (skipping, examining):
             fold.apply_record(record)
         held(examining).is_quiet = False
@@ -97,10 +97,10 @@ def built_anew(workflow: Workflow) -> Workflow:
 
 @given(returning_stories(), st.lists(st.integers(-9_000, 40_000), min_size=1))
 def test_what_is_kept_from_fact_to_fact_is_what_is_found_anew_whatever_the_clocks_say(
-    said: list[Said], clocks: list[int]
+    samples: list[Sample], clocks: list[int]
 ) -> None:
     fold, idle_gaps, fresh = partition(), IdleGaps(), dict[tuple[object, ...], int]()
-    for record, ahead_ms in zip(ledger_of(said), itertools.cycle(clocks), strict=False):
+    for record, ahead_ms in zip(ledger_of(samples), itertools.cycle(clocks), strict=False):
         fold.apply_record(record)
         idle_gaps.record(record.appended_at_ms)
         workflow, now_ms = held(fold), record.appended_at_ms + ahead_ms
@@ -136,7 +136,7 @@ def calls_of_a_fact(contract: Contract, unknown: int) -> float:
         facts += [event(number, StepStatus.STARTED), event(number, StepStatus.UNKNOWN)]
     facts.append(WorkflowEvent("w", 0, WorkflowStatus.FAILED))
     facts += [event(number % unknown, StepStatus.UNKNOWN) for number in range(40)]
-    records = ledger_of([Said(fact, 1) for fact in facts])
+    records = ledger_of([Sample(fact, 1) for fact in facts])
     fold, calls, late_ms = partition(), Calls(), 20_000  # by then all have settled
 
     def serve(record: LedgerRecord) -> None:
@@ -166,7 +166,7 @@ def test_a_step_that_left_the_ladder_unnoticed_costs_a_look_and_not_the_partitio
     ledger.start()
     ledger.started("x", contract_of("x"))
     ledger.ended("x", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     workflow, idle_gaps, now_ms = held(ledger.partition), IdleGaps(), ledger.now_ms
     assert [timer.name[0] for timer in armed_timers(workflow, idle_gaps, now_ms)] == [TimeoutKind.LADDER]
     workflow.unsure.clear()
@@ -181,7 +181,7 @@ def test_who_leaves_the_ladder_is_proposed_once_however_far_the_fold_lags_behind
         ledger.started(f"s{number}", contract_of("call"))
         ledger.ended(f"s{number}", StepStatus.UNKNOWN)
         ledger.now_ms += 20  # so that one after the other leaves, while those before still wait to be folded
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     waiting: list[bytes | None] = []
     proposed = 0
     for turn in range(60):

@@ -31,7 +31,7 @@ def test_each_probe_waits_twice_as_long_as_the_one_before_up_to_its_cap(
     ledger.start()
     ledger.started("label", replace(contract_of("label", probe=True), probe=probe))
     ledger.ended("label", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(2_000, step_ms=LOOKS_MS)
     pauses_ms = []
     for number in range(attempts_max):

@@ -5,24 +5,24 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.properties.replay import after, decided, looked_at, restored, state_of
-from tests.support.event_samples import Said, facts, ledger_of, partition, stories
+from tests.support.event_samples import Sample, facts, ledger_of, partition, stories
 
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand
 
 
 @given(stories())
-def test_no_sequence_of_facts_makes_the_fold_raise(said: list[Said]) -> None:
-    fold, _ = after(ledger_of(said))
+def test_no_sequence_of_facts_makes_the_fold_raise(samples: list[Sample]) -> None:
+    fold, _ = after(ledger_of(samples))
     fold.changes()
     workflow = fold.workflow("w")
     assert workflow is not None
     assert [t.reason for t in workflow.header.incidents if t.kind == "poisoned"] == []
 
 
-@given(st.lists(st.builds(Said, facts(), st.just(10)), min_size=1, max_size=8))
-def test_facts_of_a_workflow_that_never_started_undo_nothing(said: list[Said]) -> None:
+@given(st.lists(st.builds(Sample, facts(), st.just(10)), min_size=1, max_size=8))
+def test_facts_of_a_workflow_that_never_started_undo_nothing(samples: list[Sample]) -> None:
     without_start = [
-        one for one in said if getattr(one.fact, "status", None) != "STARTED" or hasattr(one.fact, "step_id")
+        one for one in samples if getattr(one.fact, "status", None) != "STARTED" or hasattr(one.fact, "step_id")
     ]
     if without_start:
         _, sent = after(ledger_of(without_start))
@@ -30,9 +30,9 @@ def test_facts_of_a_workflow_that_never_started_undo_nothing(said: list[Said]) -
 
 
 @given(stories())
-def test_a_fact_folded_twice_changes_nothing(said: list[Said]) -> None:
+def test_a_fact_folded_twice_changes_nothing(samples: list[Sample]) -> None:
     once, twice = partition(), partition()
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         once.apply_record(record)
         twice.apply_record(record)
         twice.apply_record(record)
@@ -42,8 +42,8 @@ def test_a_fact_folded_twice_changes_nothing(said: list[Said]) -> None:
 
 
 @given(stories(), st.data())
-def test_a_restore_at_any_point_leaves_the_same_state(said: list[Said], data: st.DataObject) -> None:
-    records = ledger_of(said)
+def test_a_restore_at_any_point_leaves_the_same_state(samples: list[Sample], data: st.DataObject) -> None:
+    records = ledger_of(samples)
     at = data.draw(st.integers(0, len(records) - 1), label="restored before")
     lived, sent = after(records)
     died, sent_by_both = after(records, restored_before=at)
@@ -52,9 +52,9 @@ def test_a_restore_at_any_point_leaves_the_same_state(said: list[Said], data: st
 
 
 @given(stories(), st.data())
-def test_a_fold_that_lost_its_memory_writes_the_same_changelog(said: list[Said], data: st.DataObject) -> None:
+def test_a_fold_that_lost_its_memory_writes_the_same_changelog(samples: list[Sample], data: st.DataObject) -> None:
     """Whatever was checkpointed and when: the ledger alone decides."""
-    records = ledger_of(said)
+    records = ledger_of(samples)
     fold, kept = partition(), dict[bytes, bytes | None]()
     for record in records:
         fold.apply_record(record)
@@ -71,10 +71,10 @@ def test_a_fold_that_lost_its_memory_writes_the_same_changelog(said: list[Said],
 
 @settings(max_examples=200)
 @given(stories(), st.data())
-def test_nothing_is_decided_twice(said: list[Said], data: st.DataObject) -> None:
+def test_nothing_is_decided_twice(samples: list[Sample], data: st.DataObject) -> None:
     """An attempt of an undo has one key and one set of arguments, whoever commands it and how often."""
-    at = data.draw(st.integers(0, len(said) - 1), label="restored before")
-    _, sent = after(ledger_of(said), restored_before=at)
+    at = data.draw(st.integers(0, len(samples) - 1), label="restored before")
+    _, sent = after(ledger_of(samples), restored_before=at)
     known: dict[tuple[str, int, int], tuple[str, bytes]] = {}
     for command in sent:
         if isinstance(command, UndoCommand):
@@ -84,9 +84,9 @@ def test_nothing_is_decided_twice(said: list[Said], data: st.DataObject) -> None
 
 
 @given(stories())
-def test_state_survives_its_own_bytes(said: list[Said]) -> None:
+def test_state_survives_its_own_bytes(samples: list[Sample]) -> None:
     fold = partition()
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         fold.apply_record(record)
     again = restored(dict(fold.changes()), fold.folded_to)
     assert state_of(again) == state_of(fold)

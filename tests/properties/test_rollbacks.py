@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import given
 from tests.properties.replay import after, decided, looked_at, restored, state_of
-from tests.support.event_samples import Appended, Said, ledger_of, partition, returning_stories
+from tests.support.event_samples import Appended, Sample, ledger_of, partition, returning_stories
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import NOWHERE, Attempt, AttemptState
@@ -29,16 +29,16 @@ def marked(workflow: Workflow) -> set[str]:
 
 
 @given(returning_stories())
-def test_no_sequence_of_facts_makes_the_fold_raise(said: list[Said]) -> None:
-    fold, _ = after(ledger_of(said))
+def test_no_sequence_of_facts_makes_the_fold_raise(samples: list[Sample]) -> None:
+    fold, _ = after(ledger_of(samples))
     fold.changes()
     assert [t.reason for t in held(fold).header.incidents if t.kind == "poisoned"] == []
 
 
 @given(returning_stories())
-def test_what_is_condemned_stays_condemned(said: list[Said]) -> None:
+def test_what_is_condemned_stays_condemned(samples: list[Sample]) -> None:
     fold, before = partition(), set[str]()
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         fold.apply_record(record)
         now = marked(held(fold))
         assert before <= now
@@ -46,10 +46,10 @@ def test_what_is_condemned_stays_condemned(said: list[Said]) -> None:
 
 
 @given(returning_stories())
-def test_condemned_is_what_was_started_in_an_ended_epoch_behind_its_savepoint(said: list[Said]) -> None:
+def test_condemned_is_what_was_started_in_an_ended_epoch_behind_its_savepoint(samples: list[Sample]) -> None:
     """Told anew from every turn there ever was, and where each attempt stands."""
     fold, turns, epoch = partition(), list[tuple[int, int, bool]](), 0
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         fold.apply_record(record)
         header = held(fold).header
         if header.epoch > epoch:
@@ -67,9 +67,9 @@ def test_condemned_is_what_was_started_in_an_ended_epoch_behind_its_savepoint(sa
 
 
 @given(returning_stories())
-def test_only_what_is_condemned_is_undone(said: list[Said]) -> None:
+def test_only_what_is_condemned_is_undone(samples: list[Sample]) -> None:
     fold = partition()
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         fold.apply_record(record)
         for sent in looked_at(fold, record.appended_at_ms):
             if isinstance(sent, UndoCommand):
@@ -77,9 +77,9 @@ def test_only_what_is_condemned_is_undone(said: list[Said]) -> None:
 
 
 @given(returning_stories())
-def test_nothing_is_closed_while_something_condemned_is_owed(said: list[Said]) -> None:
+def test_nothing_is_closed_while_something_condemned_is_owed(samples: list[Sample]) -> None:
     fold, phase = partition(), Phase.NONE
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         fold.apply_record(record)
         workflow = held(fold)
         now = workflow.header.phase
@@ -89,17 +89,17 @@ def test_nothing_is_closed_while_something_condemned_is_owed(said: list[Said]) -
 
 
 @given(returning_stories())
-def test_state_survives_its_own_bytes(said: list[Said]) -> None:
+def test_state_survives_its_own_bytes(samples: list[Sample]) -> None:
     fold = partition()
-    for record in ledger_of(said):
+    for record in ledger_of(samples):
         fold.apply_record(record)
     again = restored(dict(fold.changes()), fold.folded_to)
     assert state_of(again) == state_of(fold)
 
 
 @given(returning_stories())
-def test_a_crash_in_the_middle_decides_nothing_else(said: list[Said]) -> None:
-    records: list[Appended] = ledger_of(said)
+def test_a_crash_in_the_middle_decides_nothing_else(samples: list[Sample]) -> None:
+    records: list[Appended] = ledger_of(samples)
     lived, sent = after(records)
     died, sent_by_both = after(records, restored_before=len(records) // 2)
     assert state_of(lived) == state_of(died)

@@ -28,14 +28,14 @@ def answers_come_later(pipeline: MemoryPipeline, monkeypatch: pytest.MonkeyPatch
         await asyncio.sleep(0)
         return written
 
-    def echo(said: WorkflowEcho, steps: int = 3) -> None:
+    def echo(status: WorkflowEcho, steps: int = 3) -> None:
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
-            return tell(said)
+            return tell(status)
         if steps:
-            loop.call_soon(echo, said, steps - 1)
-        return None if steps else tell(said)
+            loop.call_soon(echo, status, steps - 1)
+        return None if steps else tell(status)
 
     monkeypatch.setattr(pipeline, "write_async", write_async)
     monkeypatch.setattr(pipeline, "echo", echo)

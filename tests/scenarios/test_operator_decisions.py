@@ -215,12 +215,12 @@ def test_a_person_is_asked_when_the_time_to_finish_is_over_though_an_agent_is_at
 
 
 @pytest.mark.parametrize(
-    "said",
+    "fields",
     [{"past_pivot": "wait"}, {"around_waiting": "wait"}, {"before_irreversible": "wait"}, {"failed_by": ["wait"]}],
 )
-def test_a_word_that_a_policy_does_not_know_is_refused_where_it_is_written(said: dict[str, Any]) -> None:
+def test_a_word_that_a_policy_does_not_know_is_refused_where_it_is_written(fields: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match="not 'wait'"):
-        Policy(**said)
+        Policy(**fields)
 
 
 def test_going_back_to_a_savepoint_does_not_make_a_workflow_less_unfinished(pipeline: MemoryPipeline) -> None:

@@ -113,8 +113,8 @@ class Charge(BaseModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _of_the_remote(cls, said: dict[str, Any]) -> dict[str, Any]:
-        return {"cents": said.pop("amount", 0)}
+    def _of_the_remote(cls, fields: dict[str, Any]) -> dict[str, Any]:
+        return {"cents": fields.pop("amount", 0)}
 
 
 def test_a_validator_that_changes_what_it_is_given_is_given_the_record(pipeline: MemoryPipeline) -> None:

@@ -158,8 +158,8 @@ def test_the_console_without_a_right_says_on_what(
     for name, value in variables_of(settings(granted, AclRole.CONSOLE)).items():
         monkeypatch.setenv(name, value)
     assert run(["workflows", "list"]) != 0
-    assert f"topic {named}" in (said := capsys.readouterr().err)
-    assert "amends acls" in said
+    assert f"topic {named}" in (output := capsys.readouterr().err)
+    assert "amends acls" in output
 
 
 def test_a_notifier_pages_with_its_rights_and_without_that_on_its_groups_ends_and_names_it(

@@ -156,9 +156,9 @@ def test_the_engine_faust_without_one_of_its_rights_ends_within_seconds_and_name
             eventually(lambda: not part.child.alive, 90)
             assert time.monotonic() - began_at < WITHIN_S
             assert part.child.exit_code == REFUSED, part.log_tail(30)
-            said = part.log_tail(30)
-            assert right.name in said
-            assert "amends acls" in said
+            output = part.log_tail(30)
+            assert right.name in output
+            assert "amends acls" in output
     finally:
         if taken:
             restore(faust_alone.secured, AclRole.PROCESSOR, right)

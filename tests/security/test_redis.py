@@ -154,8 +154,8 @@ async def test_a_wrong_password_an_unknown_user_and_none_at_all_are_refused_by_n
 ) -> None:
     port = servers.ports["plain"]
     for more in ({"redis_password": "wrong word"}, {"redis_user": "nobody"}, {"redis_user": None}):
-        said = await refused(settings(port, "redis", **more), caplog)
-        assert "AMENDS_COMPENSATOR__REDIS_PASSWORD" in said
+        message = await refused(settings(port, "redis", **more), caplog)
+        assert "AMENDS_COMPENSATOR__REDIS_PASSWORD" in message
     nobody = CompensatorSettings.model_validate({"redis_url": f"redis://127.0.0.1:{port}"})
     assert "AMENDS_COMPENSATOR__REDIS_USER" in await refused(nobody, caplog)
 
@@ -167,17 +167,17 @@ async def test_each_of_the_least_rights_is_needed_and_its_lack_is_said(
     admin = servers.boss("plain")
     admin.execute_command("ACL", "SETUSER", USER, f"-{command}")
     try:
-        said = await refused(settings(servers.ports["plain"], "redis"), caplog)
+        message = await refused(settings(servers.ports["plain"], "redis"), caplog)
     finally:
         admin.execute_command("ACL", "SETUSER", USER, f"+{command}")
         admin.close()
-    assert "the Redis user lacks permissions" in said
-    assert f"+{command}" in said
+    assert "the Redis user lacks permissions" in message
+    assert f"+{command}" in message
 
 
 async def test_keys_that_are_others_are_refused(servers: Servers, caplog: pytest.LogCaptureFixture) -> None:
-    said = await refused(settings(servers.ports["plain"], "redis", registry_prefix="other"), caplog)
-    assert "AMENDS_COMPENSATOR__REGISTRY_PREFIX" in said
+    message = await refused(settings(servers.ports["plain"], "redis", registry_prefix="other"), caplog)
+    assert "AMENDS_COMPENSATOR__REGISTRY_PREFIX" in message
 
 
 @pytest.mark.parametrize(
@@ -192,9 +192,9 @@ async def test_keys_that_are_others_are_refused(servers: Servers, caplog: pytest
 async def test_tls_that_does_not_fit_is_refused_by_name(
     servers: Servers, server: str, words: tuple[str, ...], caplog: pytest.LogCaptureFixture
 ) -> None:
-    said = await refused(settings(servers.ports[server], **servers.tls()), caplog)
+    message = await refused(settings(servers.ports[server], **servers.tls()), caplog)
     for word in words:
-        assert word in said
+        assert word in message
 
 
 async def test_an_unknown_authority_is_refused_by_name(
@@ -202,13 +202,13 @@ async def test_an_unknown_authority_is_refused_by_name(
 ) -> None:
     other = Authority(tmp_path, "other")
     for more in ({"redis_ssl_ca_location": str(other.file)}, {}):
-        said = await refused(settings(servers.ports["good"], **more), caplog)
-        assert "AMENDS_COMPENSATOR__REDIS_SSL_CA_LOCATION" in said
+        message = await refused(settings(servers.ports["good"], **more), caplog)
+        assert "AMENDS_COMPENSATOR__REDIS_SSL_CA_LOCATION" in message
 
 
 async def test_a_plain_client_at_a_tls_port_is_told_so(servers: Servers, caplog: pytest.LogCaptureFixture) -> None:
-    said = await refused(settings(servers.ports["good"], "redis"), caplog)
-    assert "requires TLS: start AMENDS_COMPENSATOR__REDIS_URL with rediss://" in said
+    message = await refused(settings(servers.ports["good"], "redis"), caplog)
+    assert "requires TLS: start AMENDS_COMPENSATOR__REDIS_URL with rediss://" in message
 
 
 # --- sentinels --------------------------------------------------------------------------------------------------------
@@ -299,12 +299,12 @@ async def test_behind_sentinels_the_registry_goes_on_at_the_new_primary(
 async def test_a_service_that_sentinels_do_not_know_and_a_wrong_word_for_them_are_refused(
     watched: Watched, caplog: pytest.LogCaptureFixture
 ) -> None:
-    said = await refused(watched.settings("registri"), caplog)
-    assert "know no service 'registri', only registry" in said
-    said = await refused(watched.settings(redis_sentinel_password="wrong word"), caplog)
-    assert "AMENDS_COMPENSATOR__REDIS_SENTINEL_PASSWORD" in said
-    said = await refused(watched.settings(redis_password="wrong word"), caplog)
-    assert "AMENDS_COMPENSATOR__REDIS_PASSWORD" in said
+    message = await refused(watched.settings("registri"), caplog)
+    assert "know no service 'registri', only registry" in message
+    message = await refused(watched.settings(redis_sentinel_password="wrong word"), caplog)
+    assert "AMENDS_COMPENSATOR__REDIS_SENTINEL_PASSWORD" in message
+    message = await refused(watched.settings(redis_password="wrong word"), caplog)
+    assert "AMENDS_COMPENSATOR__REDIS_PASSWORD" in message
 
 
 # --- a cluster --------------------------------------------------------------------------------------------------------
@@ -345,8 +345,8 @@ async def test_a_cluster_with_tls_and_a_user_with_the_least_rights_serves_many_w
         assert await works(registry)
     assert caplog.text == ""
     wrong = settings(cluster.ports["first"], redis_cluster=True, **cluster.tls(redis_password="wrong word"))
-    said = await refused(wrong, caplog)
-    assert "AMENDS_COMPENSATOR__REDIS_PASSWORD" in said
+    message = await refused(wrong, caplog)
+    assert "AMENDS_COMPENSATOR__REDIS_PASSWORD" in message
 
 
 def test_the_documents_show_the_user_of_these_tests() -> None:

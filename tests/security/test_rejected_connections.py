@@ -122,11 +122,11 @@ def test_a_door_that_stays_closed_is_an_error_that_names_the_setting(
     with pytest.raises(AccessRefused) as raised:
         require_connection(kafka)
     assert time.monotonic() - began_at < WITHIN_S
-    said = str(raised.value) + caplog.text
+    output = str(raised.value) + caplog.text
     for word in words:
         assert word in str(raised.value)
     for secret in (WRONG, PASSWORD, *map(secret_of, ("processor",))):
-        assert secret not in said
+        assert secret not in output
 
 
 def test_nobody_there_is_no_refusal() -> None:
@@ -166,9 +166,9 @@ def test_every_part_says_so_when_it_starts(
     for name, value in variables_of(kafka).items():
         monkeypatch.setenv(name, value)
     assert run(["workflows", "list"]) != 0
-    said = capsys.readouterr().err
-    assert named in said
-    assert WRONG not in said
+    output = capsys.readouterr().err
+    assert named in output
+    assert WRONG not in output
     assert time.monotonic() - began_at < 5 * WITHIN_S
 
 

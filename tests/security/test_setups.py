@@ -69,8 +69,8 @@ def amends(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) 
             monkeypatch.setenv(name, value)
         capsys.readouterr()
         code = run(arguments)
-        said = capsys.readouterr()
-        assert code == 0, said.err
-        return said.out
+        output = capsys.readouterr()
+        assert code == 0, output.err
+        return output.out
 
     return call

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from tests.simulation.decoding import decoded
-from tests.simulation.external_services import LATER_MS, Said, Tool
+from tests.simulation.external_services import LATER_MS, ServiceReply, Tool
 from tests.simulation.schedule import Process
 
 from amends.compensators.core.effects import CallUndo
@@ -89,9 +89,9 @@ class DeferredWork(Process):
             if pipeline.happens(pipeline.mix.later_dropped):
                 self._call_back(token, NotUndone("dropped"))
                 return
-            said = pipeline.world.undo(tool, arguments, entry.key, owner, pipeline.schedule.now_ms, refuse=False)
-            pipeline.schedule.say("world", f"undo of {tool.name} {arguments} by {owner}, later: {said.value}")
-            self._call_back(token, Undone() if said is Said.DONE else AlreadyUndone())
+            reply = pipeline.world.undo(tool, arguments, entry.key, owner, pipeline.schedule.now_ms, refuse=False)
+            pipeline.schedule.say("world", f"undo of {tool.name} {arguments} by {owner}, later: {reply.value}")
+            self._call_back(token, Undone() if reply is ServiceReply.DONE else AlreadyUndone())
 
         pipeline.schedule.after(self._takes_ms(), do)
 

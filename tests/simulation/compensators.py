@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from tests.simulation.decoding import decoded
-from tests.simulation.external_services import Said, Tool, register_of
+from tests.simulation.external_services import ServiceReply, Tool, register_of
 from tests.simulation.pipeline import LAG_MAX_MS, Pipeline
 from tests.simulation.schedule import Process, Task
 
@@ -260,12 +260,12 @@ class WorkerProcess(Process):
             if tool.kind.undo_later and not refuse:
                 pipeline.doors.take_undo(tool, effect, arguments, owner)
                 return Uncertain(accepted_failure("202"))
-            said = pipeline.world.undo(tool, arguments, entry.key, owner, pipeline.schedule.now_ms, refuse=refuse)
-            pipeline.schedule.say("world", f"undo of {tool.name} {arguments} by {owner}: {said.value}")
-            if said is Said.REFUSED:
+            reply = pipeline.world.undo(tool, arguments, entry.key, owner, pipeline.schedule.now_ms, refuse=refuse)
+            pipeline.schedule.say("world", f"undo of {tool.name} {arguments} by {owner}: {reply.value}")
+            if reply is ServiceReply.REFUSED:
                 kept = tool.kind.keeps_refusals
                 return Refused(Failure("Declined", "no"), retryable=pipeline.chance.random() < 0.8, key_refused=kept)
-            return Succeeded(nothing=said is Said.NOTHING)
+            return Succeeded(nothing=reply is ServiceReply.NOTHING)
 
         self._send(land, mix.undo_uncertain, effect.end_within_ms, answer)
 

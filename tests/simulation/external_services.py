@@ -282,7 +282,7 @@ class AppliedEffect:
         return min(ends if self.replaced_at_ms is None else [*ends, self.replaced_at_ms], default=None)
 
 
-class Said(Enum):
+class ServiceReply(Enum):
     DONE = "done"
     NOTHING = "nothing there"
     REFUSED = "refused"
@@ -308,7 +308,7 @@ class World:
         self._calls: dict[
             str, tuple[AppliedEffect | None, int]
         ] = {}  # by forward key, since when; None is a kept refusal
-        self._undos: dict[str, tuple[Said, int]] = {}  # by undo key, since when
+        self._undos: dict[str, tuple[ServiceReply, int]] = {}  # by undo key, since when
         self._registers: dict[str, Written] = {}
         self.pending: Counter[str] = Counter()  # what was taken and is neither done nor dropped, by forward key
         self.undoing: dict[int, list[str]] = defaultdict(list)  # who asked for undos that were taken, by deed
@@ -347,7 +347,9 @@ class World:
             self.on_set(deed.register)
         return deed
 
-    def undo(self, tool: Tool, arguments: dict[str, object], key: str, by: str, now_ms: int, *, refuse: bool) -> Said:
+    def undo(
+        self, tool: Tool, arguments: dict[str, object], key: str, by: str, now_ms: int, *, refuse: bool
+    ) -> ServiceReply:
         """Undo it, as the kind of remote has it."""
         if self.asked.setdefault(key, arguments) != arguments:
             self.asked_otherwise.append(f"{tool.name} was asked under {key} for {arguments}, not {self.asked[key]}")
@@ -358,16 +360,16 @@ class World:
         deed = self.target(tool, arguments)
         if refuse:
             if kind.undo is KEY and kind.keeps_refusals:
-                self._undos[key] = (Said.REFUSED, now_ms)
-            return Said.REFUSED
+                self._undos[key] = (ServiceReply.REFUSED, now_ms)
+            return ServiceReply.REFUSED
         if deed is None or (kind.undo is NATURAL and not deed.is_there):
-            return Said.NOTHING
+            return ServiceReply.NOTHING
         if kind.compares:
             self._put_back(deed, str(arguments["value"]), by, now_ms)
         deed.undone.append(Done(now_ms, key, by))
         self._undo_covered(tool.beside.covers, deed, deed.undone[-1])
-        self._undos[key] = (Said.DONE, now_ms)
-        return Said.DONE
+        self._undos[key] = (ServiceReply.DONE, now_ms)
+        return ServiceReply.DONE
 
     def _undo_covered(self, covers: tuple[str, ...], deed: AppliedEffect, done: Done) -> None:
         for other in self.deeds if covers else ():

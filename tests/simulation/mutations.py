@@ -467,9 +467,9 @@ def one_order_is_not_kept(patch: pytest.MonkeyPatch) -> None:
     _in_the_order_of_undoing(patch, parallel_undos=True)
 
 
-def _in_the_order_of_undoing(patch: pytest.MonkeyPatch, **said: Any) -> None:
+def _in_the_order_of_undoing(patch: pytest.MonkeyPatch, **changes: Any) -> None:
     real = policy.policy_of
-    patch.setattr("amends.processors.aggregate.workflow.policy_of", lambda header: replace(real(header), **said))
+    patch.setattr("amends.processors.aggregate.workflow.policy_of", lambda header: replace(real(header), **changes))
 
 
 # --- undone otherwise than by an undo of their own ------------------------------------------------------------------

@@ -25,7 +25,7 @@ class PausingOperator(Process):
         self._pipeline = pipeline
         self._chance = chance
         self._lane = min(pipeline.terms.lanes)
-        self._said = {"by": "dave", "reason": "an outage", "now_ms": 0}
+        self._decision_fields = {"by": "dave", "reason": "an outage", "now_ms": 0}
 
     def start(self) -> None:
         pipeline, chance = self._pipeline, self._chance
@@ -34,17 +34,17 @@ class PausingOperator(Process):
         at_ms = 0
         for version in range(0, 2 * chance.choice((1, 1, 2)), 2):
             at_ms += chance.choice((1, 100, 300, 3_000))
-            self._write(at_ms, actions.build_pause(target, version, **self._said))
+            self._write(at_ms, actions.build_pause(target, version, **self._decision_fields))
             at_ms += chance.choice((50, 2_000, 10_000))
-            self._write(at_ms, actions.build_resume(target, version + 1, **self._said))
+            self._write(at_ms, actions.build_resume(target, version + 1, **self._decision_fields))
 
     def _came(self, record: StoredRecord) -> None:
         event = decoded(record.value)
         if isinstance(event, UndoEvent) and event.status in (UndoStatus.FAILED, UndoStatus.UNKNOWN):
             named = event.workflow_id, event.workflow_offset, event.step_id, event.generation, event.attempt + 1
-            self._write(self._chance.choice((1, 20, 500)), actions.build_retry_now(*named, **self._said))
+            self._write(self._chance.choice((1, 20, 500)), actions.build_retry_now(*named, **self._decision_fields))
             if self._chance.random() < 0.2:
-                self._write(1, actions.build_lane_redrive(self._lane, **self._said))
+                self._write(1, actions.build_lane_redrive(self._lane, **self._decision_fields))
 
     def _write(self, after_ms: int, event: Resolution) -> None:
         pipeline = self._pipeline

@@ -37,8 +37,8 @@ def of_policies(case: Case, workflow_ids: Iterable[str]) -> list[Broken]:
 
 def _goes_on(before: Header, fact: Fact) -> bool:
     """Whether an agent makes calls, takes savepoints or claims success in the epoch that a workflow is in."""
-    said = (WorkflowStatus.SAVEPOINT, WorkflowStatus.SUCCEEDED, WorkflowStatus.CHILD_STARTED)
-    if isinstance(fact, WorkflowEvent) and fact.status not in said:
+    statuses = (WorkflowStatus.SAVEPOINT, WorkflowStatus.SUCCEEDED, WorkflowStatus.CHILD_STARTED)
+    if isinstance(fact, WorkflowEvent) and fact.status not in statuses:
         return False
     return isinstance(fact, (StepEvent, WorkflowEvent)) and fact.writer is Party.AGENT and fact.epoch == before.epoch
 

@@ -28,7 +28,7 @@ CALMER: tuple[dict[str, object], ...] = (
 )
 """What of a mix may not matter."""
 BLANK = Script("", (), fails_at_the_end=False)
-SAID_OF_FAILURE = [field.name for field in fields(Policy) if field.name != "finish_within_ms"]
+FAILURE_FIELDS = [field.name for field in fields(Policy) if field.name != "finish_within_ms"]
 """By default a person is asked only after a day, and no run waits for that."""
 
 
@@ -118,7 +118,7 @@ def _simpler_scripts(script: Script) -> Iterator[Script]:
         if getattr(script, name):
             yield replace(script, **{name: getattr(BLANK, name)})
     policy = script.policy or DEFAULT
-    for name in SAID_OF_FAILURE:
+    for name in FAILURE_FIELDS:
         if getattr(policy, name) != getattr(DEFAULT, name):
             yield replace(script, policy=replace(policy, **{name: getattr(DEFAULT, name)}))
     if any(script.told):

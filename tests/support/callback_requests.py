@@ -77,5 +77,5 @@ class Post:
         return int(sent[0]["status"])
 
 
-def said(**fields: object) -> bytes:
+def callback_body(**fields: object) -> bytes:
     return json.dumps(fields).encode()

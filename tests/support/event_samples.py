@@ -56,16 +56,16 @@ class Appended:
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class Sample:
     """An event and its delay after the previous one. If `fact` is None, the record is unreadable."""
 
     fact: Fact | None
     after_ms: int
 
 
-def ledger_of(said: list[Said]) -> list[Appended]:
+def ledger_of(samples: list[Sample]) -> list[Appended]:
     at_ms, records = 1_000_000, []
-    for offset, one in enumerate(said):
+    for offset, one in enumerate(samples):
         at_ms += one.after_ms
         value = encode(one.fact) if one.fact is not None else b"\xc3\x01nonsense"
         records.append(Appended(offset, at_ms, b"w", value))
@@ -176,27 +176,27 @@ def facts() -> st.SearchStrategy[Fact]:
     )
 
 
-def stories(size_max: int = 25) -> st.SearchStrategy[list[Said]]:
+def stories(size_max: int = 25) -> st.SearchStrategy[list[Sample]]:
     """A start, and then anything, at any pace; now and then a record that nobody can read."""
     waits = st.sampled_from((0, 0, 1, 50, 900, 4_000, 40_000))
-    likely = st.builds(Said, step_events(), waits)
-    turn = st.builds(Said, st.just(WorkflowEvent("w", 0, WorkflowStatus.FAILED)), waits)
-    anything = st.builds(Said, st.one_of(facts(), facts(), facts(), st.none()), waits)
+    likely = st.builds(Sample, step_events(), waits)
+    turn = st.builds(Sample, st.just(WorkflowEvent("w", 0, WorkflowStatus.FAILED)), waits)
+    anything = st.builds(Sample, st.one_of(facts(), facts(), facts(), st.none()), waits)
     rest = st.lists(st.one_of(likely, likely, anything, anything, turn), max_size=size_max)
-    return rest.map(lambda said: [Said(START, 0), *said])
+    return rest.map(lambda samples: [Sample(START, 0), *samples])
 
 
-def returning_stories(size_max: int = 30) -> st.SearchStrategy[list[Said]]:
+def returning_stories(size_max: int = 30) -> st.SearchStrategy[list[Sample]]:
     """As `stories`, of agents that take savepoints and undo back to them, under any policy."""
     waits = st.sampled_from((0, 0, 1, 50, 900, 4_000, 40_000))
-    likely = st.builds(Said, step_events(), waits)
-    taken = st.builds(Said, st.builds(_of_savepoint, st.just(WorkflowStatus.SAVEPOINT), _EPOCHS, _SAVEPOINTS), waits)
+    likely = st.builds(Sample, step_events(), waits)
+    taken = st.builds(Sample, st.builds(_of_savepoint, st.just(WorkflowStatus.SAVEPOINT), _EPOCHS, _SAVEPOINTS), waits)
     status = st.just(WorkflowStatus.ROLLBACK_REQUESTED)
-    undone = st.builds(Said, st.builds(_of_savepoint, status, _EPOCHS, _SAVEPOINTS), waits)
-    anything = st.builds(Said, st.one_of(facts(), facts(), st.none()), waits)
+    undone = st.builds(Sample, st.builds(_of_savepoint, status, _EPOCHS, _SAVEPOINTS), waits)
+    anything = st.builds(Sample, st.one_of(facts(), facts(), st.none()), waits)
     rest = st.lists(st.one_of(likely, likely, likely, taken, undone, anything), max_size=size_max)
     policies = st.sampled_from((None, encode_policy(FINISH), encode_policy(HALT), b"junk"))
-    return st.builds(lambda policy, said: [Said(replace(START, policy=policy), 0), *said], policies, rest)
+    return st.builds(lambda policy, samples: [Sample(replace(START, policy=policy), 0), *samples], policies, rest)
 
 
 def _of_savepoint(status: WorkflowStatus, epoch: int, name: str | None) -> WorkflowEvent:

@@ -204,15 +204,15 @@ class ParentChildCluster:
     ) -> None:
         self.add(StepEvent(id, step, f"{step}-1", epoch, status, contract.tool_name, workflow_offset=self.starts[id]))
 
-    def said(self, id: str, status: WorkflowStatus, *, epoch: int = 0, **more: object) -> int:
+    def report(self, id: str, status: WorkflowStatus, *, epoch: int = 0, **more: object) -> int:
         event = WorkflowEvent(id, epoch, status, workflow_offset=self.starts[id], **more)  # type: ignore[arg-type]
         return self.add(event)
 
     def succeeded(self, id: str) -> None:
-        self.said(id, WorkflowStatus.SUCCEEDED)
+        self.report(id, WorkflowStatus.SUCCEEDED)
 
     def failed(self, id: str) -> None:
-        self.said(id, WorkflowStatus.FAILED)
+        self.report(id, WorkflowStatus.FAILED)
 
     # --- looking ---
 

@@ -194,7 +194,7 @@ class Ledger:
         self.started(step, contract, epoch=epoch)
         self.ended(step, StepStatus.SUCCEEDED, epoch=epoch, **more)  # type: ignore[arg-type]
 
-    def said(self, status: WorkflowStatus, *, epoch: int = 0, writer: Party = Party.AGENT) -> int:
+    def report(self, status: WorkflowStatus, *, epoch: int = 0, writer: Party = Party.AGENT) -> int:
         return self.append(WorkflowEvent(self.workflow_id, epoch, status, writer=writer, by="someone"))
 
     def savepoint(self, name: str, *, epoch: int = 0) -> int:

@@ -55,7 +55,7 @@ def commanded(on: Ledger) -> list[list[str]]:
 
 def fail(on: Ledger) -> None:
     on.sent.clear()
-    on.said(WorkflowStatus.FAILED)
+    on.report(WorkflowStatus.FAILED)
 
 
 # --- one undo for several steps ---------------------------------------------------------------------------------------

@@ -80,7 +80,7 @@ def report(played: RollingRunner, runs: list[Run], folder: Path) -> bool:
     failed = [run for run in runs if run.problems]
     (folder / "timeline").write_text("\n".join(played.lines) + "\n")
     for run in failed:
-        print(f"  {run.order}: {run.plan}; agent {run.said}: {'; '.join(run.problems)}", flush=True)
+        print(f"  {run.order}: {run.plan}; agent {run.report}: {'; '.join(run.problems)}", flush=True)
         with contextlib.suppress(subprocess.TimeoutExpired):
             write_evidence(played, run, folder)
     for stray in played.strays():

@@ -29,7 +29,7 @@ def test_a_loop_that_booked_so_often_is_undone_so_often_the_last_first(count: in
     ledger.start()
     for number in range(count):
         ledger.did(f"booking-{number}", contract_of("book"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     order: list[str] = []
     while len(order) < count:
         (step_id, _, _), *_ = ledger.commanded()[-1]
@@ -157,7 +157,7 @@ def fact_of_each_kind(ledger: Ledger, steps: int, contract: Contract) -> list[Ca
         lambda: ledger.started("new", contract),
         lambda: ledger.ended("new", StepStatus.UNKNOWN),
         lambda: ledger.ended("new", StepStatus.SUCCEEDED),
-        lambda: ledger.said(WorkflowStatus.HEARTBEAT),
+        lambda: ledger.report(WorkflowStatus.HEARTBEAT),
         lambda: ledger.ended(last, StepStatus.SUCCEEDED),
         lambda: ledger.savepoint("here"),
     ]
@@ -216,7 +216,7 @@ def test_what_is_kept_of_a_step_does_not_grow_with_its_results() -> None:
         ledger.start()
         ledger.started("x", contract_of("x"), input_payload=b"1" * size)
         ledger.ended("x", StepStatus.SUCCEEDED, output_payload=b"2" * size)
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
         ledger.checkpoint()
         kept.append(sum(map(len, ledger.changelog.values())))
         assert max(len(emission.value or b"") for emission in ledger.raw) < 10_000

@@ -224,7 +224,7 @@ def test_an_undo_that_meets_what_the_agent_is_cleaning_up_closes_with_no_error(w
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.commanded() == [[("x", 0, 0)]]
     ledger.undo("x", UndoStatus.STARTED, workflow_offset=workflow_offset)
     ledger.undo("x", UndoStatus.NOTHING_TO_UNDO, workflow_offset=workflow_offset)

@@ -29,7 +29,7 @@ def failed_with_a_lost_answer(lost: str, *, remote: str) -> Ledger:
             ledger.ended(step, StepStatus.UNKNOWN)
         else:
             ledger.ended(step, StepStatus.SUCCEEDED, undo_arguments=FOUND)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     return ledger
 
 
@@ -75,7 +75,7 @@ def test_a_workflow_whose_undo_has_no_handler_is_an_incident_with_that_reason_an
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x", attempts_max=2))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     missing = Failure("MissingHandler", "no handler undoes the tool x here: deploy the module that declares it")
     for attempt in range(2):
         ledger.undo("x", UndoStatus.STARTED, attempt=attempt)
@@ -104,7 +104,7 @@ def test_an_undo_that_fails_for_ever_ends_with_one_letter_and_one_incident_and_t
     ledger.start()
     for step in STEPS:
         ledger.did(step, contract_of(step, attempts_max=3))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     over: set[str] = set()
     while due := [e for c in ledger.of(UndoCommand) for e in c.entries if is_due(ledger, e)]:
         entry = due[0]
@@ -132,7 +132,7 @@ def test_however_often_and_by_whomever_a_retry_is_asked_for_it_is_one_undo(peopl
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("x", UndoStatus.STARTED)
     ledger.undo("x", UndoStatus.FAILED, retryable=False)
     dead = ledger.step("x").undo
@@ -170,7 +170,7 @@ def test_a_letter_redriven_a_day_later_has_the_world_asked_first(verify: bool) -
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("x", UndoStatus.STARTED)
     ledger.undo("x", UndoStatus.UNKNOWN)
     assert ledger.incidents() == {"undo_failed": "OPEN"}

@@ -17,7 +17,7 @@ def rolled_back(workflow_id="w", partition=0):
     ledger.did("hold", contract_of("hold", lane="stock"))
     ledger.started("label", contract_of("label", probe=True))
     ledger.ended("label", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(2_000)
     return ledger
 
@@ -36,7 +36,7 @@ def test_the_dead_letter_of_an_undo_locates_the_ledger_event_that_ended_it():
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", attempts_max=1))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("pay", UndoStatus.STARTED)
     ledger.undo("pay", UndoStatus.FAILED)
 

@@ -23,11 +23,11 @@ def test_a_shell_passes_the_id_on_unchanged_and_runs_nothing_else(shell, name, t
     if shutil.which(shell) is None:
         pytest.skip(f"needs {shell}")
     line = shell_command("printf '%s\\0'", name, "--json")
-    said = subprocess.run([shell, "-c", line], cwd=tmp_path, capture_output=True, check=True).stdout.decode()
+    output = subprocess.run([shell, "-c", line], cwd=tmp_path, capture_output=True, check=True).stdout.decode()
     assert line.isprintable()
     assert not list(tmp_path.iterdir())
     if shell == "bash" or not name.endswith("\n"):  # older POSIX shells lack $'...'
-        assert said.split("\0")[:-1] == (["--json", "--", name] if name.startswith("-") else [name, "--json"])
+        assert output.split("\0")[:-1] == (["--json", "--", name] if name.startswith("-") else [name, "--json"])
 
 
 def test_controls_are_spelt_out_and_ordinary_writing_is_kept():

@@ -112,8 +112,8 @@ def _no_success(value: object) -> Failure | None:
     """Return a failure if the value of an undo or call is a class or, by the producer's rules, reports an error."""
     if inspect.isclass(value):
         return Failure("amends.OddEnd", f"it returned the class {value.__name__}: write `{value.__name__}(...)`")
-    said = reported_error(value)
-    return None if said is None else Failure("amends.ReturnedError", said)
+    message = reported_error(value)
+    return None if message is None else Failure("amends.ReturnedError", message)
 
 
 # --- undo -----------------------------------------------------------------------------------------------------------
@@ -152,8 +152,8 @@ def undo_answer(value: object) -> CallAnswer:
 
 def in_use_failure(evidence: str) -> Failure:
     """Return the failure record for an undo that did not run because others have changed or built on the effect."""
-    said = evidence or "others have changed the effect or built on it, so it was not undone"
-    return Failure(CHANGED_SINCE, to_bounded_text(said, MESSAGE_CHARACTERS_MAX))
+    message = evidence or "others have changed the effect or built on it, so it was not undone"
+    return Failure(CHANGED_SINCE, to_bounded_text(message, MESSAGE_CHARACTERS_MAX))
 
 
 def accepted_failure(evidence: str) -> Failure:

@@ -206,9 +206,11 @@ def _outcome_without_restore(
 
 
 def _not_yet(member: ClaimedAttempt, evidence: str, retry_after_ms: int = 0) -> UndoEvent:
-    said = "the service accepted the undo earlier and has not finished it yet" + (f": {evidence}" if evidence else "")
+    message = "the service accepted the undo earlier and has not finished it yet" + (
+        f": {evidence}" if evidence else ""
+    )
     return member.event(
-        UndoStatus.UNKNOWN, evidence=said, error=Failure("amends.NotYet", said), retry_after_ms=retry_after_ms
+        UndoStatus.UNKNOWN, evidence=message, error=Failure("amends.NotYet", message), retry_after_ms=retry_after_ms
     )
 
 
@@ -283,8 +285,8 @@ def _verified(claimed: UndoEvent, answer: VerifyAnswer) -> UndoEvent:
     """
     if isinstance(answer, IsUndone):
         return replace(claimed, verified=True, evidence=answer.evidence or claimed.evidence)
-    said = "still there" if isinstance(answer, IsStillThere) else "unknown"
+    finding = "still there" if isinstance(answer, IsStillThere) else "unknown"
     error = None if isinstance(answer, IsStillThere) else answer.error
-    evidence = f"verify says {said}" + (f": {answer.evidence}" if answer.evidence else "")
+    evidence = f"verify says {finding}" + (f": {answer.evidence}" if answer.evidence else "")
     attributes = delay_attributes(answer.retry_after_ms)
     return replace(claimed, status=UndoStatus.UNKNOWN, evidence=evidence, error=error, attributes=attributes)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 SETTING = "AMENDS_COMPENSATOR__DECRYPTION_KEYS_FILE"
 _NEXT_KEY = re.compile(r"(?=-----BEGIN )")
 
-Said = TypeVar("Said", bound=Struct)
+AnswerT = TypeVar("AnswerT", bound=Struct)
 
 
 class NotDecrypted(Exception):  # noqa: N818 - named after the condition
@@ -87,7 +87,7 @@ def _private_key(pem: str, number: int) -> X25519PrivateKey:
     return key
 
 
-def redact_answer(answer: Said, secrets: Collection[str]) -> Said:
+def redact_answer(answer: AnswerT, secrets: Collection[str]) -> AnswerT:
     """Redact `secrets` from the texts of a handler's result, and drop its return value.
 
     The return value is only informational, and could contain the secrets in any encoding.

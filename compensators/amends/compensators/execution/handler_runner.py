@@ -79,8 +79,8 @@ class PastStep(Struct, frozen=True):
 
 def build_past_step(started: StepEvent, outcome: StepEvent | Resolution | None, key: str) -> PastStep:
     """Build a `PastStep` from a step's STARTED and outcome events. Raises UnreadablePayload."""
-    said = {**started.attributes, **(outcome.attributes if outcome is not None else {})}
-    return PastStep(step_from_facts(started, outcome, key=key), started.contract, encrypted_among(said))
+    attributes = {**started.attributes, **(outcome.attributes if outcome is not None else {})}
+    return PastStep(step_from_facts(started, outcome, key=key), started.contract, encrypted_among(attributes))
 
 
 class StepSource(Protocol):

@@ -117,8 +117,8 @@ def _call(tools: HandlerRegistry, asked: Invocation) -> Any:
 def _classify_value(asked: Invocation, value: object) -> Answer:
     match asked.role:
         case Role.UNDO:
-            said = asked.step_running.said_accepted
-            return undo_answer(value if said is None else Accepted(said))
+            evidence = asked.step_running.said_accepted
+            return undo_answer(value if evidence is None else Accepted(evidence))
         case Role.VERIFY:
             return verify_answer(value)
         case Role.PROBE:
@@ -140,9 +140,9 @@ def _classify_value(asked: Invocation, value: object) -> Answer:
 
 def _acceptance(asked: Invocation, value: object) -> Failure | None:
     """Return the failure record if the service only accepted the call for later, or None if it completed it."""
-    said = asked.step_running.said_accepted
-    if said is not None:
-        return accepted_failure(said)
+    evidence = asked.step_running.said_accepted
+    if evidence is not None:
+        return accepted_failure(evidence)
     contract = _contract(asked)
     if contract is not None and asked.step is not None and is_accepted(contract, asked.step.input, value):
         return accepted_failure("")
@@ -184,10 +184,10 @@ def _answer_for_error(tools: HandlerRegistry, asked: Invocation, error: BaseExce
 
 
 def _classify_error(tools: HandlerRegistry, asked: Invocation, error: BaseException) -> Answer:
-    said = asked.step_running.said_accepted
+    evidence = asked.step_running.said_accepted
     # the service has the request, whatever failed later
-    if said is not None and asked.role in (Role.UNDO, Role.FORWARD):
-        return Uncertain(accepted_failure(said))
+    if evidence is not None and asked.role in (Role.UNDO, Role.FORWARD):
+        return Uncertain(accepted_failure(evidence))
     if asked.role is Role.UNDO and asked.connection is None:
         return undo_error(tools.handler(Role.UNDO, asked.name), error)
     if asked.role is Role.FORWARD:

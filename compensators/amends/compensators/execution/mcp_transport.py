@@ -73,8 +73,8 @@ async def _call_over_stdio(
                 is_sent = True
                 result = (await call_tool(call["arguments"])).model_dump(by_alias=True)
                 spelt = mcp_result_json(result)
-                said = quote(mcp_text(result) or spelt) if result["isError"] else ""
-                known = Reply(ERROR if result["isError"] else OK, json.loads(spelt), error_text=said)
+                error_text = quote(mcp_text(result) or spelt) if result["isError"] else ""
+                known = Reply(ERROR if result["isError"] else OK, json.loads(spelt), error_text=error_text)
     except Exception as error:  # for any error, the outcome depends only on how far the exchange got
         cause = _first_cause(error)
         code, message = protocol_error(cause) or (None, "")
@@ -130,13 +130,13 @@ class _ToolCall:
         error = _first_cause(error)
         # Other exceptions are only named, because their messages may quote a header.
         code, message = protocol_error(error) or (None, "")
-        said = "" if code is None else f"MCP error {code}: {self._quote(message)}"
-        why = self._unreadable or said or type(error).__name__
+        error_text = "" if code is None else f"MCP error {code}: {self._quote(message)}"
+        why = self._unreadable or error_text or type(error).__name__
         if not self._is_sent:
             return NotSent(f"the service answered {self._status} ({why})" if self._status >= 300 else why)
         if code == _HEADER_MISMATCH and self._status == 400:
             return NotSent(why)
-        return Reply(self._status, is_unread=True, error_text=said) if self._status >= 400 else NoReply(why)
+        return Reply(self._status, is_unread=True, error_text=error_text) if self._status >= 400 else NoReply(why)
 
     def _quote(self, text: str) -> str:
         """Return a server's text as one short line, without the token."""

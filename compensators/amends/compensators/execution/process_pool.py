@@ -102,10 +102,10 @@ class HandlerProcess:
     async def _await_startup(self, modules: Sequence[str], needed: Mapping[HandlerName, str]) -> None:
         try:
             async with asyncio.timeout(START_MS / 1000):
-                said = await self._receive()
+                reply = await self._receive()
         except (TimeoutError, EOFError, OSError) as error:
             raise ModulesBroken(f"a handler process failed to start with {', '.join(modules)}: {error}") from error
-        problem = _problem(said, modules, needed)
+        problem = _problem(reply, modules, needed)
         if problem is not None:
             raise ModulesBroken(problem)
 
@@ -142,12 +142,12 @@ class HandlerProcess:
         return code
 
 
-def _problem(said: object, modules: Sequence[str], needed: Mapping[HandlerName, str]) -> str | None:
+def _problem(reply: object, modules: Sequence[str], needed: Mapping[HandlerName, str]) -> str | None:
     """Return the problem in a process's startup report, or None."""
     module_names = ", ".join(modules)
-    if not isinstance(said, frozenset):
-        return f"a handler process cannot load {module_names}: {said}"
-    missing = sorted(needed.keys() - said)
+    if not isinstance(reply, frozenset):
+        return f"a handler process cannot load {module_names}: {reply}"
+    missing = sorted(needed.keys() - reply)
     if not missing:
         return None
     lines = "\n".join(f"- {name}, at {needed[name]}" for name in missing)

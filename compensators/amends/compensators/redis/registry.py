@@ -186,7 +186,7 @@ class RedisRegistry:
 
     def _run(self, script: str, keys: Sequence[str], arguments: Sequence[str | int]) -> Awaitable[Any]:
         """Run a script and return its reply, or None if Redis is unreachable."""
-        return self._begin(script, keys, arguments, lambda said: said)
+        return self._begin(script, keys, arguments, lambda reply: reply)
 
     def _begin(
         self,

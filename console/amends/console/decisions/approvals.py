@@ -51,20 +51,20 @@ class PendingApproval:
 
 def parse_approval_request(incident: Incident) -> PendingApproval | None:
     """Return the approval request in an incident, or None if the incident is of another kind."""
-    said = incident.attributes
-    if incident.kind != APPROVAL_INCIDENT or "argument_digest" not in said:
+    attributes = incident.attributes
+    if incident.kind != APPROVAL_INCIDENT or "argument_digest" not in attributes:
         return None
     return PendingApproval(
         incident,
         Approval(
             ApprovalState.REQUESTED,
-            int(said["epoch"]),
-            said["argument_digest"],
-            said["requested_by"],
+            int(attributes["epoch"]),
+            attributes["argument_digest"],
+            attributes["requested_by"],
             incident.agent_id,
-            int(said["requested_offset"]),
-            int(said["until_ms"]),
-            int(said["version"]),
+            int(attributes["requested_offset"]),
+            int(attributes["until_ms"]),
+            int(attributes["version"]),
         ),
     )
 
@@ -81,8 +81,8 @@ def describe_request_state(request: PendingApproval, now_ms: int) -> str:
         return request.incident.closed_by or "over"
     if now_ms >= request.approval.until_ms:
         return "expired"
-    said = request.incident.attributes
-    return f"waits for a person other than {said[UNCONFIRMED_BY]}" if UNCONFIRMED in said else "waits"
+    attributes = request.incident.attributes
+    return f"waits for a person other than {attributes[UNCONFIRMED_BY]}" if UNCONFIRMED in attributes else "waits"
 
 
 def build_approval_decision(

@@ -178,12 +178,12 @@ def _attempts(incident: Incident, resolution: IncidentDecision, placed: Sequence
     if row is None:
         raise Refused("the ledger no longer holds this step's calls: use mark-undone or accept-loss")
     ends = {end for _, end in row.attempts}
-    is_said = row.evidence == Decision.PRESENT and UNCONFIRMED not in incident.attributes
+    is_decided_present = row.evidence == Decision.PRESENT and UNCONFIRMED not in incident.attributes
     # If the processor has read a `present` and the incident is still open, that decision was ignored.
-    if is_said and incident.kind == "unknown":
+    if is_decided_present and incident.kind == "unknown":
         late = (p.fact for p in placed if p.offset > incident.folded_to and isinstance(p.fact, Resolution))
-        is_said = any((f.step_id, f.decision) == (incident.step_id, Decision.PRESENT) for f in late)
-    if StepStatus.SUCCEEDED in ends or is_said:
+        is_decided_present = any((f.step_id, f.decision) == (incident.step_id, Decision.PRESENT) for f in late)
+    if StepStatus.SUCCEEDED in ends or is_decided_present:
         raise Refused(f"{row.tool} is already known to have taken effect: use mark-undone or accept-loss")
     if StepStatus.STARTED in ends:
         raise Refused(f"a call of {row.tool} is still in progress: decide after it ends")
@@ -206,11 +206,11 @@ def _names(row: StepRow) -> tuple[str, ...]:
 
 def _undecided_offsets(incident: Incident, unread: Iterable[int], placed: Sequence[LedgerEntry]) -> list[int]:
     waits = UNCONFIRMED in incident.attributes  # two-person rule: one operator's decision does not count yet
-    said_by: dict[int, list[str]] = {}
+    deciders: dict[int, list[str]] = {}
     for item in placed:
         if isinstance(item.fact, Resolution) and item.fact.unread_offset is not None:
-            said_by.setdefault(item.fact.unread_offset, []).append(item.fact.approved_by or item.fact.by)
-    ruled = {offset for offset, people in said_by.items() if not waits or _are_two(people)}
+            deciders.setdefault(item.fact.unread_offset, []).append(item.fact.approved_by or item.fact.by)
+    ruled = {offset for offset, people in deciders.items() if not waits or _are_two(people)}
     found = sorted({*unread, *(item.offset for item in placed if item.fact is None)} - ruled)
     if not found:
         raise Refused("neither the ledger nor its dead-letter topic holds an undecided record of this workflow")

@@ -122,22 +122,22 @@ class PageBacklog:
             self._delete(name)
             return []
         try:
-            said = decode_as(Incident, record.value, record)
+            incident = decode_as(Incident, record.value, record)
         except UnreadableRecord as error:
             self.unreadable[name] = str(error)
             return []
-        if said.kind == PAUSED_KIND:  # an operator did it on purpose
+        if incident.kind == PAUSED_KIND:  # an operator did it on purpose
             return []
-        if not self._policy.audience.takes(said):
+        if not self._policy.audience.takes(incident):
             known = self.incidents.current(name)
             if known is None or not is_open(known):  # a page from before the sinks were changed is still resolved
                 return []
-        if not self.incidents.apply(said):
-            current = self.incidents.on_partition(said.incident_id, said.partition)
-            page = replace(self._pages.get(said.incident_id, Page(current)), incident=current)
+        if not self.incidents.apply(incident):
+            current = self.incidents.on_partition(incident.incident_id, incident.partition)
+            page = replace(self._pages.get(incident.incident_id, Page(current)), incident=current)
             return [] if self.is_kept(page) else [page]
-        self._note_change(said)
-        return self._acknowledge(said) if shows_operator(said) else []
+        self._note_change(incident)
+        return self._acknowledge(incident) if shows_operator(incident) else []
 
     def next(self, now_ms: int) -> Page | None:
         """Return the next page to send, or None if no page is pending. `now_ms` is the time of day."""

@@ -95,10 +95,10 @@ class IncidentIndex:
     def on_partition(self, name: str, partition: int) -> Incident:
         return self._records[name][partition]
 
-    def apply(self, said: Incident) -> bool:
+    def apply(self, incident: Incident) -> bool:
         """Apply a record. Return False if it is stale."""
-        before = self._records.get(said.incident_id, {}).get(said.partition)
-        current = said if before is None else newer_incident_record(said, before)
+        before = self._records.get(incident.incident_id, {}).get(incident.partition)
+        current = incident if before is None else newer_incident_record(incident, before)
         if current is None:
             return False
         outage = self.outages.get(self.find_cause(current))

@@ -212,15 +212,15 @@ class Writer:
             if not any(is_stale_tombstone(record.headers, decode_as(Incident, value)) for (value,) in rows):
                 self._delete_incident(_key_text(record))
             return
-        said = decode_as(Incident, record.value, record)
-        name = said.incident_id
+        incident = decode_as(Incident, record.value, record)
+        name = incident.incident_id
         rows = self._db.all("SELECT part, value FROM incident_parts WHERE id = ?", name)
         parts = {partition: decode_as(Incident, value) for partition, value in rows}
-        newer = newer_incident_record(said, parts.get(said.partition, said))
+        newer = newer_incident_record(incident, parts.get(incident.partition, incident))
         if newer is None:
             return
-        parts[said.partition] = newer
-        self._db.insert("incident_parts", [(name, said.partition, encode(newer))], replacing("id, part", "value"))
+        parts[incident.partition] = newer
+        self._db.insert("incident_parts", [(name, incident.partition, encode(newer))], replacing("id, part", "value"))
         now = combine_partition_records(part for _, part in sorted(parts.items()))
         money = read_amount(now.attributes)
         brief = replace(now, summary=now.summary[:TEXT_MAX], detail=now.detail[: 2 * TEXT_MAX])

@@ -150,48 +150,48 @@ def _writer(party: Party, name: str) -> str:
 def _step(event: StepEvent, tools: Mapping[str, str]) -> str:
     is_withdrawn = event.approval is not None and is_withdrawal(event.approval)
     what = "was declined, so its approval request is withdrawn" if is_withdrawn else _STEP[event.status]
-    said = f"{tools.get(event.step_id, event.tool_name)} {what}"
-    said += _ORIGIN.get(event.origin, "")
+    line = f"{tools.get(event.step_id, event.tool_name)} {what}"
+    line += _ORIGIN.get(event.origin, "")
     if event.external_resource_ids:
-        said += " (" + ", ".join(f"{name}={value}" for name, value in event.external_resource_ids.items()) + ")"
-    return said + _because(event.error)
+        line += " (" + ", ".join(f"{name}={value}" for name, value in event.external_resource_ids.items()) + ")"
+    return line + _because(event.error)
 
 
 def _undo(event: UndoEvent) -> str:
-    said = _UNDO[event.status]
+    line = _UNDO[event.status]
     if event.status is UndoStatus.STARTED:
-        said += f", attempt {event.attempt + 1}" + (f", key version {event.generation}" if event.generation > 0 else "")
+        line += f", attempt {event.attempt + 1}" + (f", key version {event.generation}" if event.generation > 0 else "")
     if event.status is UndoStatus.FAILED:
-        said += ", retryable" if event.retryable else " permanently"
+        line += ", retryable" if event.retryable else " permanently"
     if event.verified:
-        said += ", verified"
-    return said + (f" ({event.evidence})" if event.evidence else "") + _because(event.error)
+        line += ", verified"
+    return line + (f" ({event.evidence})" if event.evidence else "") + _because(event.error)
 
 
 def _workflow(event: WorkflowEvent) -> str:
     if PAUSED in event.attributes:
         return f"paused for up to {spell_duration(event.lease_ms or 0)}: {event.attributes[PAUSED]}"
-    said = _WORKFLOW[event.status]
+    line = _WORKFLOW[event.status]
     if abandoned := steps_in(event.attributes, ABANDONED):
         noun = "step" if len(abandoned) == 1 else "steps"
-        said += f", without the abandoned {noun} {', '.join(step_id[:8] for step_id in abandoned)}"
+        line += f", without the abandoned {noun} {', '.join(step_id[:8] for step_id in abandoned)}"
     if event.savepoint is not None:
-        said += f" {event.savepoint!r}"
+        line += f" {event.savepoint!r}"
     if event.child_workflow_id is not None:
         closed_as = event.closed_as or ""
-        said += f" ({event.child_workflow_id})" + (f": {CLOSED_AS.get(closed_as, closed_as)}" if closed_as else "")
+        line += f" ({event.child_workflow_id})" + (f": {CLOSED_AS.get(closed_as, closed_as)}" if closed_as else "")
     elif event.parent_workflow_id and event.status is WorkflowStatus.STARTED:
-        said += f", as a child of {event.parent_workflow_id}"
-    return said + (f": {event.reason}" if event.reason else "") + _because(event.error)
+        line += f", as a child of {event.parent_workflow_id}"
+    return line + (f": {event.reason}" if event.reason else "") + _because(event.error)
 
 
 def _resolution(event: Resolution) -> str:
     action = action_of(event)
     name = decision_word(event) if action is None else action
-    said = _DECISION.get(name) or _ACTION.get(name) or name.replace("_", " ")
+    line = _DECISION.get(name) or _ACTION.get(name) or name.replace("_", " ")
     for text in (event.evidence, event.reason):
-        said += f" ({text})" if text else ""
-    return said + (", accepting the risk" if ACCEPTED_RISK in event.attributes else "") + _because(event.error)
+        line += f" ({text})" if text else ""
+    return line + (", accepting the risk" if ACCEPTED_RISK in event.attributes else "") + _because(event.error)
 
 
 def _because(error: Failure | None) -> str:

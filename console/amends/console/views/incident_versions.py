@@ -29,13 +29,17 @@ def is_open(incident: Incident) -> bool:
     return incident.state is IncidentState.OPEN
 
 
-def newer_incident_record(said: Incident, before: Incident) -> Incident | None:
-    """Return a partition's current record after `said` follows `before`, or None if `said` is stale."""
-    if said.kind == BREAKER_OPEN and not said.opened_at_ms and (said.closed_at_ms or 0) >= before.opened_at_ms:
+def newer_incident_record(incident: Incident, before: Incident) -> Incident | None:
+    """Return a partition's current record after `incident` follows `before`, or None if `incident` is stale."""
+    if (
+        incident.kind == BREAKER_OPEN
+        and not incident.opened_at_ms
+        and (incident.closed_at_ms or 0) >= before.opened_at_ms
+    ):
         # A breaker that a successful undo has closed no longer records when it opened. The record ends whichever outage
         # had started by then.
-        said = replace(said, opened_at_ms=before.opened_at_ms, version=_LAST_VERSION)
-    return said if _order_key(said) >= _order_key(before) else None
+        incident = replace(incident, opened_at_ms=before.opened_at_ms, version=_LAST_VERSION)
+    return incident if _order_key(incident) >= _order_key(before) else None
 
 
 def is_stale_tombstone(headers: Iterable[tuple[str, bytes]], current: Incident | None) -> bool:

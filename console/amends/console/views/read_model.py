@@ -75,17 +75,17 @@ class LatestByKey(Generic[Row]):
             self._incidents.pop(key, None)
             return
         try:
-            said = decode_as(self.kind, record.value, record)
+            decoded = decode_as(self.kind, record.value, record)
         except UnreadableRecord as error:
             self.unreadable.append(_unreadable(record, error))
             return
-        if isinstance(said, Incident):
+        if isinstance(decoded, Incident):
             by_partition = self._incidents.setdefault(key, {})
-            known = by_partition.setdefault(said.partition, said)
-            by_partition[said.partition] = newer_incident_record(said, known) or known
+            known = by_partition.setdefault(decoded.partition, decoded)
+            by_partition[decoded.partition] = newer_incident_record(decoded, known) or known
             self._rows[key] = combine_partition_records(by_partition.values())  # type: ignore[assignment]  # Row is Incident
-        elif (before := self._rows.get(key)) is None or said.folded_to >= before.folded_to:
-            self._rows[key] = said
+        elif (before := self._rows.get(key)) is None or decoded.folded_to >= before.folded_to:
+            self._rows[key] = decoded
 
     def rows(self) -> list[Row]:
         return list(self._rows.values())

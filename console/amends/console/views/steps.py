@@ -153,10 +153,10 @@ def _with_undo_event(row: StepRow, event: UndoEvent) -> StepRow:
     if row.undo_closed and event.status is not UndoStatus.UNDONE:
         return row
     count = f"attempt {event.attempt + 1}" + (f" of key version {event.generation}" if event.generation > 0 else "")
-    said = _CLOSING.get(event.status) or f"{count} {event.status.value.lower()}"
+    description = _CLOSING.get(event.status) or f"{count} {event.status.value.lower()}"
     return replace(
         row,
-        undo=said + (", verified" if event.verified else ""),
+        undo=description + (", verified" if event.verified else ""),
         undo_open=event.status is UndoStatus.STARTED,
         undo_closed=event.status in _CLOSING,
         verified=event.verified or row.verified,

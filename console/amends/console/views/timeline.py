@@ -210,13 +210,13 @@ def _without_repeats(moments: Iterable[TimelineEntry]) -> tuple[TimelineEntry, .
 
 def _open(workflow: Workflow | None, steps: Sequence[StepRow], incidents: Sequence[Incident]) -> list[str]:
     asked = {incident.step_id: incident.incident_id[:8] for incident in incidents}
-    said = []
+    lines = []
     for step in steps:
         text = _describe_open(step, _is_outstanding(step, workflow))
         if text:
             waits = f"; incident {asked[step.step_id]}" if step.step_id in asked else ""
-            said.append(f"{step.tool} ({step.step_id[:8]}): {text}{waits}")
-    return said
+            lines.append(f"{step.tool} ({step.step_id[:8]}): {text}{waits}")
+    return lines
 
 
 def _describe_open(step: StepRow, is_outstanding: bool) -> str:
@@ -254,10 +254,10 @@ def _pause(status: WorkflowEcho) -> list[str]:
     if PAUSED not in status.attributes:
         return []
     advice = resume_advice(status.workflow_id)
-    said = [f"it is paused, and fails unless it is resumed by {paused_until(status)} UTC: {advice}"]
+    lines = [f"it is paused, and fails unless it is resumed by {paused_until(status)} UTC: {advice}"]
     if tools := status.attributes.get(OUTLASTED):
-        said.append(f"warning: the pause outlasts the undo window of {tools}")
-    return said
+        lines.append(f"warning: the pause outlasts the undo window of {tools}")
+    return lines
 
 
 def _waits(
@@ -268,15 +268,15 @@ def _waits(
         return []
     if workflow is None:
         return [*_pause(status), "its events cannot be replayed, so its open steps and what they wait for are unknown"]
-    asked, said = {incident.step_id for incident in to_decide}, []
+    asked, lines = {incident.step_id for incident in to_decide}, []
     for step in workflow.steps:
         wait = describe_step_wait(workflow, step, obstacles)
         if wait and step.child is not None:
-            said.append(f"waiting for {wait}. See: {shell_command('amends workflows show', step.child.workflow_id)}")
+            lines.append(f"waiting for {wait}. See: {shell_command('amends workflows show', step.child.workflow_id)}")
         elif wait and step.step_id not in asked and find_awaited_step(workflow, step) is None:
-            said.append(f"{step.tool_name} ({step.step_id[:8]}): waiting for {wait}")
+            lines.append(f"{step.tool_name} ({step.step_id[:8]}): waiting for {wait}")
     if to_decide or status.vacant_since_ms:
-        return said
+        return lines
     wait = describe_workflow_wait(workflow)
-    said += _pause(status) or ([f"waiting for {wait}"] if wait else [])
-    return said or ["waiting for the processor's next step; check that one is running"]
+    lines += _pause(status) or ([f"waiting for {wait}"] if wait else [])
+    return lines or ["waiting for the processor's next step; check that one is running"]

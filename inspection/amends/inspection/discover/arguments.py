@@ -69,20 +69,20 @@ def _shared_path(tool: FoundTool, undo: FoundTool) -> dict[str, str]:
 
 
 def _source(tool: FoundTool, undo: FoundTool, name: str, wanted: Schema, *, may_guess: bool) -> str | None:
-    said = words(name)
+    name_words = words(name)
     nouns = verb_and_nouns(tool.name)[1] | verb_and_nouns(undo.name)[1]
     if isinstance(tool.target, HttpOperation):
         nouns |= set(words(path_shape(tool.target.path))[-1:])
-    is_own_id = set(said) - set(_ID_WORDS) <= nouns | RECORDS
+    is_own_id = set(name_words) - set(_ID_WORDS) <= nouns | RECORDS
     inputs: dict[tuple[str, ...], Schema] = {("input", field): schema for field, schema in tool.parameters.items()}
     outputs = _output_fields(tool.output, nouns | RECORDS)
-    same_input = [path for path in inputs if words(path[-1]) == said]
-    same_output = [path for path in outputs if said in (words(path[-1]), words("_".join(path[1:])))]
+    same_input = [path for path in inputs if words(path[-1]) == name_words]
+    same_output = [path for path in outputs if name_words in (words(path[-1]), words("_".join(path[1:])))]
     # A bare `id` among the call's arguments is more likely the id of something else than of what the call created.
-    paths = same_output if said == ["id"] else [*same_output, *same_input]
+    paths = same_output if name_words == ["id"] else [*same_output, *same_input]
     if is_own_id:
         ids = [path for path in outputs if _is_own_id(words(path[-1]), nouns) and path not in paths]
-        kind = said[-1] if said and said[-1] in _ID_WORDS else "id"  # an issue's number is not its id
+        kind = name_words[-1] if name_words and name_words[-1] in _ID_WORDS else "id"  # an issue's number is not its id
         ids = [path for path in ids if words(path[-1])[-1] == kind]
         ids = [path for path in ids if words(path[-1]) == [kind]] or [p for p in ids if ("input", p[-1]) not in inputs]
         paths += ids if len(ids) == 1 else []
@@ -96,8 +96,8 @@ def _source(tool: FoundTool, undo: FoundTool, name: str, wanted: Schema, *, may_
     return _expression("output", name) if may_guess and is_own_id and tool.output.may_have_any_field else None
 
 
-def _is_own_id(said: list[str], nouns: frozenset[str]) -> bool:
-    return bool(said) and said[-1] in _ID_WORDS and set(said[:-1]) <= nouns | RECORDS
+def _is_own_id(name_words: list[str], nouns: frozenset[str]) -> bool:
+    return bool(name_words) and name_words[-1] in _ID_WORDS and set(name_words[:-1]) <= nouns | RECORDS
 
 
 def _output_fields(output: Schema, nouns: frozenset[str]) -> dict[tuple[str, ...], Schema]:

@@ -94,15 +94,15 @@ _HAS_SIDE_EFFECT = re.compile(
 
 def find_outside_effect(tool: FoundTool) -> str:
     """Return `SENDS` or `PAYS` if the call seems to do something that deleting a record cannot take back, or ""."""
-    verb, said = names.find_verb(tool), words(tool.name)
+    verb, name_words = names.find_verb(tool), words(tool.name)
     if verb in names.READING or names.overwrites(tool) or names.removes(tool):
         return ""
     heads = head_nouns(tool)
-    doing = {verb or next(iter(said), ""), _first_word(tool), *(heads & {"send", "resend", "pay"})}
+    doing = {verb or next(iter(name_words), ""), _first_word(tool), *(heads & {"send", "resend", "pay"})}
     heads = heads if verb in ("", *_MAKING) else frozenset()
     if doing & _PAYING or heads & _PAYMENTS:
         return PAYS
-    if _UNSENT.intersection(said) and "send" not in doing:
+    if _UNSENT.intersection(name_words) and "send" not in doing:
         return ""
     fields = {word for name in tool.parameters for word in words(name)}
     is_addressed = _has_recipient(tool) and bool(fields & {"body", "subject", "text", "message"})
@@ -160,9 +160,9 @@ def _find_commands(tool: FoundTool, verbs: frozenset[str], parameters: frozenset
         is_whole = "".join(segment) in verbs  # as in `log-out`
         if is_whole or (segment and segment[0] in verbs and len(segment) == 2):
             yield f"its path says {''.join(segment) if is_whole else segment[0]}"
-    said = names.split_words(tool.name)
-    if _READING.isdisjoint(said):
-        yield from (f"its name says {word}" for word in said if word in verbs)
+    name_words = names.split_words(tool.name)
+    if _READING.isdisjoint(name_words):
+        yield from (f"its name says {word}" for word in name_words if word in verbs)
     if _first_word(tool) in verbs:
         yield f"its description begins with {_first_word(tool)}"
     yield from (f"it takes a {name}" for name in tool.parameters if "_".join(words(name)) in parameters)
@@ -185,10 +185,14 @@ def check_undo(tool: FoundTool, undo: FoundTool, arguments: Mapping[str, str]) -
 
 def _check_outside_effect(tool: FoundTool, undo: FoundTool) -> Iterator[str]:
     effect, heads = find_outside_effect(tool), head_nouns(tool)
-    said = {*words(undo.name), _first_word(undo), *head_nouns(undo)}
-    if effect and not said & _REVERSING and (names.removes(undo) or said & {"close", "archive", "redact", "trash"}):
+    undo_words = {*words(undo.name), _first_word(undo), *head_nouns(undo)}
+    if (
+        effect
+        and not undo_words & _REVERSING
+        and (names.removes(undo) or undo_words & {"close", "archive", "redact", "trash"})
+    ):
         raise InvalidSuggestion(f"it seems to {effect}, and {undo.name} only removes the record of that")
-    if effect == PAYS and said & {"refund", "reverse", "reversal"}:
+    if effect == PAYS and undo_words & {"refund", "reverse", "reversal"}:
         return
     if effect:
         done = "the money has moved" if effect == PAYS else "it is delivered"
@@ -249,9 +253,9 @@ def _why_it_may_find_existing(tool: FoundTool, arguments: Mapping[str, str]) -> 
 def find_existed_when(tool: FoundTool) -> str:
     """Return a condition for `existed_when` if the result has a flag that says whether the object is new, or ""."""
     for name, schema in (tool.output.properties or {}).items():
-        said = "_".join(words(name))
-        if schema.types == {"boolean"} and name.isidentifier() and said in (*_NEW_FLAGS, *_EXISTING_FLAGS):
-            return f"output.{name} == `{'false' if said in _NEW_FLAGS else 'true'}`"
+        normalized = "_".join(words(name))
+        if schema.types == {"boolean"} and name.isidentifier() and normalized in (*_NEW_FLAGS, *_EXISTING_FLAGS):
+            return f"output.{name} == `{'false' if normalized in _NEW_FLAGS else 'true'}`"
     return ""
 
 

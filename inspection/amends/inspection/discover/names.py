@@ -108,10 +108,10 @@ def find_verb(tool: FoundTool) -> str:
 
 def head_nouns(tool: FoundTool) -> frozenset[str]:
     """Return what a tool's name and path say that it acts on: `template` for `create_email_template_for_user`."""
-    said, verb = words(tool.name), verb_and_nouns(tool.name)[0]
+    name_words, verb = words(tool.name), verb_and_nouns(tool.name)[0]
     if verb:
-        said.remove(verb)
-    phrases = [list(takewhile(lambda word: word not in _PREPOSITIONS, said))]
+        name_words.remove(verb)
+    phrases = [list(takewhile(lambda word: word not in _PREPOSITIONS, name_words))]
     if isinstance(tool.target, HttpOperation):
         phrases.append(words(last_segment(tool.target.path)))
     kept = ([word for word in phrase if word not in _WRAPPERS and not word.isdigit()] for phrase in phrases)

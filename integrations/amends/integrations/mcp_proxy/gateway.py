@@ -319,9 +319,9 @@ def _explain(call: Message, error: Exception) -> str:
 
 def _judge(contract: Contract, arguments: dict[str, Any], reply: Reply, before: object, after: object) -> Report:
     options = mcp_options_of(contract)
-    said = options.refusal and interpret_exchange(Role.UNDO, options.refusal, reply, {"input": arguments})
-    if isinstance(said, NotUndone):
-        return Report(Status.REFUSED, said.reason)
+    refusal = options.refusal and interpret_exchange(Role.UNDO, options.refusal, reply, {"input": arguments})
+    if isinstance(refusal, NotUndone):
+        return Report(Status.REFUSED, refusal.reason)
     if reply.status == OK:
         output = evaluate_or_none(options.output, {BODY: reply.body}) if options.output else reply.body
         return Report(Status.SUCCEEDED, output=output, written=after)

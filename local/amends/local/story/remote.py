@@ -45,7 +45,7 @@ def call(
         connection.close()
     if answer.status < 300:
         return json.loads(content)
-    said = f"{method} {url}: {answer.status} {content.decode(errors='replace')[:200]}"
+    message = f"{method} {url}: {answer.status} {content.decode(errors='replace')[:200]}"
     if answer.status == 404:
-        raise NotFound(said)
-    raise Refused(said) if answer.status < 500 else Unavailable(said)
+        raise NotFound(message)
+    raise Refused(message) if answer.status < 500 else Unavailable(message)

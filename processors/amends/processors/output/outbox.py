@@ -154,10 +154,10 @@ class Outbox:
 
     def _publish_status(self, workflow: Workflow, sent: SentRecords, now_ms: int) -> None:
         header = workflow.header
-        said = status_signature(workflow)
-        if said == sent.echo or header.phase is Phase.NONE or header.superseded:
+        signature = status_signature(workflow)
+        if signature == sent.echo or header.phase is Phase.NONE or header.superseded:
             return  # only the newest run of an id publishes its status
-        sent.echo = said
+        sent.echo = signature
         status, retention_ms = build_status_record(workflow, now_ms), self.config.reported_retention_ms
         if retention_ms is not None and not workflow.is_rolled_back and header.phase not in CLOSED_PHASES:
             status = replace(status, attributes={**status.attributes, RETENTION: str(retention_ms)})

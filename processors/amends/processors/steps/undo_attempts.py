@@ -543,9 +543,9 @@ def retry_backoff_ms(contract: Contract | None, spent: int) -> int:
 
 
 def _error_text(event: UndoEvent) -> str:
-    said = (
+    message = (
         f"{event.error.type}: {event.error.message}"
         if event.error is not None
         else event.evidence or event.status.value
     )
-    return truncate_text(said)
+    return truncate_text(message)

@@ -183,8 +183,8 @@ def answer(workflow: Workflow) -> None:
     parent_link = header.parent_link
     if parent_link is None or not parent_link.asks:
         return
-    said = _current_answer(workflow)
-    asks = tuple(_with_answer(ask, said, header.folded_to) for ask in parent_link.asks)
+    current_answer = _current_answer(workflow)
+    asks = tuple(_with_answer(ask, current_answer, header.folded_to) for ask in parent_link.asks)
     if asks != parent_link.asks:
         workflow.put_header(replace(header, parent_link=parent_link._replace(asks=asks)))
 
@@ -207,9 +207,9 @@ def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest
     )
 
 
-def _with_answer(ask: ParentRequest, said: str, folded_to: int) -> ParentRequest:
+def _with_answer(ask: ParentRequest, current_answer: str, folded_to: int) -> ParentRequest:
     is_reopened = ask.answer not in ("", Phase.SUCCEEDED.value)
-    word = said or (Phase.TURNED.value if is_reopened else ask.answer)
+    word = current_answer or (Phase.TURNED.value if is_reopened else ask.answer)
     return ask if word == ask.answer else ask._replace(answer=word, as_of=folded_to)
 
 

@@ -114,13 +114,13 @@ def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
     has_begun, had_begun = is_kept or end is not UndoState.NOTHING, bool(before) and not was_unborn
     if (has_begun, as_of) < (had_begun, step.child.as_of):  # a child that started wins, then the newer answer
         return None
-    said = replace(step, child=step.child._replace(closed_as=event.closed_as or "", as_of=as_of))
+    updated = replace(step, child=step.child._replace(closed_as=event.closed_as or "", as_of=as_of))
     if end is undo.state:
-        return said
+        return updated
     if end is not UndoState.DEAD:
-        return _close_child_undo(said, undo, end, offset, at_ms)
+        return _close_child_undo(updated, undo, end, offset, at_ms)
     is_ruled = undo.state in CLOSED_UNDO and before in ("", Phase.TURNED.value)
-    return said if is_ruled else _waiting(said, undo, offset, at_ms)
+    return updated if is_ruled else _waiting(updated, undo, offset, at_ms)
 
 
 def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> WorkflowEvent:

@@ -44,7 +44,7 @@ def confirmed(workflow: Workflow, event: Resolution, offset: int, at_ms: int) ->
     if not _needs_two(workflow, event, at_ms):
         return event
     person = truncate_text(event.approved_by or event.by)
-    said = UnconfirmedDecision(
+    pending = UnconfirmedDecision(
         event.step_id or "",
         _kind_of(event),
         _decision_digest(event),
@@ -54,13 +54,13 @@ def confirmed(workflow: Workflow, event: Resolution, offset: int, at_ms: int) ->
         truncate_text(event.reason),
         offset,
     )
-    before = next((u for u in header.unconfirmed if _is_on_the_same(u, said)), None)
-    if before is not None and before.decision_digest == said.decision_digest:
+    before = next((u for u in header.unconfirmed if _is_on_the_same(u, pending)), None)
+    if before is not None and before.decision_digest == pending.decision_digest:
         if is_same_person(before.by, person):
             return None
         workflow.put_header(replace(header, unconfirmed=_without(header, before)))
         return dataclasses.replace(event, by=f"{before.by} and {person}", approved_by=None)
-    workflow.put_header(replace(header, unconfirmed=(*_without(header, before), said)[-UNCONFIRMED_MAX:]))
+    workflow.put_header(replace(header, unconfirmed=(*_without(header, before), pending)[-UNCONFIRMED_MAX:]))
     return None
 
 
@@ -126,7 +126,7 @@ def _kind_of(event: Resolution) -> str:
 
 def _decision_digest(event: Resolution) -> str:
     """Return a digest of a decision and its subject, excluding its author, reason and time."""
-    said = (
+    content = (
         decision_label(event),
         event.version,
         event.attempts,
@@ -135,7 +135,7 @@ def _decision_digest(event: Resolution) -> str:
         event.step_epoch,
         event.argument_digest,
     )
-    return digest(repr(said).encode())[:16]
+    return digest(repr(content).encode())[:16]
 
 
 def _is_on_the_same(one: UnconfirmedDecision, other: UnconfirmedDecision) -> bool:

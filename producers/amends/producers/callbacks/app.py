@@ -83,23 +83,23 @@ def read_own(token: CallbackToken, body: bytes) -> CallbackAnswer:
         found = json.loads(body)
     except (ValueError, RecursionError) as error:
         raise BodyUnreadable("the body is not valid JSON") from error
-    said: Mapping[str, Any] = cast("Mapping[str, Any]", found) if isinstance(found, dict) else {}
-    evidence = str(said.get("evidence", ""))
-    match said.get("outcome"):
+    fields: Mapping[str, Any] = cast("Mapping[str, Any]", found) if isinstance(found, dict) else {}
+    evidence = str(fields.get("evidence", ""))
+    match fields.get("outcome"):
         case "present":
-            ids = said.get("external_resource_ids") or {}
+            ids = fields.get("external_resource_ids") or {}
             if not isinstance(ids, dict):
                 raise BodyUnreadable("external_resource_ids must be a JSON object")
             if any(type(id) not in (str, int, type(None)) for id in cast("dict[str, object]", ids).values()):
                 raise BodyUnreadable("each value in external_resource_ids must be a string or an integer")
-            return Present(said.get("output", MISSING), cast("dict[str, str]", ids), evidence)
+            return Present(fields.get("output", MISSING), cast("dict[str, str]", ids), evidence)
         case "absent":
             return Absent(evidence)
         case "undone":
             return Undone(evidence)
         case "not_undone":
-            reason = str(said.get("reason", "the service gave no reason"))
-            return NotUndone(reason, said.get("retryable") is not False, said.get("key_refused") is True)
+            reason = str(fields.get("reason", "the service gave no reason"))
+            return NotUndone(reason, fields.get("retryable") is not False, fields.get("key_refused") is True)
         case _:
             raise BodyUnreadable("outcome must be one of present, absent, undone, not_undone")
 
@@ -200,13 +200,13 @@ class CallbackDoor:
                 headers, body, self._signing_secrets, self._now_ms(), self._settings.tolerance_ms
             )
         try:
-            said: object = self._check_signature(headers, body)
-            if inspect.isawaitable(said):
-                said = await said
+            verified: object = self._check_signature(headers, body)
+            if inspect.isawaitable(verified):
+                verified = await verified
         except Exception as error:  # only its type is logged, because its message may quote a secret
             raise standard_webhooks.SignatureWrong(f"check_signature raised {type(error).__name__}") from None
-        if said is not True:
-            returned = "False" if said is False else f"a {type(said).__name__} instead of True"
+        if verified is not True:
+            returned = "False" if verified is False else f"a {type(verified).__name__} instead of True"
             raise standard_webhooks.SignatureWrong(f"check_signature returned {returned}")
         return hashlib.sha256(body).hexdigest()[:32]
 
@@ -224,8 +224,8 @@ class CallbackDoor:
             return 503
         except ValueError as error:  # includes AnswerUnfit and BodyUnreadable
             # Log only the type of a custom reader's error, because its message may quote the body.
-            said = str(error) if isinstance(error, AnswerUnfit | BodyUnreadable) else type(error).__name__
-            log.warning("cannot read callback %r for step %s: %s", message_id, token.step_id, said)
+            reason = str(error) if isinstance(error, AnswerUnfit | BodyUnreadable) else type(error).__name__
+            log.warning("cannot read callback %r for step %s: %s", message_id, token.step_id, reason)
             return 400
         self._remember(text, message_id)
         return 204

@@ -43,8 +43,8 @@ def run_preflight(
             yield Withdraw(admitted)
             if not isinstance(answer.error, Exception):
                 raise answer.error
-            said = failure(answer.error, call.secrets)
-            raise error_messages.preflight_failed(subject, f"{said.type}: {said.message}") from answer.error
+            cause = failure(answer.error, call.secrets)
+            raise error_messages.preflight_failed(subject, f"{cause.type}: {cause.message}") from answer.error
         if answer.value is not None:
             yield Withdraw(admitted)
             if isinstance(answer.value, str):

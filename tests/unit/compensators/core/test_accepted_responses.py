@@ -54,7 +54,7 @@ def taken(given: Contract, *, finishing: bool = False) -> Ledger:
     ledger.start()
     ledger.started("t", given)
     ledger.ended("t", StepStatus.UNKNOWN, error=TAKEN, output_payload=b'{"status":"pending","id":"job_1"}')
-    ledger.said(WorkflowStatus.SUCCEEDED if finishing else WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.SUCCEEDED if finishing else WorkflowStatus.FAILED)
     return ledger
 
 
@@ -71,7 +71,7 @@ def test_what_a_remote_still_has_in_hand_holds_the_undo_though_another_send_is_k
     for attempt in ("p1", "p2"):
         ledger.started("t", natural, attempt=attempt)
         ledger.ended("t", StepStatus.UNKNOWN, attempt=attempt, error=TAKEN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.resolve("t", Decision.PRESENT, "p1")
     ledger.wait(DONE_WITHIN_MS // 2)
     assert ledger.of(UndoCommand) == []
@@ -95,7 +95,7 @@ def test_a_call_whose_answer_was_lost_may_have_been_taken(call: Idempotency, los
         ledger.ended("t", StepStatus.UNKNOWN)
     ledger.ended("t", StepStatus.SUCCEEDED, attempt="p2")
     ledger.wait(5_000)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(DONE_WITHIN_MS - 10_000, step_ms=1_000)
     assert bool(ledger.commanded()) is (call is Idempotency.KEY)
     ledger.resolve("t", Decision.PRESENT, "p1")
@@ -103,12 +103,12 @@ def test_a_call_whose_answer_was_lost_may_have_been_taken(call: Idempotency, los
     assert ledger.commanded()[0] == [("t", 0, 0)]
 
 
-@pytest.mark.parametrize("said", ["declared", "told"])
-def test_a_call_that_was_only_taken_is_unknown_and_its_agent_gets_the_answer(said: str) -> None:
+@pytest.mark.parametrize("source", ["declared", "told"])
+def test_a_call_that_was_only_taken_is_unknown_and_its_agent_gets_the_answer(source: str) -> None:
     answer = {"id": "ch_1", "status": "pending"}
-    body = Returned(answer) if said == "declared" else Returned(answer, accepted="job 7 of the remote")
+    body = Returned(answer) if source == "declared" else Returned(answer, accepted="job 7 of the remote")
     world = FlowDriver(body=body)
-    made = call(accepted_when=PENDING if said == "declared" else "")
+    made = call(accepted_when=PENDING if source == "declared" else "")
     result = world.drive(call_flow(made, TERMS))
     assert isinstance(result, Returned)
     assert result.value == answer
@@ -228,7 +228,7 @@ def marked(given: Contract) -> Ledger:
     ledger = Ledger()
     ledger.start()
     ledger.did("t", given)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     return ledger
 
 

@@ -84,10 +84,10 @@ def test_text_that_looks_the_same_and_is_spelt_otherwise_is_another_value(held: 
     [("Rome", MatchesBeforeImage), ("Bonn", MatchesNeitherImage), ("Kyiv", MatchesNeitherImage)],
 )
 def test_without_an_after_image_only_the_before_image_can_be_recognised(image: str, says: type) -> None:
-    said = compare_with_images(_step("Rome"), _contract(), image)
-    assert isinstance(said, says)
-    if isinstance(said, MatchesNeitherImage):
-        assert "what the call wrote is unknown" in said.error.message
+    comparison = compare_with_images(_step("Rome"), _contract(), image)
+    assert isinstance(comparison, says)
+    if isinstance(comparison, MatchesNeitherImage):
+        assert "what the call wrote is unknown" in comparison.error.message
 
 
 @pytest.mark.parametrize(
@@ -202,7 +202,7 @@ def test_a_command_says_that_its_undo_compares() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("move", _compares())
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert [e.compares for c in ledger.of(UndoCommand) for e in c.entries] == [True]
 
 
@@ -210,7 +210,7 @@ def test_a_world_changed_since_is_an_incident_of_its_own_with_a_dead_letter_and_
     ledger = Ledger()
     ledger.start()
     ledger.did("move", _compares())
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     _failed(ledger, CHANGED_SINCE)
     assert ledger.incidents() == {"changed_since": "OPEN"}
     (letter,) = ledger.of(DeadLetter)
@@ -227,7 +227,7 @@ def test_a_retry_by_a_person_compares_again() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("move", _compares())
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     _failed(ledger, CHANGED_SINCE)
     ledger.resolve("move", Decision.RETRY, writer=Party.PERSON, version=1)
     assert ledger.commanded() == [[("move", 0, 0)], [("move", 1, 0)]]
@@ -242,7 +242,7 @@ def test_a_call_of_unknown_outcome_is_compared_and_not_sent_again() -> None:
             ledger.start()
             ledger.started("move", _compares(undo, call))
             ledger.ended("move", StepStatus.UNKNOWN)
-            ledger.said(WorkflowStatus.FAILED)
+            ledger.report(WorkflowStatus.FAILED)
             ledger.wait(5_000)
             assert (ledger.commanded(), ledger.resends()) == ([[("move", 0, 0)]], []), (call, undo)
 
@@ -254,7 +254,7 @@ def test_an_effect_that_lands_after_nothing_was_found_is_compared_again() -> Non
             ledger.start()
             ledger.started("move", _compares(undo, call))
             ledger.ended("move", StepStatus.UNKNOWN)
-            ledger.said(WorkflowStatus.FAILED)
+            ledger.report(WorkflowStatus.FAILED)
             ledger.wait(5_000)
             ledger.undo("move", UndoStatus.STARTED)
             ledger.undo("move", UndoStatus.NOTHING_TO_UNDO)
@@ -267,7 +267,7 @@ def test_an_undo_in_doubt_is_tried_again_at_any_remote_because_it_compares_first
     ledger = Ledger()
     ledger.start()
     ledger.did("move", _compares(Idempotency.NEITHER))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("move", UndoStatus.STARTED)
     ledger.undo("move", UndoStatus.UNKNOWN)
     ledger.wait(3_000)

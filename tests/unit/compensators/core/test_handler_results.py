@@ -44,11 +44,14 @@ def _words_in(answer: Answer) -> str:
 
 @pytest.mark.parametrize("words", ODD_WORDS, ids=lambda words: type(words).__name__)
 def test_evidence_of_any_kind_and_length_can_be_written(words: Any) -> None:
-    said = cast("str", words)
+    message = cast("str", words)
     answers: list[Answer] = [
-        *(undo_answer(kind(said)) for kind in (Undone, AlreadyUndone, NothingToUndo, StillThere, Unknown, NotUndone)),
-        *(verify_answer(kind(said)) for kind in (Undone, StillThere, Unknown)),
-        *(probe_answer(kind(evidence=said)) for kind in (Present, Absent, Unknown)),
+        *(
+            undo_answer(kind(message))
+            for kind in (Undone, AlreadyUndone, NothingToUndo, StillThere, Unknown, NotUndone)
+        ),
+        *(verify_answer(kind(message)) for kind in (Undone, StillThere, Unknown)),
+        *(probe_answer(kind(evidence=message)) for kind in (Present, Absent, Unknown)),
     ]
     for answer in answers:
         text = _words_in(answer)

@@ -193,9 +193,9 @@ async def test_an_undo_has_its_key_and_its_step_at_hand(handlers: Handlers, tool
     answer = await handlers.call_undo(undo_of(tool, "key"), Source())
     assert isinstance(answer, Succeeded)
     assert answer.output_payload is not None
-    said = decode_payload(answer.output_payload)
-    assert (said["key"], said["step"]) == ("undo-key", "s1")
-    assert (said["process"] == os.getpid()) == (tool == "odd.coroutine"), "plain functions run elsewhere"
+    output = decode_payload(answer.output_payload)
+    assert (output["key"], output["step"]) == ("undo-key", "s1")
+    assert (output["process"] == os.getpid()) == (tool == "odd.coroutine"), "plain functions run elsewhere"
 
 
 @pytest.mark.failure_case("C21")
@@ -294,17 +294,17 @@ async def test_one_whose_time_is_up_is_not_begun(handlers: Handlers, tool: str) 
 @pytest.mark.parametrize("how", ["stubborn", "holds the loop"])
 async def test_a_coroutine_that_does_not_end_with_its_lease_ends_the_worker(tools: HandlerRegistry, how: str) -> None:
     stuck = threading.Event()
-    said: list[str] = []
+    messages: list[str] = []
 
     def on_stuck(reason: str) -> None:
-        said.append(reason)
+        messages.append(reason)
         stuck.set()
 
     watchdog = LoopWatchdog(on_stuck, grace_ms=200)
     try:
         await Handlers(tools, None, watchdog).call_undo(undo_of("odd.coroutine", how, lease_ms=100), Source())
         assert stuck.is_set()
-        assert "odd.coroutine" in said[0]
+        assert "odd.coroutine" in messages[0]
     finally:
         watchdog.stop()
 

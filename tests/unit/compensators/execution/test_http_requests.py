@@ -193,11 +193,11 @@ REPLIES = {
 }
 
 
-@pytest.mark.parametrize(("said", "answer", "status"), REPLIES.values(), ids=REPLIES)
+@pytest.mark.parametrize(("options", "answer", "status"), REPLIES.values(), ids=REPLIES)
 def test_an_undo_is_sent_once_and_no_reply_is_rounded(
-    pipeline: MemoryPipeline, remote: Remote, said: dict[str, Any], answer: bytes, status: str
+    pipeline: MemoryPipeline, remote: Remote, options: dict[str, Any], answer: bytes, status: str
 ) -> None:
-    overlay(undo={**UNDO, **said})
+    overlay(undo={**UNDO, **options})
     remote.answers(answer)
     fail(pipeline)
     assert ([end.status for end in ends(pipeline)], remote.requests) == ([status], ["DELETE /v1/orders/7"])

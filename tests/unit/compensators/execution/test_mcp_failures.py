@@ -64,10 +64,12 @@ def test_a_response_that_is_too_large_is_unknown():
     assert "larger than" in undo(result("x" * 600_000))[0].evidence
 
 
-SAID = f"order is\nlocked for {TOKEN} " + "x" * 5_000
+ERROR_TEXT = f"order is\nlocked for {TOKEN} " + "x" * 5_000
 
 
-@pytest.mark.parametrize("error", [result(SAID, isError=True), {"error": {"code": -32603, "message": SAID}}])
+@pytest.mark.parametrize(
+    "error", [result(ERROR_TEXT, isError=True), {"error": {"code": -32603, "message": ERROR_TEXT}}]
+)
 def test_an_error_is_quoted_briefly_and_without_the_token(error):
     answer, _ = undo(error)
     assert isinstance(answer, Unknown)

@@ -95,7 +95,8 @@ def test_an_error_of_a_tool_is_unknown_unless_the_contract_knows_it_and_shows_no
     call = {"mcp": {"tool": "odd"}}
     knows = {**call, "already_undone_when": {"status": "error", "if": "contains(body, 'no such order')"}}
     answers = [
-        interpret_exchange(Role.UNDO, parse_request_spec("undo", Role.UNDO, said), failed, {}) for said in (call, knows)
+        interpret_exchange(Role.UNDO, parse_request_spec("undo", Role.UNDO, options), failed, {})
+        for options in (call, knows)
     ]
     assert ([type(answer) for answer in answers], server.calls) == ([Unknown, AlreadyUndone], ["fails"])
     assert TOKEN not in repr(failed) + caplog.text

@@ -24,17 +24,17 @@ def two_lanes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AMENDS_KAFKA__LANES", "payments,shipping")
 
 
-def said(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
+def run_command(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
     assert run(["acls", *arguments]) == OK
     return capsys.readouterr().out
 
 
 def documents(capsys: pytest.CaptureFixture[str], *arguments: str) -> Any:
-    return json.loads(said(capsys, *arguments, "--json"))
+    return json.loads(run_command(capsys, *arguments, "--json"))
 
 
 def test_every_right_of_every_part_is_printed_once_as_a_command(capsys: pytest.CaptureFixture[str]) -> None:
-    lines = said(capsys).splitlines()
+    lines = run_command(capsys).splitlines()
     rights = [(part, right) for part in AclRole for right in required_acls(part, SETTINGS)]
     assert len(lines) == len(rights) == len(set(lines))
     for line, (part, right) in zip(lines, rights, strict=True):
@@ -47,7 +47,7 @@ def test_every_right_of_every_part_is_printed_once_as_a_command(capsys: pytest.C
 
 
 def test_each_command_names_the_file_with_which_it_enters_a_secured_cluster(capsys: pytest.CaptureFixture[str]) -> None:
-    lines = [shlex.split(line) for line in said(capsys, "--command-config", "my admin.properties").splitlines()]
+    lines = [shlex.split(line) for line in run_command(capsys, "--command-config", "my admin.properties").splitlines()]
     assert {words[words.index("--command-config") + 1] for words in lines} == {"my admin.properties"}
 
 

@@ -15,7 +15,7 @@ from amends.kafka.schema_registry.subjects import LEVEL, schema_json
 from amends.schemas.facts import StepEvent
 from amends.schemas.serialization.codec import ON_TOPICS
 
-Said = tuple[int, str, str]
+CommandResult = tuple[int, str, str]
 
 
 @pytest.fixture
@@ -26,17 +26,17 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeSchemaRegistry]:
 
 
 @pytest.fixture
-def amends(capsys: pytest.CaptureFixture[str]) -> Callable[..., Said]:
-    def call(*arguments: str) -> Said:
+def amends(capsys: pytest.CaptureFixture[str]) -> Callable[..., CommandResult]:
+    def call(*arguments: str) -> CommandResult:
         code = run(["schemas", *arguments])
-        said = capsys.readouterr()
-        return code, " ".join(said.out.split()), " ".join(said.err.split())
+        output = capsys.readouterr()
+        return code, " ".join(output.out.split()), " ".join(output.err.split())
 
     return call
 
 
 def test_what_is_missing_is_listed_then_registered_then_all_is_well(
-    server: FakeSchemaRegistry, amends: Callable[..., Said]
+    server: FakeSchemaRegistry, amends: Callable[..., CommandResult]
 ) -> None:
     code, out, _ = amends("check")
     assert (code, "run `amends schemas register`" in out) == (4, True)
@@ -47,7 +47,9 @@ def test_what_is_missing_is_listed_then_registered_then_all_is_well(
     assert amends("check")[0] == 0
 
 
-def test_programs_get_subjects_ids_and_problems(server: FakeSchemaRegistry, amends: Callable[..., Said]) -> None:
+def test_programs_get_subjects_ids_and_problems(
+    server: FakeSchemaRegistry, amends: Callable[..., CommandResult]
+) -> None:
     amends("register")
     with SchemaRegistryClient(SchemaRegistrySettings(url=(server.url,))) as client:
         client.set_compatibility("amends.StepEvent", "BACKWARD")
@@ -61,7 +63,7 @@ def test_programs_get_subjects_ids_and_problems(server: FakeSchemaRegistry, amen
 
 
 def test_what_does_not_fit_is_named_and_nothing_is_registered(
-    server: FakeSchemaRegistry, amends: Callable[..., Said]
+    server: FakeSchemaRegistry, amends: Callable[..., CommandResult]
 ) -> None:
     other = json.loads(schema_json(StepEvent))
     other["fields"] = [{**field, "type": "long"} if field["name"] == "step_id" else field for field in other["fields"]]
@@ -75,7 +77,7 @@ def test_what_does_not_fit_is_named_and_nothing_is_registered(
 
 
 def test_each_way_not_to_be_served_has_its_exit_code_and_its_words(
-    server: FakeSchemaRegistry, amends: Callable[..., Said], monkeypatch: pytest.MonkeyPatch
+    server: FakeSchemaRegistry, amends: Callable[..., CommandResult], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.fault = (503, b"down for repair")
     code, _, err = amends("register")

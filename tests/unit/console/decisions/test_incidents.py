@@ -53,11 +53,11 @@ def led_to(kind: str) -> Ledger:
     ledger.start()
     if kind == "unreadable":
         ledger.append(None, raw=b"junk", key=b"w")
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
         return ledger
     if kind == "child_waits":
         announced = ledger.append(WorkflowEvent("w", 0, WorkflowStatus.CHILD_STARTED, child_workflow_id="x"))
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
         told = {CHILD_STARTED_OFFSET: str(announced), AS_OF: "1"}
         closed = WorkflowStatus.CHILD_CLOSED
         ledger.append(WorkflowEvent("w", 0, closed, child_workflow_id="x", closed_as="TURNED", attributes=told))
@@ -66,7 +66,7 @@ def led_to(kind: str) -> Ledger:
     ledger.started("x", CONTRACTS.get(kind, contract_of("x")), undo_arguments=arguments)
     origin = Origin.UNCLEAR if kind == "undo_withheld" else Origin.OWN
     ledger.ended("x", StepStatus.UNKNOWN if kind == "unknown" else StepStatus.SUCCEEDED, origin=origin)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     if kind in ("undo_failed", "changed_since"):
         ledger.undo("x", UndoStatus.STARTED)
         error = Failure(CHANGED_SINCE if kind == "changed_since" else "X", "no")
@@ -163,7 +163,7 @@ def test_of_a_call_that_a_claim_of_success_waits_for_only_evidence_decides() -> 
     ledger.start()
     ledger.started("x", contract_of("x"))
     ledger.ended("x", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.wait(10_000)
     incident = incident_of(ledger, "unknown")
     with pytest.raises(Refused, match="present or mark-absent"):
@@ -204,7 +204,7 @@ def test_arguments_that_could_not_be_resolved_are_told_from_an_output_that_was_n
     ledger.start()
     ledger.started("x", contract_of("x"), undo_arguments=None)
     ledger.ended("x", StepStatus.SUCCEEDED, output_payload=b'{"id": null}')
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     detail = incident_of(ledger, "arguments_missing").detail
     assert "could not be resolved from the output" in detail
     assert "never seen" not in detail
@@ -219,5 +219,5 @@ def test_a_class_declared_without_an_undo_is_told_from_none_declared() -> None:
         ledger = Ledger()
         ledger.start()
         ledger.did("x", contract or CONTRACTS["unclassified"])
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
         assert words in incident_of(ledger, "unclassified").detail

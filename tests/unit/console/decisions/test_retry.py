@@ -28,7 +28,7 @@ def given_up(*tools: str) -> Ledger:
     for tool in TOOLS:
         ledger.did(tool, contract_of(tool))
     ledger.did("mail", contract_of("mail", effect=Effect.IRREVERSIBLE, undo=None))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     for tool in tools:
         fails(ledger, tool)
     return ledger

@@ -34,7 +34,7 @@ def test_an_undo_that_is_given_up_on_is_one_page_that_says_what_to_type_and_is_r
     ledger = Ledger()
     ledger.start()
     ledger.did("charge", contract_of("charge", attempts_max=1))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("charge", UndoStatus.STARTED)
     ledger.undo("charge", UndoStatus.FAILED)
     ledger.wait(600_000)
@@ -88,14 +88,14 @@ LIFE = (A, closed(A), opened("a", 30), closed(opened("a", 30), 40), opened("a", 
 def test_whatever_is_repeated_compacted_or_restarted_pages_follow_one_another_and_end_as_the_incident_stands(
     happenings: list[str | int],
 ) -> None:
-    notifier, said = Notifier(LIFE[0]), 0
+    notifier, position = Notifier(LIFE[0]), 0
     for what in happenings:
         match what:
             case "next":
-                said = min(said + 1, len(LIFE) - 1)
-                notifier.write("a", encode(LIFE[said]))
+                position = min(position + 1, len(LIFE) - 1)
+                notifier.write("a", encode(LIFE[position]))
             case int():
-                notifier.write("a", encode(LIFE[min(what, said)]))
+                notifier.write("a", encode(LIFE[min(what, position)]))
             case "down":
                 notifier.answers = lambda _: classify_http_status(503)
             case "up":
@@ -106,7 +106,7 @@ def test_whatever_is_repeated_compacted_or_restarted_pages_follow_one_another_an
     notifier.work()
     assert notifier.told == [word for word in ("+a1", "-a1", "+a2", "-a2", "+a3") if word in notifier.told]
     triggered = [page for _, page in notifier.asked[-1:] if page.triggers]
-    assert [page.opened_at_ms for page in triggered] == ([] if said % 2 else [LIFE[said].opened_at_ms])
+    assert [page.opened_at_ms for page in triggered] == ([] if position % 2 else [LIFE[position].opened_at_ms])
     assert all(word.replace("+", "-") in notifier.told for word in notifier.told[:-1])
 
 
@@ -131,8 +131,8 @@ def test_a_record_that_cannot_be_read_holds_up_no_other_and_is_told_until_one_ca
 
 def breaker(partition: int, opened_at_ms: int, pauses: int, *, mended_by: str = "") -> Incident:
     state = circuit_breaker.Breaker(opened_at_ms=opened_at_ms, pauses=pauses, mended_by=mended_by)
-    said = circuit_breaker.build_breaker_incident("charge", "default", state, 3, partition, opened_at_ms + 30_000)
-    return replace(said, incident_id="t")
+    incident = circuit_breaker.build_breaker_incident("charge", "default", state, 3, partition, opened_at_ms + 30_000)
+    return replace(incident, incident_id="t")
 
 
 def took(partition: int, at_ms: int, pauses: int) -> Incident:

@@ -49,9 +49,9 @@ def test_the_reason_for_a_400_is_logged_and_shown_in_health(body, verdict, reaso
         sender.deliver()
     health = check_notifier_health([SimpleNamespace(sender=sender, polled_at_ms=9, problem="")], 9, 5)
     assert sender.answers[verdict] == 1
-    for said in (caplog.text, repr(health)):
-        assert reason in said
-        assert not [secret for secret in (ROUTING_KEY, "s3cret", "\x1b") if secret in said]
+    for output in (caplog.text, repr(health)):
+        assert reason in output
+        assert not [secret for secret in (ROUTING_KEY, "s3cret", "\x1b") if secret in output]
 
 
 def test_a_late_page_carries_the_time_at_which_its_incident_opened():

@@ -151,16 +151,18 @@ def test_an_answer_that_drips_for_ever_is_given_up_on(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize(
-    ("said", "wait_ms"),
+    ("retry_after", "wait_ms"),
     [
         ("30", 30_000),
         ("inf", RETRY_AFTER_MAX_MS),
         ("Fri, 31 Dec 2999 23:59:59 GMT", RETRY_AFTER_MAX_MS),
-        *((said, 1_000) for said in ("Fri, 31 Dec 1999 23:59:59 GMT", "soon", "-5", "nan")),
+        *((retry_after, 1_000) for retry_after in ("Fri, 31 Dec 1999 23:59:59 GMT", "soon", "-5", "nan")),
     ],
 )
-def test_a_sink_is_left_alone_for_as_long_as_it_asks_within_reason(service: Service, said: str, wait_ms: int) -> None:
-    service.status, service.headers = 429, {"Retry-After": said}
+def test_a_sink_is_left_alone_for_as_long_as_it_asks_within_reason(
+    service: Service, retry_after: str, wait_ms: int
+) -> None:
+    service.status, service.headers = 429, {"Retry-After": retry_after}
     (answer,) = post("slack", TRIGGER)
     assert next_sink_backoff(SinkBackoff(), answer, 0, 1).next_at_ms == wait_ms
 
@@ -210,6 +212,6 @@ def test_settings_by_which_nobody_would_be_paged_are_refused_by_name_and_not_sho
     for name, value in given.items():
         monkeypatch.setenv(f"AMENDS_NOTIFIER__{name}", value)
     assert run(["notifier", "--kafka", "127.0.0.1:1"]) == USAGE
-    said = capsys.readouterr().err
-    assert words in said
-    assert "geheim" not in said
+    output = capsys.readouterr().err
+    assert words in output
+    assert "geheim" not in output

@@ -58,7 +58,7 @@ class ShopLedger(Ledger):
         self.started("s", contract_of(tool, **terms), attributes=money, input_payload=b'{"n": 1}')
         self.ended("s", StepStatus.SUCCEEDED, external_resource_ids={"id": f"ch_{name}"}, output_payload=b'"ok"')
         if end is not None:
-            self.said(WorkflowStatus(end))
+            self.report(WorkflowStatus(end))
 
     def stuck(self, name, *arguments, **options):
         self.order(name, *arguments, end="FAILED", **options)

@@ -141,7 +141,7 @@ def test_pruning_keeps_what_is_open_and_does_not_lower_counters(ledger, read):
     assert [(row.workflow_id, row.text_expired) for row in store.audit().rows] == [("settled", True)]
     assert (store.totals(), store.workflow("stuck")) == (totals, stuck)
     ledger.workflow_id = "running"
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert [each.workflow_id for each in read().waiting_undos()] == ["stuck", "running"]
 
 

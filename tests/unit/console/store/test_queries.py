@@ -119,8 +119,8 @@ def test_a_malformed_cursor_is_rejected(read, name):
 def test_a_workflow_shows_its_calls_undos_and_what_it_waits_for(ledger, read):
     ledger.order("w", "7.50", tenant="acme")
     ledger.did("t", contract_of("ship"))
-    ledger.said(WorkflowStatus.HEARTBEAT)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.HEARTBEAT)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undone("t")
     ledger.undo("s", UndoStatus.STARTED)
     ledger.undo("s", UndoStatus.FAILED)

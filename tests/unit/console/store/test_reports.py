@@ -112,7 +112,7 @@ def test_the_undo_of_a_call_that_may_not_have_happened_is_unconfirmed(ledger, re
     ledger.start()
     ledger.started("s", contract_of("pay", undo=Idempotency.NATURAL), attributes={"amount": "9", "currency": "EUR"})
     ledger.ended("s", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(60_000, until=ledger.commanded)
     ledger.undone("s")
     assert totals(read()) == {"unconfirmed EUR": 9}
@@ -141,11 +141,11 @@ def test_a_refund_that_bounces_is_at_risk_until_an_operator_decides(ledger, read
 @in_sqlite
 def test_failed_work_that_an_operator_keeps_is_lost_until_it_is_rolled_back(ledger, read):
     ledger.order("w", "50000", end="SUCCEEDED")
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert totals(read()) == {"at_risk EUR": 50_000}
     decide(ledger, Decision.ACCEPT_LOSS, "failed_after_success", None)
     assert totals(read()) == {"lost EUR": 50_000}
-    ledger.said(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
+    ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
     assert totals(read()) == {"at_risk EUR": 50_000}
     ledger.undone("s")
     assert totals(read()) == {"recovered EUR": 50_000}

@@ -25,7 +25,7 @@ def test_only_workflows_that_are_open_or_needed_an_operator_keep_their_payloads(
         ledger.started("t", contract_of("ship"), input_payload=b"to-" + name.encode())
         ledger.ended("t", StepStatus.SUCCEEDED)
     assert "to-paid" in dump(read())
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     store = read()
     assert [name for name in ("open", "stuck", "paid") if f"to-{name}" in dump(store)] == ["open", "stuck"]
     assert store.workflow("paid").steps[1].arguments.text == "to-paid"

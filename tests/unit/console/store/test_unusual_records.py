@@ -31,7 +31,7 @@ def test_a_record_in_the_wrong_partition_neither_stops_the_ingest_nor_hides_a_hi
     records = ledger.records()
     store.ledger.list_records = lambda: [*ledger.records(), misplaced]
     store.ingest([misplaced := Record(records[0].topic, 1, 0, ledger.now_ms, b"w", encode(heartbeat))])
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     read()
     ledger.append(heartbeat)
     read()

@@ -39,7 +39,7 @@ class OnTopic:
     headers: Sequence[tuple[str, bytes]] = ()
 
 
-def said(record: Record, key: str) -> OnTopic:
+def on_topic(record: Record, key: str) -> OnTopic:
     return OnTopic(key.encode(), encode(record))
 
 
@@ -49,8 +49,8 @@ def echo(workflow_id: str, folded_to: int, phase: Phase = Phase.RUNNING, **more:
 
 def test_a_zombies_older_word_never_wins() -> None:
     table = LatestByKey(WorkflowEcho)
-    table.apply_record(said(echo("a", 10, Phase.COMPENSATED), "a"))
-    table.apply_record(said(echo("a", 7, Phase.RUNNING), "a"))
+    table.apply_record(on_topic(echo("a", 10, Phase.COMPENSATED), "a"))
+    table.apply_record(on_topic(echo("a", 7, Phase.RUNNING), "a"))
     found = table.get("a")
     assert found is not None
     assert found.phase is Phase.COMPENSATED
@@ -59,8 +59,8 @@ def test_a_zombies_older_word_never_wins() -> None:
 def test_an_incident_of_a_later_version_wins_at_the_same_offset() -> None:
     table = LatestByKey(Incident)
     opened = dataclasses.replace(least(Incident), incident_id="i", state=IncidentState.OPEN, version=1)
-    table.apply_record(said(dataclasses.replace(opened, version=2, state=IncidentState.CLOSED), "i"))
-    table.apply_record(said(opened, "i"))
+    table.apply_record(on_topic(dataclasses.replace(opened, version=2, state=IncidentState.CLOSED), "i"))
+    table.apply_record(on_topic(opened, "i"))
     assert [row.state for row in table.rows()] == [IncidentState.CLOSED]
 
 
@@ -73,7 +73,7 @@ ITS_END = dataclasses.replace(OUTAGE, state=IncidentState.CLOSED, opened_at_ms=0
 def shown_after(*words: Incident) -> list[tuple[int, IncidentState]]:
     table = LatestByKey(Incident)
     for word in words:
-        table.apply_record(said(word, "i"))
+        table.apply_record(on_topic(word, "i"))
     return [(row.partition, row.state) for row in table.rows()]
 
 
@@ -95,22 +95,22 @@ def test_a_zombie_does_not_open_a_breaker_again() -> None:
 
 def test_a_tombstone_takes_the_row_away() -> None:
     table = LatestByKey(WorkflowEcho)
-    table.apply_record(said(echo("a", 1), "a"))
+    table.apply_record(on_topic(echo("a", 1), "a"))
     table.apply_record(OnTopic(b"a", None))
     assert table.rows() == []
 
 
 def test_an_archived_status_is_not_a_row() -> None:
     table = LatestByKey(WorkflowEcho)
-    table.apply_record(said(echo("a", 1), archive_key("a").decode()))
+    table.apply_record(on_topic(echo("a", 1), archive_key("a").decode()))
     assert table.rows() == []
 
 
 def test_a_record_nobody_can_read_hides_no_other() -> None:
     table = LatestByKey(WorkflowEcho)
     table.apply_record(OnTopic(b"b", b"garbage", offset=4))
-    table.apply_record(said(least(DeadLetter), "c"))
-    table.apply_record(said(echo("a", 1), "a"))
+    table.apply_record(on_topic(least(DeadLetter), "c"))
+    table.apply_record(on_topic(echo("a", 1), "a"))
     assert [row.workflow_id for row in table.rows()] == ["a"]
     assert [row.key for row in table.unreadable] == ["b", "c"]
 
@@ -161,7 +161,7 @@ def test_an_incident_is_found_by_how_its_id_begins_and_a_whole_id_is_never_ambig
 
 def test_a_dead_undo_is_a_row_with_its_letter() -> None:
     letter = full(DeadLetter)
-    row = dead_letter_row(dataclasses.replace(said(letter, "order-1"), partition=3, offset=9), "payments")
+    row = dead_letter_row(dataclasses.replace(on_topic(letter, "order-1"), partition=3, offset=9), "payments")
     assert (row.id, row.letter, row.reason, row.original) == ("payments:3:9", letter, letter.reason, letter.original)
 
 

@@ -59,10 +59,10 @@ def echo(phase: Phase, epoch: int, offset: int = 0) -> WorkflowEcho:
 
 
 def story(
-    *facts: Fact | None, said: WorkflowEcho | None = None, incidents: tuple[Incident, ...] = ()
+    *facts: Fact | None, status: WorkflowEcho | None = None, incidents: tuple[Incident, ...] = ()
 ) -> WorkflowReport:
     placed = [LedgerEntry(offset, 1_000 + offset, fact) for offset, fact in enumerate(facts)]
-    return build_workflow_report("order-1", said, placed, incidents)
+    return build_workflow_report("order-1", status, placed, incidents)
 
 
 STARTED = workflow(WorkflowStatus.STARTED)
@@ -104,20 +104,20 @@ def test_an_attempt_that_timed_out_is_unknown() -> None:
 def test_a_condemned_step_stands_as_open_until_its_undo_closes() -> None:
     facts: list[Fact | None] = [STARTED, step(StepStatus.SUCCEEDED), workflow(WorkflowStatus.FAILED)]
     turned = echo(Phase.TURNED, 1)
-    assert "not undone yet" in story(*facts, said=turned).open[0]
+    assert "not undone yet" in story(*facts, status=turned).open[0]
     facts.append(undo(UndoStatus.STARTED))
-    assert "its undo is in progress" in story(*facts, said=turned).open[0]
+    assert "its undo is in progress" in story(*facts, status=turned).open[0]
     facts.append(undo(UndoStatus.FAILED, error=Failure("Busy", "try later")))
-    assert "attempt 1 failed" in story(*facts, said=turned).open[0]
+    assert "attempt 1 failed" in story(*facts, status=turned).open[0]
     facts.append(undo(UndoStatus.UNDONE, attempt=1, verified=True))
-    told = story(*facts, said=echo(Phase.COMPENSATED, 1))
+    told = story(*facts, status=echo(Phase.COMPENSATED, 1))
     assert told.open == ()
     assert told.to_do == ()
     assert told.steps[0].undo == "undone, verified"
 
 
 def test_what_a_turn_left_alone_is_no_open_matter_and_a_vacant_workflow_says_what_to_do() -> None:
-    said = replace(echo(Phase.RUNNING, 1), turns=(EndedEpoch(0, 2),), vacant_since_ms=5)
+    status = replace(echo(Phase.RUNNING, 1), turns=(EndedEpoch(0, 2),), vacant_since_ms=5)
     facts = (
         STARTED,
         step(StepStatus.SUCCEEDED),
@@ -125,7 +125,7 @@ def test_what_a_turn_left_alone_is_no_open_matter_and_a_vacant_workflow_says_wha
         step(StepStatus.STARTED, name="late"),
         workflow(WorkflowStatus.ROLLBACK_REQUESTED, savepoint="paid"),
     )
-    told = story(*facts, said=said)
+    told = story(*facts, status=status)
     assert [line.partition(" ")[0] for line in told.open] == ["payments.late"]
     assert "on_existing" in told.to_do[0]
 
@@ -150,7 +150,7 @@ def test_open_incidents_of_this_workflow_are_what_is_to_be_done() -> None:
         incident(2, IncidentState.CLOSED),
         incident(3, IncidentState.OPEN, "order-2"),
     )
-    told = story(STARTED, said=echo(Phase.TURNED, 1), incidents=incidents)
+    told = story(STARTED, status=echo(Phase.TURNED, 1), incidents=incidents)
     assert len(told.to_do) == 1
     assert "amends incidents show 11111111" in told.to_do[0]
 
@@ -158,15 +158,15 @@ def test_open_incidents_of_this_workflow_are_what_is_to_be_done() -> None:
 def test_what_waits_for_a_person_says_for_which_incident() -> None:
     asked = Incident("7" * 32, "dead", IncidentState.OPEN, 1, "", "", "order-1", 0, step_id="charge-step")
     facts = (STARTED, step(StepStatus.SUCCEEDED), workflow(WorkflowStatus.FAILED))
-    told = story(*facts, said=echo(Phase.TURNED, 1), incidents=(asked,))
+    told = story(*facts, status=echo(Phase.TURNED, 1), incidents=(asked,))
     assert told.open[0].endswith("not undone yet; incident 77777777")
 
 
 def test_an_older_instance_of_the_same_id_is_left_out() -> None:
     again = workflow(WorkflowStatus.STARTED)
     old, new = step(StepStatus.SUCCEEDED, name="old", workflow_offset=0), step(StepStatus.STARTED, workflow_offset=2)
-    for said in (echo(Phase.RUNNING, 0, offset=2), None):
-        told = story(STARTED, old, again, new, said=said)
+    for status in (echo(Phase.RUNNING, 0, offset=2), None):
+        told = story(STARTED, old, again, new, status=status)
         assert told.workflow_offset == 2
         assert [row.tool for row in told.steps] == ["payments.charge"]
 
@@ -214,9 +214,9 @@ ANY_FACT = any_record(StepEvent, WorkflowEvent, UndoEvent, Resolution, Timeout, 
 
 @settings(max_examples=200)
 @given(st.lists(ANY_FACT, max_size=6), st.none() | any_record(WorkflowEcho), st.lists(any_record(Incident), max_size=2))
-def test_any_facts_make_a_story(facts: list[Any], said: WorkflowEcho | None, incidents: list[Incident]) -> None:
+def test_any_facts_make_a_story(facts: list[Any], status: WorkflowEcho | None, incidents: list[Incident]) -> None:
     story = build_workflow_report(
-        "order-1", said, [LedgerEntry(offset, offset, fact) for offset, fact in enumerate(facts)], incidents
+        "order-1", status, [LedgerEntry(offset, offset, fact) for offset, fact in enumerate(facts)], incidents
     )
     assert story.workflow_id == "order-1"
     assert len(story.moments) <= len(facts)

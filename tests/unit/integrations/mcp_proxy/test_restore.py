@@ -104,5 +104,5 @@ def test_a_restore_whose_second_request_fails_has_an_unknown_outcome(pipeline, p
     (prices.parent / "contracts.yaml").write_text(CONTRACTS + second)
     set_and_disconnect(prices, ("cup", "6"))
     pipeline.work(2)
-    said = [fact.error.message for fact in pipeline.all_facts() if getattr(fact, "error", None)]
-    assert any("for undo_then the service answered error" in each for each in said), said
+    messages = [fact.error.message for fact in pipeline.all_facts() if getattr(fact, "error", None)]
+    assert any("for undo_then the service answered error" in each for each in messages), messages

@@ -61,7 +61,7 @@ def test_a_file_takes_precedence_over_the_server(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("entry", "said"),
+    ("entry", "expected"),
     [
         ("undo: {mcp: {tool: cancle}}", "no tool 'cancle'"),
         ("undo: {mcp: {tool: cancel}}", "requires the argument 'booking_id'"),
@@ -72,13 +72,13 @@ def test_a_file_takes_precedence_over_the_server(tmp_path):
         ("secrets: [seat]", "supports neither"),
     ],
 )
-def test_a_wrong_entry_is_rejected_with_its_line(tmp_path, entry, said):
-    with pytest.raises(ContractError, match=rf"c\.yaml:\d.*{said}"):
+def test_a_wrong_entry_is_rejected_with_its_line(tmp_path, entry, expected):
+    with pytest.raises(ContractError, match=rf"c\.yaml:\d.*{expected}"):
         from_file(tmp_path, entry).resolve("book", listing())
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "expected"),
     [
         ("--name s", "either"),
         ("--name s --url http://127.0.0.1:1/mcp", "go together"),
@@ -88,9 +88,9 @@ def test_a_wrong_entry_is_rejected_with_its_line(tmp_path, entry, said):
         ("--name s -- /no/such/program", "cannot start /no/such/program"),
     ],
 )
-def test_the_command_names_a_wrong_option(arguments, said):
+def test_the_command_names_a_wrong_option(arguments, expected):
     result = CliRunner().invoke(app, arguments.split())
-    assert (result.exit_code, said in result.output) == (2, True), result.output
+    assert (result.exit_code, expected in result.output) == (2, True), result.output
 
 
 @pytest.mark.parametrize(

@@ -410,23 +410,23 @@ def test_a_process_that_never_heard_from_it_gives_up_instead_of_taking_a_fleet_f
     registered(server)
     value = strangers(server)
     server.fault = (503, b"")
-    said: list[str] = []
-    made(unknown_within_ms=100, again_ms=60_000, gives_up=said.append).start()
+    messages: list[str] = []
+    made(unknown_within_ms=100, again_ms=60_000, gives_up=messages.append).start()
     with pytest.raises(UnreadableRecord):
         decode(value)
-    assert len(said) == 1
-    assert "has not responded since startup" in said[0]
+    assert len(messages) == 1
+    assert "has not responded since startup" in messages[0]
 
 
 def test_a_process_that_has_its_ids_does_not_give_up(server: FakeSchemaRegistry, made: Made) -> None:
     registered(server)
     value = strangers(server)
-    said: list[str] = []
-    made(unknown_within_ms=100, gives_up=said.append).start()
+    messages: list[str] = []
+    made(unknown_within_ms=100, gives_up=messages.append).start()
     server.fault = (503, b"")
     with pytest.raises(UnreadableRecord):
         decode(value)
-    assert said == []
+    assert messages == []
 
 
 def test_a_gateways_page_in_place_of_an_answer_makes_no_record_unreadable_before_its_time(

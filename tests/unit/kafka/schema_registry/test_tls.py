@@ -92,13 +92,13 @@ def test_where_it_asks_and_we_have_nothing_to_show_the_settings_are_named(
     authority: Authority, asked_who: FakeSchemaRegistry
 ) -> None:
     registry = SchemaRegistry(SchemaRegistrySettings(url=(asked_who.url,), ssl_ca_location=str(authority.file)))
-    said = ""
+    message = ""
     try:
-        said = registry.start().state.message  # it may close the connection before it says why
+        message = registry.start().state.message  # it may close the connection before it says why
     except SettingsWrong as refused:
-        said = str(refused)
+        message = str(refused)
     registry.stop()
-    assert "SSL_CERTIFICATE_LOCATION" in said
+    assert "SSL_CERTIFICATE_LOCATION" in message
     assert asked_who.asked == []
 
 

@@ -34,7 +34,7 @@ def fail(ledger, workflow_id):
     ledger.workflow_id = workflow_id
     ledger.start()
     ledger.did("pay", contract_of("pay", attempts_max=1))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -87,7 +87,7 @@ def test_a_missing_lane_is_counted_across_a_restart():
     ledger = Ledger()
     ledger.start()
     ledger.did("ship", contract_of("ship", lane="post"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.crash()
     assert nonzero(ledger)["incidents_open", "0", "lane_missing", "", ""] == 1
 

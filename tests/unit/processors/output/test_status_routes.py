@@ -131,7 +131,7 @@ def test_a_strict_fence_is_published_at_once():
 
 def test_a_replayed_workflow_keeps_its_shard():
     ledger = begun()
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.now_ms += 2 * CONFIG.grace_ms
     ledger.append(started(None, workflow_id="other"))
     assert ledger.partition.workflow("w") is None

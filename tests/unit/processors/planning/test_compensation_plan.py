@@ -110,7 +110,7 @@ def test_what_is_told_is_kept_to_by_a_call_that_was_asked_for_before_its_base(is
         begin(on, name, [f"{name}-1"], after=after, epoch=epoch)
         on.ended(name, StepStatus.SUCCEEDED, data_flow=RULES, epoch=epoch)
     on.sent.clear()
-    on.said(WorkflowStatus.FAILED, epoch=epoch)
+    on.report(WorkflowStatus.FAILED, epoch=epoch)
     assert commanded(on) == [["b", "a"]]
 
 
@@ -490,7 +490,7 @@ def turned_twice(on: Ledger) -> None:
     on.undo_to("s")
     assert commanded(on) == [["i1"]]
     on.sent.clear()
-    on.said(WorkflowStatus.ROLLBACK_REQUESTED, epoch=1, writer=Party.PERSON)
+    on.report(WorkflowStatus.ROLLBACK_REQUESTED, epoch=1, writer=Party.PERSON)
     assert commanded(on) == [["cart"]]
 
 
@@ -747,7 +747,7 @@ def test_a_cancellation_that_a_person_lets_stand_has_undone_its_booking(end: Ste
     on.undo_to("booked")
     on.wait(20_000)
     on.resolve("c1", Decision.ACCEPT_LOSS, writer=Party.PERSON)
-    on.said(WorkflowStatus.FAILED, epoch=1)
+    on.report(WorkflowStatus.FAILED, epoch=1)
     assert commanded(on) == []
     assert on.phase == phase
 
@@ -844,7 +844,7 @@ def test_a_person_decides_on_a_booking_that_only_one_send_of_a_cancellation_name
     on.sent.clear()  # what was commanded until here is released by the send that follows
     begin(on, "c1", ["bk-1"], contract=CANCEL, attempt="q1")
     on.ended("c1", StepStatus.SUCCEEDED, attempt="q1")
-    on.said(WorkflowStatus.FAILED)
+    on.report(WorkflowStatus.FAILED)
     on.wait(20_000)
     assert (commanded(on), on.incidents()["undo_failed"]) == ([], "OPEN")
 

@@ -29,7 +29,9 @@ class SignedLedger(Ledger):
         self.checkpoint()
         self.reported, done = [], -1 if rebuild else self.partition.folded_to
         self.changelog = {} if rebuild else self.changelog
-        self.partition = ScreenedPartition(0, self.terms, keys.keyring.screen, lambda *said: self.reported.append(said))
+        self.partition = ScreenedPartition(
+            0, self.terms, keys.keyring.screen, lambda *arguments: self.reported.append(arguments)
+        )
         for key, value in self.changelog.items():
             self.partition.restore(key, value)
         self.partition.restored(done)
@@ -58,7 +60,7 @@ def ledger():
     made = SignedLedger()
     made.start()
     made.did("s", PAY)
-    made.said(WorkflowStatus.SUCCEEDED)
+    made.report(WorkflowStatus.SUCCEEDED)
     return made
 
 

@@ -106,9 +106,9 @@ def test_a_child_resumed_long_after_that_was_announced_is_turned() -> None:
     made.child("p", "d")
     made.did("d", "ship", SHIP)
     begun = made.starts["d"]
-    made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
+    made.report("p", WorkflowStatus.SAVEPOINT, savepoint="s")
     second = made.announce("p", "d")
-    made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
+    made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
     made.settle()
     time_passes(made, GRACE_MS + 1)
     assert made.phase("d") == "RUNNING"
@@ -128,10 +128,10 @@ def test_a_resume_that_is_redriven_behind_a_later_one_turns_nothing(is_asked: bo
     begun = made.starts["d"]
     made.did("d", "ship", SHIP)
     made.settle()
-    made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
+    made.report("p", WorkflowStatus.SAVEPOINT, savepoint="s")
     unread = made.announce("p", "d")
     if is_asked:
-        made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
+        made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
         made.settle()
     else:
         time_passes(made, GRACE_MS // 2 + 1)
@@ -151,7 +151,7 @@ def test_a_resume_that_is_redriven_behind_a_later_one_turns_nothing(is_asked: bo
     held = made.held("d")
     assert held is not None
     assert held.header.started_offset == begun
-    made.said("p", WorkflowStatus.FAILED, epoch=int(is_asked))
+    made.report("p", WorkflowStatus.FAILED, epoch=int(is_asked))
     made.settle()
     assert (made.phase("p"), made.phase("d"), made.undone) == ("COMPENSATED", "COMPENSATED", ["ship"])
 
@@ -259,7 +259,7 @@ def test_a_start_that_was_refused_hides_no_child_that_began_soon_after_it() -> N
     begun = shipped(made)
     time_passes(made, GRACE_MS + 1)
     assert made.held("d") is None
-    made.said("d", WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", reason="wrong")
+    made.report("d", WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", reason="wrong")
     made.settle()
     assert (made.undone, made.phase("d")) == (["ship"], "COMPENSATED")
     held = made.held("d")
@@ -305,7 +305,7 @@ def test_forgotten_children_are_folded_again_together() -> None:
     made.settle()
     time_passes(made, GRACE_MS + 1)
     for child in children:
-        made.said(child, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", reason="wrong")
+        made.report(child, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", reason="wrong")
     ledger = made.broker.read(TOPICS.ledger, 1)
     partition = Partition(1, TERMS)
     for record in ledger:
@@ -438,8 +438,8 @@ def test_a_request_that_waits_is_not_overtaken_by_its_resumption(resumed: tuple[
     made.child("p", "d")
     made.did("d", "ship", SHIP)
     begun = made.starts["d"]
-    made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
-    made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
+    made.report("p", WorkflowStatus.SAVEPOINT, savepoint="s")
+    made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
     later: list[int] = []
     for _ in range(4):  # in the epoch that is over; under some nobody ever comes
         later.append(made.announce("p", "d"))

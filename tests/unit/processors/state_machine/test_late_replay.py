@@ -179,7 +179,7 @@ def test_what_names_no_start_and_was_folded_is_no_stray_afterwards(passes: Passe
     succeeded(ledger)
     passes.hold(ledger)
     ledger.append(late(0))
-    ledger.said(WorkflowStatus.HEARTBEAT)
+    ledger.report(WorkflowStatus.HEARTBEAT)
     ledger.now_ms += GRACE_MS + 1
     ledger.start()
     passes.read(ledger)
@@ -202,7 +202,7 @@ def test_a_stray_is_told_of_though_the_pass_has_opened_its_workflow_again_behind
     ledger = forgotten()
     passes.hold(ledger)
     ledger.append(late(0))
-    ledger.said(WorkflowStatus.HEARTBEAT)
+    ledger.report(WorkflowStatus.HEARTBEAT)
     ledger.append(rolled_back(0))
     passes.read(ledger)
     assert ledger.incidents() == {"stray": "OPEN"}
@@ -255,7 +255,7 @@ def _lives_of_one_id(chance: Random) -> Ledger:
             case "undone" if named:
                 ledger.undo(f"pay{named}", UndoStatus.UNDONE, workflow_offset=named)
             case "stray":
-                ledger.said(WorkflowStatus.HEARTBEAT)
+                ledger.report(WorkflowStatus.HEARTBEAT)
             case "time":
                 ledger.now_ms += chance.choice((GRACE_MS // 2, GRACE_MS + 1))
             case _:
@@ -291,7 +291,11 @@ def _outcome(ledger: Ledger) -> tuple[object, ...]:
     state = {w.header.started_offset: (w.header, w.steps) for w in held if not is_past_grace(w, at_ms, GRACE_MS)}
     echo = echo_of(ledger)
     incidents = {incident.incident_id: incident.state.value for incident in ledger.of(Incident)}
-    return state, echo if echo and echo[0] in state else None, {id for id, said in incidents.items() if said == "OPEN"}
+    return (
+        state,
+        echo if echo and echo[0] in state else None,
+        {id for id, record in incidents.items() if record == "OPEN"},
+    )
 
 
 def test_what_is_held_follows_from_the_ledger_whenever_passes_are_read(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -71,7 +71,7 @@ def test_an_answer_leaves_only_the_runs_own_records_to_read_also_after_a_failove
     ledger.start()
     for happen in (
         lambda: ledger.did("a", PAY),
-        lambda: ledger.said(WorkflowStatus.HEARTBEAT),
+        lambda: ledger.report(WorkflowStatus.HEARTBEAT),
         lambda: ledger.append(None, raw=b"unreadable", key=b"w"),
         ledger.crash,
         ledger.start,
@@ -89,7 +89,7 @@ def test_a_long_run_keeps_only_its_longest_skips():
     ledger.start()
     others(ledger, 5_000)
     for _ in range(2 * SKIPS_MAX):
-        ledger.said(WorkflowStatus.HEARTBEAT)
+        ledger.report(WorkflowStatus.HEARTBEAT)
         others(ledger)
     skips = parse_skips(ask(ledger)[1][SKIPS])
     assert (len(skips), skips[0]) == (SKIPS_MAX, (1, 5_000))
@@ -128,7 +128,7 @@ def evicted(*, with_rejected_timeout=False):
         others(ledger)
         ledger.append(Timeout("w", TimeoutKind.HEARTBEAT, 0, own(ledger)[-1], ledger.now_ms, 0))
     ledger.did("b", PAY)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     assert ledger.phase == "SUCCEEDED"
     others(ledger, 1_000, each_ms=1 + GRACE_MS // 1_000)
     ledger.look()
@@ -195,7 +195,7 @@ def test_a_shared_pass_skips_nothing_that_another_replay_needs():
     started = ledger.start()
     others(ledger)
     ledger.did("c", PAY)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     others(ledger, 1_000, each_ms=1 + GRACE_MS // 1_000)
     ledger.look()
     request_rollback(ledger, lookups.find_skips(own(ledger), len(ledger.entries)))

@@ -62,7 +62,7 @@ def write(ledger, event):
 def rolled_back(ledger, contract):
     ledger.start()
     ledger.did("s", contract)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
 
 
 def rebuild(ledger):
@@ -305,7 +305,7 @@ def test_a_closed_incident_says_whether_an_operator_closed_it(writer, decided_by
     ledger.start()
     ledger.started("s", contract_of("t"))
     ledger.ended("s", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(5_000)
     ledger.append(Resolution("w", Decision.PRESENT, writer, "ann lee", "s", attempts=("p1",)))
     last = ledger.of(Incident)[-1]
@@ -317,7 +317,7 @@ def test_of_two_racing_decisions_on_an_open_incident_only_the_first_counts():
     ledger.start()
     ledger.started("s", contract_of("t"))
     ledger.ended("s", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(5_000)
     for decision in (Decision.MARK_ABSENT, Decision.PRESENT):
         ledger.resolve("s", decision, "p1", writer=Party.PERSON, attributes={IF_OPEN: "unknown"})

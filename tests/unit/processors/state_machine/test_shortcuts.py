@@ -49,8 +49,8 @@ NEWS = {
     "a contradiction": lambda ledger: ledger.ended("first", StepStatus.FAILED),
     "a call without approval": lambda ledger: ledger.started("second", replace(BOOK, approval_ms=1_000)),
     "an unreadable record": lambda ledger: ledger.append(None, raw=b"nonsense", key=b"w"),
-    "a failure": lambda ledger: ledger.said(WorkflowStatus.FAILED),
-    "a success": lambda ledger: ledger.said(WorkflowStatus.SUCCEEDED),
+    "a failure": lambda ledger: ledger.report(WorkflowStatus.FAILED),
+    "a success": lambda ledger: ledger.report(WorkflowStatus.SUCCEEDED),
     "a pause": pause_and_call,
     "a question": ask_for_an_outcome,
 }
@@ -134,7 +134,7 @@ def long_workflow(steps, *, is_chained=True):
 def test_the_rest_of_a_long_workflows_batch_is_repeated_when_due():
     steps = 2 * COMMANDED_MAX
     ledger = long_workflow(steps)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undone(f"s{steps - 1}")
     assert len(ledger.commanded()) == 1
     assert ledger.partition.next_due_ms() == ledger.now_ms + ledger.terms.command_repeat_ms
@@ -145,7 +145,7 @@ def test_the_rest_of_a_long_workflows_batch_is_repeated_when_due():
 def test_a_long_workflow_commands_a_retry_without_waiting_for_the_repeat():
     steps = 2 * COMMANDED_MAX
     ledger = long_workflow(steps)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo(f"s{steps - 1}", UndoStatus.STARTED)
     ledger.undo(f"s{steps - 1}", UndoStatus.RELEASED)
     assert ledger.commanded()[-1][0] == (f"s{steps - 1}", 0, 1)
@@ -157,7 +157,7 @@ def count_calls(steps, scenario):
     if scenario == "calls after a savepoint rollback":
         ledger.undo_to("start")
     elif scenario != "calls":
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
     with calls.counted():
         for number in range(3):
             if scenario.endswith("undos"):

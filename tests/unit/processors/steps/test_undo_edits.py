@@ -21,7 +21,7 @@ def given_up(contract: Contract | None = None, *, attempts: int = 1) -> Ledger:
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract or contract_of("x"), undo_arguments=OLD)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     for attempt in range(attempts):
         ledger.undo("x", UndoStatus.STARTED, attempt=attempt)
         ledger.undo("x", UndoStatus.FAILED, attempt=attempt, retryable=attempt < attempts - 1)
@@ -56,7 +56,7 @@ def test_an_edit_never_changes_an_undo_that_is_granted_under_way_or_done(state: 
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x"), undo_arguments=OLD)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     if state is not UndoState.DUE:
         ledger.undo("x", UndoStatus.STARTED)
     if state is UndoState.UNDONE:
@@ -110,7 +110,7 @@ def test_an_edit_is_refused_while_an_attempt_with_the_old_arguments_may_have_tak
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x", undo=Idempotency.NEITHER), undo_arguments=OLD)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("x", UndoStatus.STARTED)
     ledger.undo("x", UndoStatus.UNKNOWN)
     edit(ledger)
@@ -124,7 +124,7 @@ def test_an_attempt_that_began_when_its_window_had_closed_forbids_other_argument
         ledger = Ledger()
         ledger.start()
         ledger.did("x", contract_of("x", window_ms=5_000), undo_arguments=OLD)
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
         ledger.wait(10_000)
         if begins:
             ledger.undo("x", UndoStatus.STARTED)
@@ -137,7 +137,7 @@ def test_arguments_that_were_missing_are_given_by_a_person() -> None:
     ledger.start()
     ledger.started("x", contract_of("x"), undo_arguments=None)
     ledger.ended("x", StepStatus.SUCCEEDED)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.incidents() == {"arguments_missing": "OPEN"}
     edit(ledger)
     assert ledger.of(UndoCommand)[-1].entries[0].arguments == NEW
@@ -150,7 +150,7 @@ def test_no_edit_has_a_machine_undo_what_only_a_person_may(effect: Effect) -> No
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x", effect=effect), undo_arguments=OLD)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     edit(ledger)
     assert ledger.commanded() == []
     assert "does not allow edits" in reason(ledger)

@@ -25,7 +25,7 @@ def turned(contract: Contract) -> Ledger:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     return ledger
 
 

@@ -262,10 +262,10 @@ def test_a_start_that_resumed_begins_nothing_where_the_ledger_has_forgotten_what
 def test_a_start_that_was_refused_for_what_the_ledger_has_forgotten_hides_no_later_instance(heartbeats: int) -> None:
     ledger = Ledger(TERMS)
     ledger.start()
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.ledger_start = ledger.start()
     for _ in range(heartbeats):  # its answer is late
-        ledger.said(WorkflowStatus.HEARTBEAT)
+        ledger.report(WorkflowStatus.HEARTBEAT)
     ledger.now_ms += TERMS.grace_ms + 1
     start = ledger.start()
     ledger.started("pay", PAY, workflow_offset=start)
@@ -284,8 +284,8 @@ def test_nothing_is_sent_of_a_state_before_the_ledger_was_folded_up_to_it() -> N
     for entry in ledger.entries[ledger.ledger_start : carry.folded_to]:
         anew.partition.apply_record(entry)
         anew.look()
-    said = [*anew.sent, *proposed(anew)]
-    assert [record for record in said if getattr(record, "workflow_id", "w") == "w"] == []
+    outputs = [*anew.sent, *proposed(anew)]
+    assert [record for record in outputs if getattr(record, "workflow_id", "w") == "w"] == []
 
 
 def test_what_was_recalled_is_kept_and_goes_on_with_a_new_owner_before_its_carry_came() -> None:

@@ -25,7 +25,7 @@ def roll_back(ledger, workflow_id="w"):
     ledger.workflow_id = workflow_id
     ledger.start()
     ledger.did("pay", PAY)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undone("pay")
     return ledger
 

@@ -23,4 +23,4 @@ def turned(ledger: Ledger, name: str, *contracts: Contract) -> None:
     ledger.start(lease_ms=10_000_000)
     for contract in contracts or (TOOL,):
         ledger.did(f"{name}.{contract.tool_name}", contract)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)

@@ -86,7 +86,7 @@ def test_reports_do_not_hide_that_no_command_is_picked_up():
     ledger = Ledger()
     ledger.start()
     ledger.did("s", contract_of("t"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     for _ in range(4):
         report(ledger, "a", "passed")
         ledger.wait(20_000)

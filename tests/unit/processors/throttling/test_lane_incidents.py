@@ -29,7 +29,7 @@ def waiting(workflows=1, status=StepStatus.SUCCEEDED, **contract):
         ledger.start()
         ledger.started("s", contract_of("t", **contract))
         ledger.ended("s", status, attributes={"amount": "0.10", "currency": "EUR"})
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
     return ledger
 
 

@@ -179,7 +179,7 @@ def test_a_person_who_has_an_undo_of_a_forgotten_workflow_tried_again_says_that_
     ledger = Ledger(PartitionConfig(grace_ms=grace_ms, breaker=BreakerConfig(1, 100_000, 100_000, 200_000)))
     started = ledger.start(lease_ms=10_000_000)
     ledger.did("pay", TOOL)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("pay", UndoStatus.STARTED)
     ledger.undo("pay", UndoStatus.FAILED, retryable=True)
     ledger.resolve("pay", Decision.ACCEPT_LOSS, writer=Party.PERSON, version=0)
@@ -286,35 +286,35 @@ def given_up(policy: Policy | None = None) -> Ledger:
     data = encode_policy(policy or Policy())
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=10_000_000, policy=data))
     ledger.did("w.pay", TOOL)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("w.pay", UndoStatus.STARTED)
     ledger.undo("w.pay", UndoStatus.FAILED, retryable=False)
     assert ledger.partition.breaker("pay").is_open
     return ledger
 
 
-@pytest.mark.parametrize("said", [retry, retry_of_all])
+@pytest.mark.parametrize("build_resolution", [retry, retry_of_all])
 def test_a_person_who_has_an_undo_of_the_tool_tried_again_has_it_tried_at_once(
-    said: Callable[[int], Resolution],
+    build_resolution: Callable[[int], Resolution],
 ) -> None:
     ledger = given_up()
     before = len(ledger.commanded())
-    ledger.append(said(0))  # of an older version: it brings nothing back
+    ledger.append(build_resolution(0))  # of an older version: it brings nothing back
     assert ledger.partition.breaker("pay").mended_by == ""
-    ledger.append(said(1))
+    ledger.append(build_resolution(1))
     assert ledger.partition.breaker("pay").mended_by == "ann"
     assert len(ledger.commanded()) == before + 1
 
 
-@pytest.mark.parametrize("said", [retry, retry_of_all])
+@pytest.mark.parametrize("build_resolution", [retry, retry_of_all])
 def test_the_first_of_two_people_who_have_an_undo_tried_again_says_nothing_of_its_tool(
-    said: Callable[[int], Resolution],
+    build_resolution: Callable[[int], Resolution],
 ) -> None:
     ledger = given_up(Policy(second_person=frozenset({Decision.RETRY})))
     before, commanded = ledger.partition.breaker("pay"), len(ledger.commanded())
-    ledger.append(said(1))
+    ledger.append(build_resolution(1))
     assert ledger.partition.breaker("pay") == before
-    ledger.append(replace(said(1), by="bob"))
+    ledger.append(replace(build_resolution(1), by="bob"))
     assert ledger.partition.breaker("pay").mended_by == "bob"
     assert len(ledger.commanded()) == commanded + 1
 
@@ -419,7 +419,7 @@ def test_a_run_is_cut_to_the_rate_of_its_lane() -> None:
     ledger.start()
     for name in "abc":
         ledger.did(name, contract_of(name))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(1_500)
     assert ledger.commanded() == [[("c", 0, 0)]]
 
@@ -475,7 +475,7 @@ def test_new_work_goes_on_while_undos_wait() -> None:
     ledger.workflow_id = "new"
     ledger.start()
     ledger.did("new.pay", TOOL)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     assert phases(ledger)["SUCCEEDED"] == 1
 
 
@@ -544,7 +544,7 @@ def test_what_is_left_of_a_run_is_not_commanded_on_the_place_of_what_has_begun_o
         ledger.started(contract.tool_name, contract, data_flow=RULES, uses=uses)
         ledger.ended(contract.tool_name, StepStatus.SUCCEEDED, data_flow=RULES)
     ledger.did("ship", contract_of("ship"))  # and what may be built on both
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     run = [("ship", 0, 0), ("book", 0, 0), ("pay", 0, 0)]
     assert ledger.commanded() == [run]
     ledger.undo("ship", UndoStatus.STARTED)
@@ -568,7 +568,7 @@ def test_a_run_that_is_commanded_again_and_shorter_keeps_the_places_that_its_fir
         ledger.started(contract.tool_name, contract, uses=(id_digest(contract.tool_name),), **named)
         ledger.ended(contract.tool_name, StepStatus.SUCCEEDED, **named)
     ledger.did("ship", contract_of("ship"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("ship", UndoStatus.STARTED)
     ledger.undo("ship", UndoStatus.UNDONE)
     ledger.wait(6_000)
@@ -588,7 +588,7 @@ def test_the_budget_of_attempts_survives_restarts_and_forward_attempts_do_not_ea
     for call in ("p1", "p2", "p3", "p4"):
         ledger.started("w.pay", keyed, attempt=call)
         ledger.ended("w.pay", StepStatus.UNKNOWN if call != "p4" else StepStatus.SUCCEEDED, attempt=call)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(1_500)
     for attempt in range(3):
         assert ledger.step("w.pay").undo is not None

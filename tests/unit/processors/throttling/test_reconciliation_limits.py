@@ -100,7 +100,7 @@ def fails_with_unknown(ledger: Ledger, name: str, *contracts: Contract) -> None:
         step = f"{name}{number or ''}"
         ledger.started(step, contract)
         ledger.ended(step, StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
 
 
 def test_two_versions_of_a_tool_with_other_bounds_both_go_on() -> None:

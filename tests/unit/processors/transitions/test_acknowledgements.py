@@ -62,11 +62,11 @@ def led_to(kind: str) -> Ledger:
         case "contradiction":
             ledger.ended("x", StepStatus.FAILED)
         case "effect_after_success":
-            ledger.said(WorkflowStatus.SUCCEEDED)
+            ledger.report(WorkflowStatus.SUCCEEDED)
             ledger.did("late", X)
         case "failed_after_success":
-            ledger.said(WorkflowStatus.SUCCEEDED)
-            ledger.said(WorkflowStatus.FAILED)
+            ledger.report(WorkflowStatus.SUCCEEDED)
+            ledger.report(WorkflowStatus.FAILED)
         case "savepoint_unknown":
             ledger.undo_to("nowhere", writer=Party.PERSON)
     assert incident_of(ledger, kind)
@@ -105,7 +105,7 @@ def test_a_call_behind_a_success_is_an_incident_until_it_is_known_not_to_have_be
         ledger.start()
         ledger.started("x", keyed)
         ledger.ended("x", StepStatus.FAILED)
-        ledger.said(WorkflowStatus.SUCCEEDED)
+        ledger.report(WorkflowStatus.SUCCEEDED)
         ledger.started("x", keyed, attempt="q1")  # a sleeper sends a step again that others have finished with
         assert ledger.incidents() == {"effect_after_success": "OPEN"}
         ledger.ended("x", status, attempt="q1")
@@ -118,7 +118,7 @@ def test_a_call_behind_a_success_that_its_remote_takes_for_the_one_before_is_no_
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x", call=Idempotency.KEY))
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.started("x", contract_of("x", call=Idempotency.KEY), attempt="q1")
     ledger.wait(120_000)
     assert ledger.incidents() == {}
@@ -150,7 +150,7 @@ def test_the_incident_of_a_missing_lane_closes_with_its_workflow() -> None:
     ledger = Ledger(PartitionConfig(lanes=frozenset({"default"})))
     ledger.start()
     ledger.did("x", contract_of("x", lane="elsewhere"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.incidents() == {"lane_missing": "OPEN"}
     ledger.resolve("x", Decision.ACCEPT_LOSS, writer=Party.PERSON)
     assert ledger.phase == "CLOSED_WITH_LOSS"
@@ -174,7 +174,7 @@ def test_a_denied_call_was_done_again_if_the_same_tool_had_the_same_arguments(
     ledger.start()
     called(ledger, "first", digests[0], StepStatus.UNKNOWN)
     called(ledger, "second", digests[1], StepStatus.SUCCEEDED)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.resolve("first", Decision.ABSENT, "p1")
     if phase == "COMPENSATED":
         assert ledger.commanded() == [[("second", 0, 0)]]
@@ -185,7 +185,7 @@ def test_a_denied_call_was_done_again_if_the_same_tool_had_the_same_arguments(
 # --- two agents in one workflow ---------------------------------------------------------------------------------------
 
 
-def said_by(ledger: Ledger, instance: str, status: WorkflowStatus) -> None:
+def report_from(ledger: Ledger, instance: str, status: WorkflowStatus) -> None:
     ledger.append(WorkflowEvent("w", 0, status, instance=instance))
 
 
@@ -198,34 +198,34 @@ def begun_by(ledger: Ledger, instance: str, **attributes: str) -> None:
 def test_only_the_owner_claims_success_or_failure(ledger: Ledger, status: WorkflowStatus) -> None:
     begun_by(ledger, "a")
     ledger.did("x", X)
-    said_by(ledger, "helper", status)
+    report_from(ledger, "helper", status)
     assert ledger.phase == "RUNNING"
-    said_by(ledger, "a", status)
+    report_from(ledger, "a", status)
     assert ledger.phase != "RUNNING"
 
 
 def test_who_resumes_is_the_owner_from_then_on(ledger: Ledger) -> None:
     begun_by(ledger, "a")
     begun_by(ledger, "b", on_existing="resume")
-    said_by(ledger, "a", WorkflowStatus.FAILED)
+    report_from(ledger, "a", WorkflowStatus.FAILED)
     assert ledger.phase == "RUNNING"
-    said_by(ledger, "b", WorkflowStatus.SUCCEEDED)
+    report_from(ledger, "b", WorkflowStatus.SUCCEEDED)
     assert ledger.phase == "SUCCEEDED"
 
 
 def test_a_helper_may_ask_for_undoing(ledger: Ledger) -> None:
     begun_by(ledger, "a")
     ledger.did("x", X)
-    said_by(ledger, "helper", WorkflowStatus.ROLLBACK_REQUESTED)
+    report_from(ledger, "helper", WorkflowStatus.ROLLBACK_REQUESTED)
     assert ledger.phase == "TURNED"
 
 
 def test_of_two_claims_the_first_in_the_order_of_the_ledger_counts(ledger: Ledger) -> None:
     ledger.start()
     ledger.did("x", X)
-    ledger.said(WorkflowStatus.SUCCEEDED)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.phase == "SUCCEEDED"
     assert ledger.incidents() == {"failed_after_success": "OPEN"}
-    ledger.said(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
+    ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
     assert ledger.phase == "TURNED"

@@ -385,7 +385,7 @@ def test_a_turn_leaves_the_outcome_of_a_used_grant_unknown() -> None:
     ledger.append(ruling(ledger))
     started(ledger)
     ledger.ended("s", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(10_000)
     assert incidents(ledger) == ["unknown"]
     assert state_of(ledger) == "used"
@@ -394,7 +394,7 @@ def test_a_turn_leaves_the_outcome_of_a_used_grant_unknown() -> None:
 def test_a_request_holds_nothing_open() -> None:
     for status, phase in ((WorkflowStatus.SUCCEEDED, Phase.SUCCEEDED), (WorkflowStatus.FAILED, Phase.COMPENSATED)):
         ledger = asked()
-        ledger.said(status)
+        ledger.report(status)
         assert (ledger.workflow.header.phase, incidents(ledger)) == (phase, [])
         ledger.append(ruling(ledger))
         assert state_of(ledger) == "requested"

@@ -90,7 +90,7 @@ def test_a_succeeded_parent_that_a_person_has_undone_takes_its_children_with_it(
     made, _ = parent_with_child()
     made.succeeded("p")
     made.settle()
-    made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann")
+    made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann")
     made.settle()
     assert made.undone == ["pay", "ship", "book"]
 
@@ -111,11 +111,11 @@ def test_a_turn_to_a_savepoint_undoes_the_children_begun_after_it() -> None:
     made.start("p")
     made.child("p", "d")
     made.did("d", "ship", SHIP)
-    made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
+    made.report("p", WorkflowStatus.SAVEPOINT, savepoint="s")
     made.child("p", "g")
     made.did("g", "pay", PAY)
     made.settle()
-    made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
+    made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
     made.settle()
     assert made.undone == ["pay"]
     assert (made.phase("p"), made.phase("d"), made.phase("g")) == ("RUNNING", "RUNNING", "COMPENSATED")
@@ -226,7 +226,7 @@ def test_that_nothing_began_does_not_outweigh_a_child_that_waits_for_people(unbo
     parent = Ledger()
     parent.start()
     announced = parent.append(WorkflowEvent("w", 0, WorkflowStatus.CHILD_STARTED, child_workflow_id="d"))
-    parent.said(WorkflowStatus.FAILED)
+    parent.report(WorkflowStatus.FAILED)
     answers = [("TURNED", {"as_of": "45"}), ("COMPENSATED", {"as_of": "54", "unborn": "true"})]
     for closed_as, told in reversed(answers) if unborn_first else answers:
         answer = WorkflowEvent("w", 0, WorkflowStatus.CHILD_CLOSED, writer=Party.PROCESSOR, child_workflow_id="d")
@@ -474,9 +474,9 @@ def test_a_resumption_that_comes_while_its_announcement_is_looked_for_is_turned(
     made.child("p", "d")
     made.did("d", "ship", SHIP)
     begun = made.starts["d"]
-    made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
+    made.report("p", WorkflowStatus.SAVEPOINT, savepoint="s")
     second = made.announce("p", "d")
-    made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
+    made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
     made.settle(only=lambda partition: partition != made.partition_of("d"))
     engine, partition = made.engines[1], made.partition_of("d")
     while engine.fold_next(partition):

@@ -60,7 +60,7 @@ def left_unknown(ledger: Ledger, contract: Contract) -> None:
     ledger.start()
     ledger.started("x", contract)
     ledger.ended("x", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(10_000)
 
 
@@ -75,7 +75,7 @@ def test_retrying_what_no_machine_can_undo_leaves_the_incident_open(kind: str, d
     ledger.did("base", BASE)
     ledger.started("x", IMPOSSIBLE[kind], undo_arguments=None)
     ledger.ended("x", StepStatus.UNKNOWN if kind == "unknown" else StepStatus.SUCCEEDED)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(20_000)
     ledger.undone("base")
     undo = ledger.step("x").undo
@@ -123,7 +123,7 @@ def undone_and_then_sent_again(ledger: Ledger) -> None:
     contract = contract_of("x", call=Idempotency.NATURAL)
     ledger.start()
     ledger.did("x", contract)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undone("x")
     ledger.started("x", contract, attempt="p2")
     ledger.ended("x", StepStatus.UNKNOWN, attempt="p2")
@@ -158,7 +158,7 @@ def test_an_attempt_behind_an_undone_one_is_asked_for_until_it_is_known(is_told:
     ledger.start()
     ledger.started("x", contract)
     ledger.ended("x", StepStatus.SUCCEEDED if is_told == "by the agent" else StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     if is_told == "by the probe":
         ledger.resolve("x", Decision.PRESENT, "p1")
     ledger.undone("x")
@@ -208,7 +208,7 @@ def test_the_last_unreadable_record_read_after_all_closes_the_workflow(status: W
     ledger.start()
     ledger.did("x", contract_of("x"))
     offset = ledger.append(None, raw=b"garbage", key=b"w")
-    ledger.said(status)
+    ledger.report(status)
     if status is WorkflowStatus.FAILED:
         ledger.undone("x")
     assert ledger.phase in ("TURNED", "FINISHING")
@@ -230,7 +230,7 @@ def in_doubt(ledger: Ledger, *, verify: bool = False) -> None:
     assert contract.undo is not None
     ledger.start()
     ledger.did("x", dataclasses.replace(contract, undo=dataclasses.replace(contract.undo, key_ttl_ms=60_000)))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("x", UndoStatus.STARTED)
     ledger.undo("x", UndoStatus.UNKNOWN)
     ledger.wait(100_000)
@@ -290,7 +290,7 @@ def test_a_timeout_proposed_before_a_success_and_appended_behind_it_turns_nothin
     ledger.did("x", contract_of("x"))
     armed_offset = ledger.workflow.header.armed_offset
     ledger.now_ms += 2 * LEASE_MS
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.append(Timeout("w", kind, 0, armed_offset, ledger.now_ms))
     assert ledger.phase == "SUCCEEDED"
     assert ledger.commanded() == []
@@ -303,7 +303,7 @@ def test_a_record_from_the_future_does_not_keep_silent_agents_alive_for_ever() -
     ledger.now_ms += 10**12
     ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED, agent_id="a", lease_ms=LEASE_MS))
     ledger.now_ms = then_ms + 10
-    ledger.said(WorkflowStatus.HEARTBEAT)
+    ledger.report(WorkflowStatus.HEARTBEAT)
     ledger.wait(4 * LEASE_MS)
     assert "silent" in ledger.workflow.header.rollback_reason
 
@@ -404,7 +404,7 @@ def test_a_claim_over_an_unknown_step_is_an_incident_where_amends_only_looks_on(
     ledger.started("x", contract_of("x", probe=probe))
     if end is not None:
         ledger.ended("x", end)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.wait(200_000)
     assert (ledger.phase, open_kinds(ledger)) == ("FINISHING", ["unknown"])
     assert ledger.probes() == []
@@ -445,7 +445,7 @@ def test_names_of_a_megabyte_are_not_kept_and_not_sent(name: str) -> None:
 def test_an_outcome_that_came_before_its_intent_is_undone_once_the_contract_is_known() -> None:
     ledger = Ledger()
     ledger.start()
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.ended("pay", StepStatus.SUCCEEDED, undo_arguments=b"{}")
     assert ledger.incidents() == {"unclassified": "OPEN"}
     ledger.started("pay", contract_of("pay"))
@@ -462,7 +462,7 @@ def test_an_undo_whose_started_could_not_be_read_is_not_done_again(end: UndoStat
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     unread = ledger.append(None, raw=b"?", key=b"w")
     ledger.undo("x", end)
     ledger.append(Resolution("w", Decision.MARK_ABSENT, Party.PERSON, "alice", unread_offset=unread))
@@ -476,7 +476,7 @@ def test_an_effect_that_may_have_landed_since_is_told_though_the_started_of_the_
     contract = contract_of("x", call=Idempotency.NATURAL)
     ledger.start()
     ledger.did("x", contract)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.started("x", contract, attempt="p2")
     ledger.ended("x", StepStatus.SUCCEEDED, attempt="p2")
     ledger.undo("x", UndoStatus.UNDONE)

@@ -16,7 +16,7 @@ def undone_by_the_world() -> Ledger:
     ledger = Ledger()
     ledger.start()
     ledger.did("natural", NATURAL)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("natural", UndoStatus.STARTED)
     ledger.undo("natural", UndoStatus.NOTHING_TO_UNDO)
     return ledger
@@ -44,7 +44,7 @@ def test_a_success_that_comes_to_light_after_nothing_was_found_is_undone() -> No
     ledger.ended("natural", StepStatus.UNKNOWN, attempt="p1")
     ledger.started("natural", NATURAL, attempt="p2")
     ledger.ended("natural", StepStatus.SUCCEEDED, attempt="p2")
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(1_500)
     ledger.undo("natural", UndoStatus.STARTED)
     ledger.undo("natural", UndoStatus.NOTHING_TO_UNDO)
@@ -60,7 +60,7 @@ def test_a_resend_given_up_on_gives_its_place_back_once_however_often_it_says_so
     ledger.start()
     ledger.started("keyed", keyed, undo_arguments=None)
     ledger.ended("keyed", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     for attempt in ("c1", "c2"):
         for status in (StepStatus.STARTED, StepStatus.UNKNOWN if attempt == "c1" else StepStatus.NOT_EXECUTED):
             fact = StepEvent("w", "keyed", attempt, 1, status, "keyed", writer=Party.COMPENSATOR)
@@ -75,7 +75,7 @@ def test_a_resend_given_up_on_is_sent_again_only_when_what_is_in_the_lane_has_dr
     ledger.start()
     ledger.started("keyed", contract_of("keyed", call=Idempotency.KEY), undo_arguments=None)
     ledger.ended("keyed", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(1_500)
     assert len(ledger.resends()) == 1
     for attempt in ("c1", "c2", "c3"):
@@ -92,7 +92,7 @@ def sent_again_beside_its_undo(contract: Contract, *, attempts: int) -> Ledger:
     ledger = Ledger()
     ledger.start()
     ledger.did("natural", contract)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("natural", UndoStatus.STARTED)
     ledger.started("natural", contract, attempt="p2")
     ledger.ended("natural", StepStatus.SUCCEEDED, attempt="p2")

@@ -18,7 +18,7 @@ def test_the_undo_is_told_of_earlier_writers_also_after_a_failover(is_followed):
     ledger = Ledger()
     ledger.start()
     ledger.did("a", MOVE)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     attributes = {EARLIER_WRITERS: "true"} if is_followed else {}
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, attributes=attributes))
     ledger.crash()

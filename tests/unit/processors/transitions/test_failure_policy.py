@@ -67,7 +67,7 @@ def test_what_is_no_policy_is_said_to_be_none(data: bytes) -> None:
 def test_a_policy_that_cannot_be_read_is_an_incident_and_the_default_is_kept(ledger: Ledger) -> None:
     begun(ledger, b'{"newer":true}')
     assert ledger.incidents() == {"policy_unreadable": "OPEN"}
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.phase == "COMPENSATED"
 
 
@@ -108,7 +108,7 @@ def test_a_send_that_fails_behind_the_success_undoes_nothing(ledger: Ledger) -> 
     keyed = contract_of("charge", call=Idempotency.KEY)
     ledger.started("a", keyed, attempt="slow")
     ledger.did("a", keyed)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.ended("a", StepStatus.FAILED, attempt="slow")
     assert (ledger.phase, ledger.commanded()) == ("SUCCEEDED", [])
 
@@ -136,13 +136,13 @@ def test_a_silence_that_is_no_failure_is_an_incident_until_the_agent_speaks(ledg
     before = len(ledger.entries)
     ledger.wait(LEASE_MS * 3)
     assert len(ledger.entries) == before  # and is not found again and again
-    ledger.said(WorkflowStatus.HEARTBEAT)
+    ledger.report(WorkflowStatus.HEARTBEAT)
     assert ledger.incidents() == {"agent_silent": "CLOSED"}
 
 
 def test_an_error_that_is_no_failure_is_an_incident(ledger: Ledger) -> None:
     begun(ledger, Policy(failed_by=frozenset({FailedBy.SILENCE})))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.phase == "RUNNING"
     assert ledger.incidents() == {"agent_failed": "OPEN"}
 
@@ -162,7 +162,7 @@ def mailed_between(ledger: Ledger, policy: Policy) -> None:
     ledger.did("charge", CHARGE)
     ledger.did("mail", MAIL)
     ledger.did("book", BOOK)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
 
 
 def test_by_default_what_waits_for_a_person_holds_nothing(ledger: Ledger) -> None:
@@ -178,7 +178,7 @@ def test_a_halt_leaves_what_came_before_alone_until_a_person_has_decided(ledger:
         ledger.did("charge", CHARGE)
         ledger.did("mail", contract_of("mail", undo=None))
         ledger.did("book", BOOK)
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
     else:
         mailed_between(ledger, policy)
     ledger.undone("book")
@@ -196,7 +196,7 @@ def test_what_one_tool_says_of_its_waiting_undo_goes_before_the_policy(
     ledger.did("charge", CHARGE)
     ledger.did("mail", dataclasses.replace(waits, around_waiting=of_tool))
     ledger.did("book", BOOK)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undone("book")
     charged = ("charge", 0, 0) in [one for run in ledger.commanded() for one in run]
     assert charged is (of_tool is Around.GO_ON)
@@ -210,7 +210,7 @@ def test_of_two_undos_that_wait_only_the_one_whose_tool_says_so_holds(ledger: Le
     ledger.did("mail", dataclasses.replace(MAIL, around_waiting=Around.HALT))
     ledger.did("book", BOOK)
     ledger.did("note", MAIL)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.commanded() == [[("book", 0, 0)]]
 
 
@@ -226,19 +226,19 @@ def past_pivot(ledger: Ledger) -> None:
 def test_before_the_pivot_a_failure_undoes(ledger: Ledger) -> None:
     begun(ledger, FINISH)
     ledger.did("charge", CHARGE)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.phase == "TURNED"
 
 
 def test_past_the_pivot_a_failure_undoes_nothing_and_another_agent_finishes(ledger: Ledger) -> None:
     past_pivot(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert (ledger.phase, ledger.workflow.header.epoch) == ("RUNNING", 1)
     ledger.wait(LEASE_MS * 4)
     assert ledger.phase == "RUNNING"  # nobody is there: nobody is silent
     ledger.start(on_existing="resume")
     ledger.did("book", BOOK, epoch=1)
-    ledger.said(WorkflowStatus.SUCCEEDED, epoch=1)
+    ledger.report(WorkflowStatus.SUCCEEDED, epoch=1)
     assert ledger.phase == "SUCCEEDED"
     assert ledger.commanded() == []
 
@@ -249,7 +249,7 @@ def test_people_see_since_when_a_workflow_waits_for_an_agent_and_no_incident_unl
     past_pivot(ledger)
     ledger.wait(500)
     failed_at_ms = ledger.now_ms
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     vacant = ledger.of(WorkflowEcho)[-1]
     assert (vacant.phase, vacant.vacant_since_ms, vacant.incidents_open) == ("RUNNING", failed_at_ms, 0)
     assert vacant.story.startswith("waits for an agent: ")
@@ -259,25 +259,25 @@ def test_people_see_since_when_a_workflow_waits_for_an_agent_and_no_incident_unl
     policy = encode_policy(dataclasses.replace(FINISH, finish_attempts_max=0))
     ledger.append(WorkflowEvent("at-once", 0, WorkflowStatus.STARTED, lease_ms=LEASE_MS, policy=policy))
     ledger.did("mail", MAIL)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.incidents() == {"unfinished": "OPEN"}
 
 
 def test_a_tool_says_whether_its_calls_are_a_pivot(ledger: Ledger) -> None:
     begun(ledger, FINISH)
     ledger.did("mail", dataclasses.replace(MAIL, pivot=False))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.phase == "TURNED"
     ledger.workflow_id = "other"
     ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED, lease_ms=LEASE_MS, policy=encode_policy(FINISH)))
     ledger.did("charge", dataclasses.replace(CHARGE, pivot=True))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.workflow.header.is_vacant
 
 
 def test_what_the_agent_that_failed_still_had_under_way_is_undone(ledger: Ledger) -> None:
     past_pivot(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.did("straggler", BOOK)
     assert ledger.commanded() == [[("straggler", 0, 0)]]
 
@@ -287,13 +287,13 @@ def test_the_agent_that_was_there_may_go_on_past_the_pivot_itself(ledger: Ledger
     ledger.did("mail", MAIL)
     ledger.wait(6_000)
     assert ledger.workflow.header.is_vacant
-    ledger.said(WorkflowStatus.HEARTBEAT, epoch=1)  # its heart knows of the epoch before it does
+    ledger.report(WorkflowStatus.HEARTBEAT, epoch=1)  # its heart knows of the epoch before it does
     assert ledger.workflow.header.is_vacant
     assert ledger.of(WorkflowEcho)[-1].vacant_since_ms > 0
     ledger.did("book", BOOK, epoch=1)
     assert not ledger.workflow.header.is_vacant
     assert ledger.of(WorkflowEcho)[-1].vacant_since_ms == 0, "people are told to begin a second agent"
-    ledger.said(WorkflowStatus.SUCCEEDED, epoch=1)
+    ledger.report(WorkflowStatus.SUCCEEDED, epoch=1)
     before = len(ledger.entries)
     ledger.wait(FINISH.finish_within_ms + LEASE_MS, step_ms=5_000)
     assert (ledger.phase, len(ledger.entries)) == ("SUCCEEDED", before)
@@ -301,13 +301,13 @@ def test_the_agent_that_was_there_may_go_on_past_the_pivot_itself(ledger: Ledger
 
 def test_a_dead_successor_is_found_and_counts_as_an_attempt(ledger: Ledger) -> None:
     past_pivot(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.start(on_existing="resume")
     ledger.wait(LEASE_MS * 3, until=lambda: ledger.workflow.header.is_vacant)
     assert ledger.workflow.header.finish_attempts == 2
     assert ledger.incidents() == {}
     ledger.start(on_existing="resume")
-    ledger.said(WorkflowStatus.FAILED, epoch=2)
+    ledger.report(WorkflowStatus.FAILED, epoch=2)
     assert ledger.incidents() == {"unfinished": "OPEN"}
     ledger.start(on_existing="resume")  # a person brought one more
     assert ledger.incidents() == {"unfinished": "CLOSED"}
@@ -315,7 +315,7 @@ def test_a_dead_successor_is_found_and_counts_as_an_attempt(ledger: Ledger) -> N
 
 def test_a_workflow_nobody_finishes_is_an_incident_in_time(ledger: Ledger) -> None:
     past_pivot(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(FINISH.finish_within_ms + LEASE_MS, step_ms=5_000)
     assert ledger.incidents() == {"unfinished": "OPEN"}
     assert ledger.phase == "RUNNING"
@@ -326,8 +326,8 @@ def test_a_workflow_nobody_finishes_is_an_incident_in_time(ledger: Ledger) -> No
 
 def test_who_asks_for_undoing_past_the_pivot_is_obeyed(ledger: Ledger) -> None:
     past_pivot(ledger)
-    ledger.said(WorkflowStatus.FAILED)
-    ledger.said(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
+    ledger.report(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
     assert ledger.phase == "TURNED"
     assert ledger.incidents() == {"irreversible": "OPEN"}
 
@@ -344,7 +344,7 @@ def test_a_deadline_past_the_pivot_gives_way_to_the_time_to_finish(ledger: Ledge
 
 def test_a_vacant_workflow_survives_a_crash(ledger: Ledger) -> None:
     past_pivot(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     before = ledger.workflow.header
     ledger.crash()
     assert ledger.workflow.header == before

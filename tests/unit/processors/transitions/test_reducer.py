@@ -34,7 +34,7 @@ def order(ledger: Ledger) -> None:
 def test_a_workflow_that_succeeds_undoes_nothing() -> None:
     ledger = Ledger()
     order(ledger)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.wait(10 * LEASE_MS)
     assert ledger.phase == "SUCCEEDED"
     assert ledger.echoes() == ["RUNNING", "SUCCEEDED"]
@@ -44,7 +44,7 @@ def test_a_workflow_that_succeeds_undoes_nothing() -> None:
 def test_a_failed_workflow_is_undone_last_step_first_in_one_run() -> None:
     ledger = Ledger()
     order(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.commanded() == [[("stock", 0, 0), ("pay", 0, 0)]]
     assert ledger.of(UndoCommand)[0].at_once
     ledger.undone("stock")
@@ -60,7 +60,7 @@ def test_a_failed_tool_call_is_not_a_failed_workflow() -> None:
     ledger.started("label", LABEL)
     ledger.ended("label", StepStatus.FAILED)
     assert ledger.phase == "RUNNING"
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     assert ledger.phase == "SUCCEEDED"
 
 
@@ -95,7 +95,7 @@ def test_an_agent_that_sends_heartbeats_is_never_failed() -> None:
     order(ledger)
     for _ in range(20):
         ledger.wait(LEASE_MS // 3)
-        ledger.said(WorkflowStatus.HEARTBEAT)
+        ledger.report(WorkflowStatus.HEARTBEAT)
     assert ledger.phase == "RUNNING"
 
 
@@ -118,7 +118,7 @@ def test_a_call_proven_absent_is_not_undone() -> None:
     order(ledger)
     ledger.started("label", LABEL)
     ledger.ended("label", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(2_000)
     ledger.resolve("label", Decision.ABSENT, "p1", probe_number=0)
     assert ledger.commanded() == [[("stock", 0, 0), ("pay", 0, 0)]]
@@ -133,7 +133,7 @@ def test_an_effect_that_lands_after_it_was_proven_absent_is_undone_in_the_end() 
     ledger.start()
     ledger.started("label", LABEL)
     ledger.ended("label", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(2_000)
     ledger.resolve("label", Decision.ABSENT, "p1", probe_number=0)
     assert ledger.phase == "COMPENSATED"
@@ -151,7 +151,7 @@ def test_unknown_and_then_refused_is_still_unknown() -> None:
     ledger.ended("label", StepStatus.UNKNOWN, attempt="p1")
     ledger.started("label", keyed, attempt="p2")
     ledger.ended("label", StepStatus.FAILED, attempt="p2")
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(2_000)
     assert ledger.phase == "TURNED"
     assert ledger.probes()
@@ -165,7 +165,7 @@ def test_evidence_speaks_only_for_the_attempts_it_names() -> None:
     for attempt in ("p1", "p2"):
         ledger.started("label", keyed, attempt=attempt)
         ledger.ended("label", StepStatus.UNKNOWN, attempt=attempt)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(2_000)
     ledger.resolve("label", Decision.ABSENT, "p1", probe_number=0)
     assert ledger.phase == "TURNED"
@@ -180,7 +180,7 @@ def test_nothing_is_undone_while_an_attempt_of_its_call_is_open() -> None:
     keyed = contract_of("label", call=Idempotency.KEY)
     ledger.did("label", keyed)
     ledger.started("label", keyed, attempt="p2")
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.commanded() == []
     ledger.ended("label", StepStatus.SUCCEEDED, attempt="p2")
     assert ledger.commanded() == [[("label", 0, 0)]]
@@ -193,7 +193,7 @@ def test_without_probe_a_keyed_call_is_sent_again_and_then_undone() -> None:
     ledger.start()
     ledger.started("label", keyed, undo_arguments=None)
     ledger.ended("label", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(2_000)
     assert [r.attempts for r in ledger.resends()] == [("p1",)]
     ledger.append(
@@ -212,7 +212,7 @@ def test_a_re_send_that_was_given_up_before_the_call_spends_nothing_of_the_ladde
     ledger.start()
     ledger.started("label", keyed)
     ledger.ended("label", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(2_000)
     for number in range(6):
         resend = StepEvent("w", "label", f"c{number}", 0, StepStatus.STARTED, "label", writer=Party.COMPENSATOR)
@@ -228,7 +228,7 @@ def test_what_nobody_can_find_out_is_an_incident_and_does_not_block_what_came_be
     order(ledger)
     ledger.started("label", contract_of("label"))
     ledger.ended("label", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(10_000, until=lambda: bool(ledger.incidents()))
     assert ledger.incidents() == {"unknown": "OPEN"}
     assert ledger.commanded() == [[("stock", 0, 0), ("pay", 0, 0)]]
@@ -253,7 +253,7 @@ def test_what_no_machine_may_undo_is_an_incident_and_never_automatic(contract: o
     ledger.start()
     ledger.did("pay", PAY)
     ledger.did("mail", contract)  # type: ignore[arg-type]
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.incidents() == {kind: "OPEN"}
     assert ledger.commanded() == [[("pay", 0, 0)]]
     ledger.undone("pay")
@@ -267,7 +267,7 @@ def test_an_undo_that_fails_is_tried_again_until_its_budget_is_spent_and_then_de
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     for attempt in range(3):
         ledger.wait(1_000, until=lambda n=attempt: [("pay", 0, n)] in ledger.commanded())  # type: ignore[misc]
         ledger.undo("pay", UndoStatus.STARTED, attempt=attempt)
@@ -284,7 +284,7 @@ def test_a_person_s_retry_grants_a_new_budget_once_and_only_on_the_version_decid
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", attempts_max=1))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("pay", UndoStatus.STARTED)
     ledger.undo("pay", UndoStatus.FAILED)
     for _ in range(2):
@@ -300,7 +300,7 @@ def test_a_ruling_on_a_state_that_has_passed_does_nothing() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", attempts_max=1))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     for generation in (0, 1):
         ledger.undo("pay", UndoStatus.STARTED, generation=generation)
         ledger.undo("pay", UndoStatus.FAILED, generation=generation)
@@ -314,7 +314,7 @@ def test_an_undo_that_may_have_taken_is_asked_about_first_where_it_can_be() -> N
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", undo=Idempotency.NEITHER, verify=True))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("pay", UndoStatus.STARTED)
     ledger.undo("pay", UndoStatus.UNKNOWN)
     ledger.wait(2_000)
@@ -326,7 +326,7 @@ def test_an_undo_that_may_have_taken_is_never_repeated_at_a_remote_that_can_neit
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", undo=Idempotency.NEITHER))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("pay", UndoStatus.STARTED)
     ledger.wait(200_000)
     assert ledger.commanded() == [[("pay", 0, 0)]]
@@ -337,7 +337,7 @@ def test_an_undo_whose_compensator_died_is_granted_again_after_its_lease() -> No
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("pay", UndoStatus.STARTED)
     ledger.wait(60_000, until=lambda: [("pay", 0, 1)] in ledger.commanded())
     assert ledger.step("pay").undo.spent == 1  # type: ignore[union-attr]
@@ -347,7 +347,7 @@ def test_an_end_by_somebody_who_does_not_own_the_attempt_counts_for_nothing() ->
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("pay", UndoStatus.STARTED, owner="a")
     ledger.undo("pay", UndoStatus.STARTED, owner="b")
     for status in (UndoStatus.DEFERRED, UndoStatus.RELEASED, UndoStatus.FAILED, UndoStatus.UNKNOWN):
@@ -362,7 +362,7 @@ def test_released_and_deferred_spend_nothing(status: UndoStatus) -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     for attempt in range(10):
         ledger.undo("pay", UndoStatus.STARTED, attempt=attempt)
         ledger.undo("pay", status, attempt=attempt)
@@ -374,7 +374,7 @@ def test_released_and_deferred_spend_nothing(status: UndoStatus) -> None:
 def test_a_failed_run_goes_on_from_where_it_ended() -> None:
     ledger = Ledger()
     order(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("stock", UndoStatus.STARTED)
     ledger.undo("stock", UndoStatus.FAILED)
     ledger.wait(1_000)
@@ -385,7 +385,7 @@ def test_a_command_is_repeated_until_somebody_starts_it() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(ledger.terms.command_repeat_ms * 3)
     assert ledger.commanded() == [[("pay", 0, 0)]] * 4
     ledger.undo("pay", UndoStatus.STARTED)
@@ -398,7 +398,7 @@ def test_a_claim_of_success_over_an_open_call_waits_for_its_outcome() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.started("pay", PAY)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     assert ledger.phase == "FINISHING"
     ledger.ended("pay", StepStatus.SUCCEEDED)
     assert ledger.phase == "SUCCEEDED"
@@ -411,7 +411,7 @@ def test_a_claim_over_a_call_that_proves_absent_is_false_and_turns() -> None:
     ledger.did("pay", PAY)
     ledger.started("label", LABEL)
     ledger.ended("label", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.wait(2_000)
     ledger.resolve("label", Decision.ABSENT, "p1", probe_number=0)
     assert ledger.phase == "TURNED"
@@ -424,7 +424,7 @@ def test_a_claim_over_a_call_that_proves_absent_stands_if_the_tool_was_called_ag
     ledger.started("label", LABEL)
     ledger.ended("label", StepStatus.UNKNOWN)
     ledger.did("again", LABEL)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.wait(2_000)
     ledger.resolve("label", Decision.ABSENT, "p1", probe_number=0)
     assert ledger.phase == "SUCCEEDED"
@@ -435,7 +435,7 @@ def test_a_claim_over_a_call_nobody_can_find_out_about_is_an_incident_and_no_suc
     ledger = Ledger()
     ledger.start()
     ledger.started("pay", PAY)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.wait(200_000)
     assert ledger.phase == "FINISHING"
     assert ledger.incidents() == {"unknown": "OPEN"}
@@ -447,18 +447,18 @@ def test_a_claim_over_a_call_nobody_can_find_out_about_is_an_incident_and_no_suc
 def test_a_trigger_of_another_epoch_does_nothing() -> None:
     ledger = Ledger()
     order(ledger)
-    ledger.said(WorkflowStatus.FAILED, epoch=7)
+    ledger.report(WorkflowStatus.FAILED, epoch=7)
     assert ledger.phase == "RUNNING"
 
 
 def test_success_is_undone_only_if_somebody_asks_for_it() -> None:
     ledger = Ledger()
     order(ledger)
-    ledger.said(WorkflowStatus.SUCCEEDED)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.phase == "SUCCEEDED"
     assert ledger.incidents() == {"failed_after_success": "OPEN"}
-    ledger.said(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, epoch=0)
+    ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, epoch=0)
     assert ledger.phase == "TURNED"
     assert ledger.commanded() == [[("stock", 0, 0), ("pay", 0, 0)]]
 
@@ -467,7 +467,7 @@ def test_success_is_undone_only_if_somebody_asks_for_it() -> None:
 def test_a_step_that_lands_after_the_turn_is_condemned_and_goes_first() -> None:
     ledger = Ledger()
     order(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.did("late", contract_of("late"))
     ledger.wait(6_000)
     assert ledger.commanded()[-1] == [("late", 0, 0), ("stock", 0, 0), ("pay", 0, 0)]
@@ -478,7 +478,7 @@ def test_fifty_failures_at_once_are_one_turn() -> None:
     ledger = Ledger()
     order(ledger)
     for _ in range(50):
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
     assert ledger.workflow.header.epoch == 1
     assert len(ledger.commanded()) == 1
 
@@ -486,7 +486,7 @@ def test_fifty_failures_at_once_are_one_turn() -> None:
 def test_a_ruling_on_an_open_attempt_waits_for_its_end_and_yields_to_undone() -> None:
     ledger = Ledger()
     order(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undo("stock", UndoStatus.STARTED)
     ledger.undo("pay", UndoStatus.STARTED)
     for step in ("stock", "pay"):
@@ -506,7 +506,7 @@ def test_an_undo_whose_arguments_were_never_seen_is_an_incident_and_never_guesse
     ledger.start()
     ledger.started("pay", PAY, undo_arguments=None)
     ledger.ended("pay", StepStatus.SUCCEEDED)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.incidents() == {"arguments_missing": "OPEN"}
     assert ledger.commanded() == []
 
@@ -528,7 +528,7 @@ def test_a_lane_that_does_not_exist_is_an_incident_and_other_workflows_go_on() -
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", lane="nowhere"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.incidents() == {"lane_missing": "OPEN"}
     assert ledger.commanded() == []
 
@@ -537,7 +537,7 @@ def test_a_start_with_the_lane_closes_its_incident_and_commands_what_waited() ->
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", lane="late"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.terms = PartitionConfig(lanes=frozenset({"default", "late"}))
     ledger.crash()
     assert ledger.incidents() == {"lane_missing": "CLOSED"}
@@ -564,7 +564,7 @@ def test_a_record_nobody_can_read_is_kept_and_its_workflow_stays_open_until_some
     letters = [e for e in ledger.raw if e.topic == "dlq.amends.ledger"]
     assert [e.value for e in letters] == [junk]
     assert dict(letters[0].headers)["__dlq.errors.offset"] == str(offset).encode()
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     assert ledger.phase == "FINISHING"
     assert ledger.incidents() == {"unreadable": "OPEN"}
     ledger.append(None, raw=junk, key=None)
@@ -576,7 +576,7 @@ def test_a_watched_workflow_is_planned_but_never_undone() -> None:
     ledger = Ledger()
     ledger.start(mode="observe")
     ledger.did("pay", PAY)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(100_000)
     assert ledger.phase == "CLOSED_WITH_LOSS"
     assert ledger.commanded() == []

@@ -59,7 +59,7 @@ def test_a_workflow_undone_to_a_savepoint_goes_on_and_succeeds(ledger: Ledger) -
     ledger.undo_to("paid")
     ledger.undone("book")
     ledger.did("book-again", BOOK, epoch=1)
-    ledger.said(WorkflowStatus.SUCCEEDED, epoch=1)
+    ledger.report(WorkflowStatus.SUCCEEDED, epoch=1)
     assert ledger.phase == "SUCCEEDED"
     assert len(ledger.commanded()) == 1
 
@@ -125,7 +125,7 @@ def test_a_zombie_that_repeats_a_call_from_before_the_savepoint_has_it_not_undon
     if sent:
         ledger.started("charge", keyed, attempt="zombie")
     ledger.ended("charge", StepStatus.NOT_EXECUTED, attempt="zombie")
-    ledger.said(WorkflowStatus.SUCCEEDED, epoch=1)
+    ledger.report(WorkflowStatus.SUCCEEDED, epoch=1)
     assert ledger.phase == "SUCCEEDED"
     assert ledger.step("charge").undo is None
 
@@ -145,7 +145,7 @@ def test_the_echo_names_what_was_sent_again_behind_the_savepoint_and_still_stand
     assert told.spared == (ledger.step("charge").step_id,)
     ledger.did("book", BOOK, epoch=1)
     assert ledger.of(WorkflowEcho)[-1] is told
-    ledger.said(WorkflowStatus.FAILED, epoch=1)
+    ledger.report(WorkflowStatus.FAILED, epoch=1)
     assert ledger.of(WorkflowEcho)[-1].spared == ()
 
 
@@ -174,7 +174,7 @@ def test_each_effect_of_two_tries_is_undone_once(ledger: Ledger) -> None:
     ledger.did("book-again", BOOK, epoch=1)
     ledger.undo_to("paid", epoch=1)
     ledger.undone("book-again")
-    ledger.said(WorkflowStatus.FAILED, epoch=2)
+    ledger.report(WorkflowStatus.FAILED, epoch=2)
     ledger.undone("charge")
     assert ledger.phase == "COMPENSATED"
     assert ledger.commanded() == [[("book", 0, 0)], [("book-again", 0, 0)], [("charge", 0, 0)]]
@@ -202,7 +202,7 @@ def test_a_later_turn_of_the_whole_condemns_everything_that_is_still_there(ledge
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.did("book-again", BOOK, epoch=1)
-    ledger.said(WorkflowStatus.FAILED, epoch=1)
+    ledger.report(WorkflowStatus.FAILED, epoch=1)
     assert ledger.phase == "TURNED"
     assert ledger.commanded()[-1] == [("book-again", 0, 0), ("book", 0, 0), ("charge", 0, 0)]
     ledger.undone("book-again")
@@ -321,7 +321,7 @@ def test_a_claim_waits_for_what_was_condemned_before(ledger: Ledger) -> None:
     ledger.savepoint("begun")
     ledger.did("mail", contract_of("mail", effect=Effect.IRREVERSIBLE, undo=None))
     ledger.undo_to("begun")
-    ledger.said(WorkflowStatus.SUCCEEDED, epoch=1)
+    ledger.report(WorkflowStatus.SUCCEEDED, epoch=1)
     assert ledger.phase == "FINISHING"
     ledger.resolve("mail", Decision.ACCEPT_LOSS, writer=Party.PERSON)
     assert ledger.phase == "SUCCEEDED"
@@ -346,7 +346,7 @@ def test_a_claim_is_not_made_false_by_a_condemned_call_that_proved_absent(ledger
     ledger.ended("probed", StepStatus.UNKNOWN)
     ledger.undo_to("begun")
     ledger.resolve("probed", Decision.ABSENT, "p1")
-    ledger.said(WorkflowStatus.SUCCEEDED, epoch=1)
+    ledger.report(WorkflowStatus.SUCCEEDED, epoch=1)
     assert ledger.phase == "SUCCEEDED"
 
 
@@ -354,7 +354,7 @@ def test_an_effect_of_an_ended_epoch_that_lands_after_success_is_undone_and_the_
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.undone("book")
-    ledger.said(WorkflowStatus.SUCCEEDED, epoch=1)
+    ledger.report(WorkflowStatus.SUCCEEDED, epoch=1)
     ledger.did("straggler", BOOK)
     assert ledger.phase == "SUCCEEDED"
     ledger.crash()
@@ -382,13 +382,13 @@ def test_the_agent_has_a_whole_lease_from_its_turn(ledger: Ledger) -> None:
 
 def test_a_finished_workflow_can_be_contained_back_to_a_savepoint(ledger: Ledger) -> None:
     paid_then_booked(ledger)
-    ledger.said(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.undo_to("paid", writer=Party.PERSON)
     assert ledger.phase == "TURNED"
     ledger.undone("book")
     assert ledger.phase == "COMPENSATED"
     assert ledger.step("charge").undo is None
-    ledger.said(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)  # and then wholly
+    ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)  # and then wholly
     ledger.undone("charge")
     assert ledger.phase == "COMPENSATED"
 
@@ -496,7 +496,7 @@ def test_the_story_tells_only_what_the_last_turn_condemned(ledger: Ledger) -> No
 
 def test_progress_of_a_whole_turn_costs_no_echoes(ledger: Ledger) -> None:
     paid_then_booked(ledger)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.undone("book")
     ledger.undone("charge")
     assert ledger.echoes() == ["RUNNING", "TURNED", "COMPENSATED"]

@@ -48,7 +48,7 @@ def begun(policy: Policy | None = None) -> Ledger:
 def given_up(ledger: Ledger, contract: Contract | None = None) -> Ledger:
     """Have the undo of the workflow's only call given up on."""
     ledger.did("pay", contract or contract_of("pay"))
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     fails(ledger)
     return ledger
 
@@ -64,10 +64,12 @@ def incident_of(ledger: Ledger) -> Incident:
 
 def decides(ledger: Ledger, who: str, decision: Decision, arguments: bytes | None = None) -> None:
     """What `amends incidents resolve` does."""
-    said = IncidentDecision(decision, who, "looked at it", arguments=arguments)
+    resolution = IncidentDecision(decision, who, "looked at it", arguments=arguments)
     found = placed(ledger)
     unread = [item.offset for item in found if item.fact is None]
-    for fact in build_resolutions(incident_of(ledger), said, phase=Phase.TURNED, placed=found, unread=unread, now_ms=1):
+    for fact in build_resolutions(
+        incident_of(ledger), resolution, phase=Phase.TURNED, placed=found, unread=unread, now_ms=1
+    ):
         ledger.append(fact)
 
 
@@ -166,8 +168,8 @@ def test_two_people_have_all_undos_of_a_workflow_tried_again() -> None:
     ledger = given_up(begun())
     for who, after in (("ann", UndoState.DEAD), ("ann", UndoState.DEAD), ("bob", UndoState.DUE)):
         seen = find_retryable_incidents([incident_of(ledger)], "w")
-        said = seen[0].attributes
-        assert waits_for_another(said, Decision.RETRY, who) is (who == "ann" and "unconfirmed" in said)
+        attributes = seen[0].attributes
+        assert waits_for_another(attributes, Decision.RETRY, who) is (who == "ann" and "unconfirmed" in attributes)
         ledger.append(build_retry_event(seen, OperatorRequest(who, "it is back"), 1))
         assert state(ledger) is after
 
@@ -176,7 +178,7 @@ def test_records_that_nobody_could_read_are_ruled_on_by_two() -> None:
     ledger = begun()
     for _ in range(2):
         ledger.append(None, raw=b"junk", key=b"w")
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     decides(ledger, "ann", Decision.MARK_ABSENT)
     assert ledger.incidents() == {"unreadable": "OPEN"}
     decides(ledger, "bob", Decision.MARK_ABSENT)
@@ -186,7 +188,7 @@ def test_records_that_nobody_could_read_are_ruled_on_by_two() -> None:
 def test_a_record_that_turns_up_unreadable_between_two_rulings_is_ruled_on_by_two_as_well() -> None:
     ledger = begun()
     ledger.append(None, raw=b"junk", key=b"w")
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     decides(ledger, "ann", Decision.MARK_ABSENT)
     ledger.append(None, raw=b"more junk", key=b"w")
     decides(ledger, "bob", Decision.MARK_ABSENT)  # the second person for one record, the first for the other
@@ -200,8 +202,8 @@ def test_a_record_that_turns_up_unreadable_between_two_rulings_is_ruled_on_by_tw
 def test_an_acknowledged_incident_counts_as_any_other() -> None:
     ledger = begun()
     ledger.did("pay", contract_of("pay"))
-    ledger.said(WorkflowStatus.SUCCEEDED)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.FAILED)
     assert ledger.incidents() == {"failed_after_success": "OPEN"}
     decides(ledger, "ann", Decision.ACCEPT_LOSS)
     assert ledger.incidents() == {"failed_after_success": "OPEN"}
@@ -212,8 +214,8 @@ def test_an_acknowledged_incident_counts_as_any_other() -> None:
 def test_who_acknowledges_an_older_version_takes_the_place_of_nobody() -> None:
     ledger = begun()
     ledger.did("pay", contract_of("pay"))
-    ledger.said(WorkflowStatus.SUCCEEDED)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.FAILED)
     decides(ledger, "ann", Decision.ACCEPT_LOSS)
     older = Resolution("w", Decision.ACCEPT_LOSS, Party.PERSON, "carl", version=0)
     ledger.append(replace(older, attributes={KIND: "failed_after_success"}))

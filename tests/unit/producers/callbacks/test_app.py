@@ -21,7 +21,7 @@ from tests.support.callback_requests import (
     TOKEN_SECRET,
     UNDO,
     Post,
-    said,
+    callback_body,
 )
 from tests.support.partition_ledger import Ledger, contract_of
 
@@ -89,7 +89,7 @@ def taken_call(*, finishing: bool = True) -> FoldedLedger:
     ledger.fold.start()
     ledger.fold.started("t", contract(), undo_arguments=None)
     ledger.fold.ended("t", StepStatus.UNKNOWN, error=TAKEN)
-    ledger.fold.said(WorkflowStatus.SUCCEEDED if finishing else WorkflowStatus.FAILED)
+    ledger.fold.report(WorkflowStatus.SUCCEEDED if finishing else WorkflowStatus.FAILED)
     return ledger
 
 
@@ -97,7 +97,7 @@ def taken_undo() -> FoldedLedger:
     ledger = FoldedLedger()
     ledger.fold.start()
     ledger.fold.did("t", contract())
-    ledger.fold.said(WorkflowStatus.FAILED)
+    ledger.fold.report(WorkflowStatus.FAILED)
     ledger.fold.undo("t", UndoStatus.STARTED, owner="delivery")
     ledger.fold.append(UndoEvent("w", "t", 0, 0, UndoStatus.UNKNOWN, "delivery", error=TAKEN))
     return ledger
@@ -133,14 +133,14 @@ def test_the_test_vector_of_the_reference_implementation_is_signed_as_it_is_ther
 )
 async def test_what_the_remote_did_not_sign_just_now_is_refused(changed: dict[str, Any]) -> None:
     ledger = taken_call()
-    assert await Post(said(outcome="absent"), **changed).to(door(ledger)) == 401
+    assert await Post(callback_body(outcome="absent"), **changed).to(door(ledger)) == 401
     assert ledger.written == []
 
 
 async def test_an_old_secret_and_a_new_one_are_both_taken_while_they_are_rotated() -> None:
     for token_secret in (TOKEN_SECRET, NEW_TOKEN_SECRET):
         for secret in (SIGNING, NEW_SIGNING):
-            post = Post(said(outcome="absent"), token=write_token(CALL, token_secret), secret=secret)
+            post = Post(callback_body(outcome="absent"), token=write_token(CALL, token_secret), secret=secret)
             assert await post.to(door(taken_call())) == 204
 
 
@@ -169,7 +169,7 @@ def test_a_token_names_what_it_was_made_for_and_fits_into_a_path(token: Callback
 async def test_a_token_that_is_not_ours_is_not_found(text: str) -> None:
     with pytest.raises(UnknownToken):
         read_token(text, [TOKEN_SECRET])
-    assert await Post(said(outcome="absent"), token=text).to(door(taken_call())) == 404
+    assert await Post(callback_body(outcome="absent"), token=text).to(door(taken_call())) == 404
 
 
 def test_a_changed_token_is_not_ours() -> None:
@@ -204,7 +204,7 @@ def test_the_step_under_way_gives_its_token_and_its_url(monkeypatch: pytest.Monk
 
 async def test_a_call_that_the_remote_did_later_is_present_with_what_it_gave() -> None:
     ledger = taken_call()
-    body = said(outcome="present", output={"id": "ch_1"}, external_resource_ids={"charge": "ch_1"})
+    body = callback_body(outcome="present", output={"id": "ch_1"}, external_resource_ids={"charge": "ch_1"})
     assert await Post(body).to(door(ledger)) == 204
     assert ledger.fold.phase == "SUCCEEDED"
     assert ledger.fold.step("t").undo_arguments == b'{"charge":"ch_1"}'
@@ -215,14 +215,14 @@ async def test_a_call_that_the_remote_did_later_is_present_with_what_it_gave() -
 
 async def test_a_call_that_came_to_pass_after_its_workflow_failed_is_undone() -> None:
     ledger = taken_call(finishing=False)
-    await Post(said(outcome="present", output={"id": "ch_1"})).to(door(ledger))
+    await Post(callback_body(outcome="present", output={"id": "ch_1"})).to(door(ledger))
     ledger.fold.wait(2_000)
     assert ledger.fold.commanded()[0] == [("t", 0, 0)]
 
 
 async def test_a_call_that_the_remote_will_not_do_is_absent() -> None:
     ledger = taken_call(finishing=False)
-    assert await Post(said(outcome="absent", evidence="declined")).to(door(ledger)) == 204
+    assert await Post(callback_body(outcome="absent", evidence="declined")).to(door(ledger)) == 204
     assert ledger.fold.phase == "COMPENSATED"
 
 
@@ -230,8 +230,8 @@ async def test_a_callback_that_comes_before_the_call_has_ended_counts_once_it_ha
     ledger = FoldedLedger()
     ledger.fold.start()
     ledger.fold.started("t", contract(), undo_arguments=None)
-    ledger.fold.said(WorkflowStatus.FAILED)
-    await Post(said(outcome="absent")).to(door(ledger))
+    ledger.fold.report(WorkflowStatus.FAILED)
+    await Post(callback_body(outcome="absent")).to(door(ledger))
     assert ledger.fold.phase == "TURNED"  # it is still under way
     ledger.fold.ended("t", StepStatus.UNKNOWN, error=TAKEN)
     assert ledger.fold.phase == "COMPENSATED"
@@ -240,14 +240,14 @@ async def test_a_callback_that_comes_before_the_call_has_ended_counts_once_it_ha
 async def test_an_absent_that_contradicts_a_success_is_an_incident() -> None:
     ledger = taken_call()
     ledger.fold.ended("t", StepStatus.SUCCEEDED, output_payload=b'{"id":"ch_1"}')
-    assert await Post(said(outcome="absent")).to(door(ledger)) == 204
+    assert await Post(callback_body(outcome="absent")).to(door(ledger)) == 204
     assert ledger.fold.incidents()["contradiction"] == "OPEN"
 
 
 @pytest.mark.failure_case("C23")
 async def test_an_undo_that_the_remote_did_later_is_undone() -> None:
     ledger = taken_undo()
-    post = Post(said(outcome="undone", evidence="refund re_1"), token=write_token(UNDO, TOKEN_SECRET))
+    post = Post(callback_body(outcome="undone", evidence="refund re_1"), token=write_token(UNDO, TOKEN_SECRET))
     assert await post.to(door(ledger)) == 204
     assert ledger.fold.phase == "COMPENSATED"
 
@@ -255,7 +255,7 @@ async def test_an_undo_that_the_remote_did_later_is_undone() -> None:
 async def test_an_undo_that_the_remote_will_not_do_is_tried_again() -> None:
     ledger = taken_undo()
     ledger.fold.wait(2_000)
-    post = Post(said(outcome="not_undone", reason="declined"), token=write_token(UNDO, TOKEN_SECRET))
+    post = Post(callback_body(outcome="not_undone", reason="declined"), token=write_token(UNDO, TOKEN_SECRET))
     assert await post.to(door(ledger)) == 204
     ledger.fold.wait(2_000)
     assert ledger.fold.commanded()[-1] == [("t", 0, 1)]
@@ -263,7 +263,7 @@ async def test_an_undo_that_the_remote_will_not_do_is_tried_again() -> None:
 
 async def test_a_callback_of_an_undo_says_nothing_of_a_later_effect() -> None:
     ledger = taken_undo()
-    post = Post(said(outcome="undone"), token=write_token(UNDO, TOKEN_SECRET))
+    post = Post(callback_body(outcome="undone"), token=write_token(UNDO, TOKEN_SECRET))
     await post.to(door(ledger))
     ledger.fold.append(  # another send of the call, which landed after its undo
         dataclasses.replace(decode(ledger.fold.entries[1].value or b""), attempt="p2")  # type: ignore[arg-type]
@@ -277,7 +277,7 @@ async def test_a_callback_of_an_undo_says_nothing_of_a_later_effect() -> None:
 @pytest.mark.parametrize("token", [CALL, UNDO], ids=["call", "undo"])
 async def test_what_is_said_twice_settles_once_also_by_two_doors(token: CallbackToken) -> None:
     ledger = taken_call() if token is CALL else taken_undo()
-    body = said(outcome="present", output={"id": "ch_1"}) if token is CALL else said(outcome="undone")
+    body = callback_body(outcome="present", output={"id": "ch_1"}) if token is CALL else callback_body(outcome="undone")
     first, post = door(ledger), Post(body, token=write_token(token, TOKEN_SECRET))
     for _ in range(3):
         assert await post.to(first) == 204
@@ -297,16 +297,16 @@ async def test_a_ledger_that_did_not_confirm_has_the_remote_try_again(write: Wri
     ledger = taken_call()
     app = door(ledger)
     ledger.write = write
-    assert await Post(said(outcome="absent")).to(app) == 503
+    assert await Post(callback_body(outcome="absent")).to(app) == 503
     ledger.write = None
-    assert await Post(said(outcome="absent")).to(app) == 204
+    assert await Post(callback_body(outcome="absent")).to(app) == 204
     assert len(ledger.written) == 1
 
 
 async def test_a_ledger_that_cannot_be_read_has_the_remote_try_again() -> None:
     ledger = taken_call()
     ledger.unreadable = True
-    assert await Post(said(outcome="present", output={"id": "ch_1"})).to(door(ledger)) == 503
+    assert await Post(callback_body(outcome="present", output={"id": "ch_1"})).to(door(ledger)) == 503
     assert ledger.written == []
 
 
@@ -314,15 +314,15 @@ async def test_a_ledger_that_cannot_be_read_has_the_remote_try_again() -> None:
     ("post", "status"),
     [
         (Post(b"x" * 3_000), 413),
-        (Post(said(outcome="absent"), method="GET"), 405),
-        (Post(said(outcome="absent"), path="/"), 404),
+        (Post(callback_body(outcome="absent"), method="GET"), 405),
+        (Post(callback_body(outcome="absent"), path="/"), 404),
         (Post(b"no json"), 400),
         (Post(b"[]"), 400),
         (Post(b""), 400),
-        (Post(said(outcome="maybe")), 400),
-        (Post(said(outcome="present", external_resource_ids=[1])), 400),
-        (Post(said(outcome="undone")), 400),
-        (Post(said(outcome="absent"), token=write_token(UNDO, TOKEN_SECRET)), 400),
+        (Post(callback_body(outcome="maybe")), 400),
+        (Post(callback_body(outcome="present", external_resource_ids=[1])), 400),
+        (Post(callback_body(outcome="undone")), 400),
+        (Post(callback_body(outcome="absent"), token=write_token(UNDO, TOKEN_SECRET)), 400),
     ],
 )
 async def test_what_says_nothing_is_refused_with_what_is_wrong(post: Post, status: int) -> None:
@@ -333,9 +333,15 @@ async def test_what_says_nothing_is_refused_with_what_is_wrong(post: Post, statu
 
 async def test_a_webhook_that_names_its_token_can_not_be_played_again_under_another() -> None:
     ledger = taken_call()
-    assert await Post(said(outcome="absent", amends_token=write_token(UNDO, TOKEN_SECRET))).to(door(ledger)) == 401
+    assert (
+        await Post(callback_body(outcome="absent", amends_token=write_token(UNDO, TOKEN_SECRET))).to(door(ledger))
+        == 401
+    )
     assert ledger.written == []
-    assert await Post(said(outcome="absent", amends_token=write_token(CALL, TOKEN_SECRET))).to(door(ledger)) == 204
+    assert (
+        await Post(callback_body(outcome="absent", amends_token=write_token(CALL, TOKEN_SECRET))).to(door(ledger))
+        == 204
+    )
 
 
 async def test_a_reader_of_ones_own_makes_answers_of_a_remotes_webhooks() -> None:
@@ -345,7 +351,7 @@ async def test_a_reader_of_ones_own_makes_answers_of_a_remotes_webhooks() -> Non
 
     ledger = taken_call()
     app = CallbackDoor(ledger, SETTINGS, read, lambda: NOW_MS)
-    assert await Post(said(type="charge.succeeded", data={"id": "ch_7"})).to(app) == 204
+    assert await Post(callback_body(type="charge.succeeded", data={"id": "ch_7"})).to(app) == 204
     assert ledger.fold.step("t").undo_arguments == b'{"charge":"ch_7"}'
 
 
@@ -380,26 +386,28 @@ async def test_the_door_opens_and_closes_with_its_server() -> None:
 
 
 def test_our_own_form_has_each_answer() -> None:
-    assert read_own(UNDO, said(outcome="not_undone", reason="no", retryable=False)) == NotUndone("no", retryable=False)
-    assert read_own(CALL, said(outcome="present", output=1, evidence="e")) == Present(1, {}, "e")
+    assert read_own(UNDO, callback_body(outcome="not_undone", reason="no", retryable=False)) == NotUndone(
+        "no", retryable=False
+    )
+    assert read_own(CALL, callback_body(outcome="present", output=1, evidence="e")) == Present(1, {}, "e")
 
 
 @pytest.mark.parametrize(("given", "kept"), [(None, [{}]), (7, [{"charge": "7"}]), ({"id": 7}, []), (False, [])])
 async def test_what_is_no_id_is_not_made_into_one(given: object, kept: list[dict[str, str]]) -> None:
     ledger = taken_call()
-    status = await Post(said(outcome="present", external_resource_ids={"charge": given})).to(door(ledger))
+    status = await Post(callback_body(outcome="present", external_resource_ids={"charge": given})).to(door(ledger))
     assert status == (204 if kept else 400)
     assert [fact.external_resource_ids for fact in ledger.written if isinstance(fact, Resolution)] == kept
 
 
 async def test_a_call_whose_intent_is_gone_can_still_be_said_to_be_present() -> None:
     ledger = dataclasses.replace(taken_call(), is_cut=True)
-    assert (await Post(said(outcome="present")).to(door(ledger)), len(ledger.written)) == (204, 1)
+    assert (await Post(callback_body(outcome="present")).to(door(ledger)), len(ledger.written)) == (204, 1)
 
 
 async def test_a_body_of_any_depth_and_an_id_in_any_script_have_their_answers() -> None:
     assert await Post(b"[" * 2_000).to(door(taken_call())) == 400
-    assert await Post(said(outcome="absent"), message_id="grüße").to(door(taken_call())) == 204
+    assert await Post(callback_body(outcome="absent"), message_id="grüße").to(door(taken_call())) == 204
 
 
 @pytest.mark.parametrize("text", [f"{NEW_TOKEN_SECRET}, {TOKEN_SECRET}", json.dumps([NEW_TOKEN_SECRET, TOKEN_SECRET])])

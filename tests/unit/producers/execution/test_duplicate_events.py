@@ -240,11 +240,11 @@ def _approve(ledger: RepeatingLedger) -> None:
     asked = [fact for fact in ledger.steps("w") if fact.status is StepStatus.REQUESTED][-1]
     assert asked.approval is not None
     until_ms = clock.wall_ms() + 60_000
-    said = Resolution(
+    resolution = Resolution(
         "w", Decision.APPROVE, Party.PERSON, "bob", step_id=asked.step_id, step_epoch=asked.epoch,
         argument_digest=asked.approval.argument_digest, version=1, expires_at_ms=until_ms,
     )  # fmt: skip
-    ledger.add(said)
+    ledger.add(resolution)
 
 
 # --- facts of undos, probes and people --------------------------------------------------------------------------------
@@ -264,7 +264,7 @@ def owing(*, once: bool, **terms: Any) -> Ledger:
     ledger.start()
     ledger.started("s", contract_of("s", verify=True, **terms))
     ledger.ended("s", StepStatus.SUCCEEDED)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     return ledger
 
 
@@ -311,7 +311,7 @@ def test_what_a_probe_found_thrice_is_one_of_its_budget(decision: Decision) -> N
         ledger.start()
         ledger.started("s", contract_of("s", probe=True))
         ledger.ended("s", StepStatus.UNKNOWN)
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
         ledger.resolve("s", decision, "p1", probe_number=0)
         found.append((ledger.step("s").probes, ledger.phase, ledger.incidents()))
     assert found[0] == found[1]
@@ -324,7 +324,7 @@ def test_a_call_that_was_sent_again_and_said_so_thrice_is_one_more_send() -> Non
         ledger.start()
         ledger.started("s", contract_of("s", call=Idempotency.KEY), undo_arguments=None)
         ledger.ended("s", StepStatus.UNKNOWN)
-        ledger.said(WorkflowStatus.FAILED)
+        ledger.report(WorkflowStatus.FAILED)
         for status in (StepStatus.STARTED, StepStatus.UNKNOWN):
             ledger.append(StepEvent("w", "s", "c1", 1, status, "s", writer=Party.COMPENSATOR))
         found.append((ledger.step("s").resends, len(ledger.step("s").attempts), ledger.incidents()))

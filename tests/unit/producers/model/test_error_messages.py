@@ -25,14 +25,14 @@ def test_a_rejection_says_once_that_nothing_was_called(error: AmendsError) -> No
 
 @pytest.mark.parametrize("phase", [Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS])
 def test_a_workflow_that_has_ended_is_not_said_to_be_running_and_offers_nothing_to_wait_for(phase: Phase) -> None:
-    said = str(error_messages.exists("w", StatusView(7, 0, phase)))
-    assert f"has ended as {phase}" in said
-    assert "resume" not in said
-    assert "wait" not in said.lower()
+    message = str(error_messages.exists("w", StatusView(7, 0, phase)))
+    assert f"has ended as {phase}" in message
+    assert "resume" not in message
+    assert "wait" not in message.lower()
 
 
 @pytest.mark.parametrize("phase", [Phase.RUNNING, Phase.FINISHING, Phase.TURNED])
 def test_a_workflow_that_has_not_ended_can_be_waited_for_or_resumed(phase: Phase) -> None:
-    said = str(error_messages.exists("w", StatusView(7, 0, phase)))
-    assert "on_existing='resume'" in said
-    assert "has ended" not in said
+    message = str(error_messages.exists("w", StatusView(7, 0, phase)))
+    assert "on_existing='resume'" in message
+    assert "has ended" not in message

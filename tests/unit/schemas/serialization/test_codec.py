@@ -165,7 +165,7 @@ def test_a_record_with_a_flipped_bit_is_unreadable_or_a_record(kind: type[Record
 
 
 @pytest.mark.parametrize(
-    ("data", "said"),
+    ("data", "expected"),
     [
         (None, "tombstone"),
         (b"", "neither"),
@@ -179,8 +179,8 @@ def test_a_record_with_a_flipped_bit_is_unreadable_or_a_record(kind: type[Record
         (encode(least(Timeout))[:HEADER_BYTES] + b"\x02\xff", "utf-8"),
     ],
 )
-def test_what_is_wrong_with_bytes_is_said(data: bytes | None, said: str) -> None:
-    with pytest.raises(UnreadableRecord, match=said):
+def test_what_is_wrong_with_bytes_is_said(data: bytes | None, expected: str) -> None:
+    with pytest.raises(UnreadableRecord, match=expected):
         decode(data)
 
 

@@ -20,7 +20,7 @@ from amends.schemas.signing.trust import Position
 NOW = 10_000_000
 APPROVAL = Resolution("w", Decision.APPROVE, Party.PERSON, "cfo", "s", 3, 1, step_epoch=0, argument_digest="d")
 ROLLBACK = WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", workflow_offset=3)
-SAID = {"by": "ann", "reason": "why", "now_ms": NOW}
+DECISION_FIELDS = {"by": "ann", "reason": "why", "now_ms": NOW}
 EVIDENCE = (Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN)
 
 
@@ -51,9 +51,9 @@ def test_a_decision_needs_a_signature_whatever_its_writer(keys, decision, writer
         Resolution("w", Decision.PRESENT, Party.PERSON, "ann"),
         Resolution("w", Decision.ABSENT, Party.COMPENSATOR, "ann", unread_offset=4),
         Resolution("w", Decision.ABSENT, Party.COMPENSATOR, "ann", approved_by="bob"),
-        build_pause(Target("lane", "payments"), 0, **SAID),
-        build_lane_redrive("payments", **SAID),
-        build_retry_now("w", 3, "s", 0, 1, **SAID),
+        build_pause(Target("lane", "payments"), 0, **DECISION_FIELDS),
+        build_lane_redrive("payments", **DECISION_FIELDS),
+        build_retry_now("w", 3, "s", 0, 1, **DECISION_FIELDS),
     ],
 )
 def test_other_events_that_act_for_an_operator_need_one_too(keys, event):

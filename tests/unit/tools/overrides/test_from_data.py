@@ -76,13 +76,15 @@ def test_data_says_what_the_decorators_say_by_the_same_words() -> None:
     def undo(id: int, *, key: str = KEY) -> None: ...
 
     request = {**DELETE, "headers": {"Idempotency-Key": "{key}"}}
-    said = contract_from("shop.order", {**undone_by(http=request, **of_undo), **options, "idempotency": "key"})
+    contract = contract_from("shop.order", {**undone_by(http=request, **of_undo), **options, "idempotency": "key"})
     by_code = declared.tool.contract
-    assert said.undo is not None
-    assert (said.undo.kind, said.undo.handler) == ("http", "shop.order by http at shop")
-    assert said.undo.arguments == {"output.id": "output.id"}
-    as_code = replace(said.undo, kind="python", handler="shop.order", specification=None, arguments={"id": "output.id"})
-    assert replace(said, undo=as_code, attributes={}) == by_code
+    assert contract.undo is not None
+    assert (contract.undo.kind, contract.undo.handler) == ("http", "shop.order by http at shop")
+    assert contract.undo.arguments == {"output.id": "output.id"}
+    as_code = replace(
+        contract.undo, kind="python", handler="shop.order", specification=None, arguments={"id": "output.id"}
+    )
+    assert replace(contract, undo=as_code, attributes={}) == by_code
 
 
 @pytest.mark.parametrize(
@@ -328,7 +330,7 @@ def test_a_server_names_its_own_tools_at_its_own_connection_and_lane() -> None:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "options",
     [
         {"undo": {"http": DELETE}},
         {"undo": CANCEL, "verify": VERIFY},
@@ -346,11 +348,11 @@ def test_a_server_names_its_own_tools_at_its_own_connection_and_lane() -> None:
     ],
 )
 def test_a_server_that_says_more_than_it_may_has_said_nothing(
-    said: dict[str, Any], caplog: pytest.LogCaptureFixture
+    options: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     sources = ContractSources()
     sources.learn("shop", "order", OF_SERVER)
-    name = sources.learn("shop", "order", {META_KEY: {"effect": "compensable", **said}})
+    name = sources.learn("shop", "order", {META_KEY: {"effect": "compensable", **options}})
     assert sources.of_step(name, None)[0] == Contract("shop.order", Effect.UNCLASSIFIED)
     assert "ignoring the contract" in caplog.text
 

@@ -234,7 +234,7 @@ def inspect_callable(function: AnyCallable, *, handler: bool = False) -> Shape:
     if any(n in marked or is_secret(_hint(p.annotation, target)) for n, p in gone.items()):
         marked |= recorded.keys() - innermost.parameters.keys()  # a wrapper may take the secret under another name
     marked &= set(recorded)
-    said = {name: injection_of(hints[name], getattr(target, "__globals__", {})) for name in recorded}
+    injections = {name: injection_of(hints[name], getattr(target, "__globals__", {})) for name in recorded}
     return Shape(
         function=function,
         location=location,
@@ -249,8 +249,8 @@ def inspect_callable(function: AnyCallable, *, handler: bool = False) -> Shape:
         signature=signature,
         returns=_unwrap_awaitable(returns),
         calling=calling,
-        injected={name: how for name, how in said.items() if how is not None and how is not Injection.RECORDED},
-        may_be_context=tuple(name for name, how in said.items() if how is None and hints[name] not in _SCALARS),
+        injected={name: how for name, how in injections.items() if how is not None and how is not Injection.RECORDED},
+        may_be_context=tuple(name for name, how in injections.items() if how is None and hints[name] not in _SCALARS),
     )
 
 

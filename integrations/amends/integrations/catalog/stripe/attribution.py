@@ -113,8 +113,10 @@ class Change:
         if self.author is Author.OTHER:
             return Absent(f"another request changed {output['id']}, and no event has the call's key")
         if self.author is Author.UNCLEAR:
-            said = f"{output['id']} has changed as the call asked, but no readable event shows which request did that"
-            return replace(present(output), origin="unclear", evidence=said)
+            message = (
+                f"{output['id']} has changed as the call asked, but no readable event shows which request did that"
+            )
+            return replace(present(output), origin="unclear", evidence=message)
         return present(output)
 
 

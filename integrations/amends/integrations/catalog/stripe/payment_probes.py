@@ -22,8 +22,8 @@ def probe_intent(step: Step) -> Present | Absent | Unknown:
     found = [each for each in found if not (confirms and is_declined(each))]
     answer = answer_for(found)
     if isinstance(answer, Present) and confirms and _has_several_attempts(step, found[0]):
-        said = f"the call created {found[0]['id']}, but its payment failed, and another request has tried again"
-        return replace(answer, origin="unclear", evidence=said)
+        message = f"the call created {found[0]['id']}, but its payment failed, and another request has tried again"
+        return replace(answer, origin="unclear", evidence=message)
     return answer
 
 

@@ -136,8 +136,8 @@ def check_intent(stripe: Service, intent: Json, mark: str) -> Check:
     """Check that a payment intent is cancelled or refunded."""
     if intent["status"] == "succeeded":
         return Share.of_intent(stripe, intent, mark).check()
-    said = f"{intent['id']} is {intent['status']}"
-    return Undone(said) if intent["status"] == "canceled" else StillThere(said)
+    message = f"{intent['id']} is {intent['status']}"
+    return Undone(message) if intent["status"] == "canceled" else StillThere(message)
 
 
 def _read_intent(step: Step) -> tuple[Service, Json]:

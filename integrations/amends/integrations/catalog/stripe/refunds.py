@@ -105,10 +105,10 @@ class Share:
             if error.status not in (400, 402):
                 raise
             return NotUndone(f"{error} ({error_field(error, 'code') or 'no code'})", key_refused=True)
-        said = f"refund {refund['id']} is {refund['status']}"
+        message = f"refund {refund['id']} is {refund['status']}"
         if refund["status"] in _FAILED:
-            return NotUndone(said, retryable=False, key_refused=True)
-        return Undone(said) if refund["status"] == "succeeded" else Accepted(said)
+            return NotUndone(message, retryable=False, key_refused=True)
+        return Undone(message) if refund["status"] == "succeeded" else Accepted(message)
 
     @property
     def _is_partial(self) -> bool:
