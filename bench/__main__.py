@@ -37,10 +37,10 @@ from amends.local.supervision.child_process import make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcesses, environment
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from bench import alone, console, drain, floors, postgres, read_back, recovery, restore, rewind, takeover
+from bench.environment import ENGINE
 from bench.loads import Agent
 from bench.outage import command as outage
 from bench.peers import command as peers
-from bench.place import ENGINE
 from bench.processes import cpu_s, memory_mb
 from bench.protect import command as protect
 from bench.report import Figures, comparison, percentile, table

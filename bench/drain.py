@@ -24,8 +24,8 @@ from amends.local.supervision.components import ManagedProcesses
 from amends.schemas.facts import Fact, StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import encode
 from bench import recovery
+from bench.environment import bench_environment, measure
 from bench.loads import Agent
-from bench.place import measure, place
 from bench.report import Figures, percentile
 from bench.tools import LANE, step
 from bench.workload.service import RESULT
@@ -136,7 +136,7 @@ def drained(
 
 
 def run(options: argparse.Namespace) -> Figures:
-    with place("drain", options.partitions) as here:
+    with bench_environment("drain", options.partitions) as here:
         here.parts.amends("processor", "processor")
         here.parts.amends("compensator", "compensator", "bench.tools", "--lane", LANE)
         return measure_drain(options, here.settings, here.parts)

@@ -11,7 +11,7 @@ from confluent_kafka import Consumer, TopicPartition
 
 from amends.kafka.consume.base import HEAD
 from amends.kafka.consume.partition_reader import PartitionReader
-from amends.kafka.records import TopicPartition as Place
+from amends.kafka.records import TopicPartition as LedgerPartition
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.facts import UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import UnreadableRecord, decode
@@ -54,7 +54,7 @@ def ends_of(settings: KafkaSettings) -> list[int]:
     """Return the end offset of each ledger partition."""
     with PartitionReader(settings) as reader:
         ends = reader.ends(settings.topics.ledger, range(settings.partitions))
-    return [ends[Place(settings.topics.ledger, p)] for p in range(settings.partitions)]
+    return [ends[LedgerPartition(settings.topics.ledger, p)] for p in range(settings.partitions)]
 
 
 def held_ids(settings: KafkaSettings) -> set[bytes]:

@@ -23,7 +23,7 @@ from amends.schemas.keys import partition_for
 from amends.schemas.serialization.codec import encode
 from bench.alone import Entry
 from bench.drain import STEPS, begun, write, write_records
-from bench.place import measure, place
+from bench.environment import bench_environment, measure
 from bench.processes import cpu_s, memory_mb
 from bench.report import Figures, met, percentile
 from bench.takeover import NAMES, FailoverRig, open_failover_rig
@@ -66,7 +66,7 @@ def restarted(stand: FailoverRig, times: int) -> Figures:
 def run(options: argparse.Namespace) -> Figures:
     workflows = -(-options.steps // STEPS)
     last = NAME.format(workflows - 1)
-    with place("restore", options.partitions) as here, open_failover_rig(here) as stand:
+    with bench_environment("restore", options.partitions) as here, open_failover_rig(here) as stand:
         topics = here.settings.topics
         stand.start(NAMES[0])
         for _ in begun(last):  # advance the ledger past the offsets that the state refers to

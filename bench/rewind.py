@@ -33,8 +33,8 @@ from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from bench import drain, recovery
+from bench.environment import BenchEnvironment, bench_environment, measure
 from bench.loads import Agent
-from bench.place import BenchEnvironment, measure, place
 from bench.report import Figures, percentile
 from bench.scale.meters import socket_bytes
 
@@ -187,7 +187,7 @@ def _rewind(here: BenchEnvironment, console: Console, health_port: int, release:
 
 def run(options: argparse.Namespace) -> Figures:
     sizes = {"parallel": options.workflows, "families": options.families, "chain": options.chain}
-    with place("rewind", options.partitions, options.engine) as here:
+    with bench_environment("rewind", options.partitions, options.engine) as here:
         health_port = free_port()
         here.parts.environment["AMENDS_PROCESSOR__HEALTH_PORT"] = str(health_port)
         here.parts.python("processor", "bench.short_grace", str(GRACE_MS))

@@ -32,7 +32,7 @@ from amends.schemas.keys import partition_for
 from amends.schemas.serialization.codec import decode_as, encode
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from bench.drain import LEASE_MS, begun, write
-from bench.place import BenchEnvironment, measure, place
+from bench.environment import BenchEnvironment, bench_environment, measure
 from bench.report import Figures, percentile
 
 NAMES = ("amends-processor-0", "amends-processor-1")
@@ -161,7 +161,7 @@ def open_failover_rig(here: BenchEnvironment) -> Iterator[FailoverRig]:
 
 
 def run(options: argparse.Namespace) -> Figures:
-    with place("takeover", options.partitions, options.engine) as here, open_failover_rig(here) as stand:
+    with bench_environment("takeover", options.partitions, options.engine) as here, open_failover_rig(here) as stand:
         for name in NAMES:
             stand.start(name)
         names = [f"open-{number}" for number in range(options.open)]

@@ -14,9 +14,9 @@ import httpx
 
 from amends.local.supervision.child_process import free_port
 from bench.drain import warm
+from bench.environment import BenchEnvironment, bench_environment, measure
 from bench.loads import Agent, Generator
 from bench.outage.tools import read_journal
-from bench.place import BenchEnvironment, measure, place
 from bench.processes import memory_mb
 from bench.report import Figures
 from bench.tools import LANE
@@ -31,7 +31,7 @@ KILLED_AT = 0.3
 
 
 def run(options: argparse.Namespace) -> Figures:
-    with place("outage", options.partitions) as here:
+    with bench_environment("outage", options.partitions) as here:
         return _measure(here, options.workflows // AGENTS, options.lease)
 
 

@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable, Collection, Sequence
 
 from amends.schemas.topics import FAUST, TRANSACTIONS
+from bench.environment import measure
 from bench.loads import Generator
 from bench.peers import engines, ratios
 from bench.peers.engines import PEERS, Engine, PeerUnavailableError
-from bench.place import measure
 from bench.processes import cpu_s
 from bench.report import Figures
 from bench.workload.jobs import JOBS, Job, S

@@ -17,7 +17,7 @@ from unittest import mock
 
 from amends.local.supervision.child_process import Child, free_port, make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcesses
-from bench.place import place
+from bench.environment import bench_environment
 from bench.workload.service import COUNTERS, create_counters
 
 RAM = Path("/dev/shm")
@@ -45,7 +45,7 @@ class Engine:
 
 @contextlib.contextmanager
 def amends(partitions: int, processor_engine: str) -> Iterator[Engine]:
-    with place("peers", partitions, processor_engine) as found:
+    with bench_environment("peers", partitions, processor_engine) as found:
         parts, kafka = found.parts, found.servers.kafka
         pids = {
             "processor": parts.amends("processor", "processor").pid,

@@ -26,7 +26,7 @@ from amends.producers import ProducerSettings, Runtime, look_up, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from bench.drain import write
-from bench.place import place
+from bench.environment import bench_environment
 from bench.report import Figures, met
 from bench.scale.meters import thread_cpu_s
 from bench.tools import LANE, step
@@ -39,7 +39,10 @@ PATIENT = ProducerSettings(standing_within_ms=300_000, confirm_within_ms=300_000
 
 
 def run(partitions: int) -> Figures:
-    with place("bykey", partitions) as found, contextlib.closing(kafka_runtime(found.settings, PATIENT)) as runtime:
+    with (
+        bench_environment("bykey", partitions) as found,
+        contextlib.closing(kafka_runtime(found.settings, PATIENT)) as runtime,
+    ):
         processor = found.parts.python("processor", __name__)
         found.compensator()
         figures: Figures = {}

@@ -19,7 +19,7 @@ import argparse
 import json
 from collections.abc import Callable
 
-from bench.place import measure
+from bench.environment import measure
 from bench.report import Figures
 from bench.scale import by_key, consoles, flatness, footprint, foreign, read_model, restart, split, traffic
 

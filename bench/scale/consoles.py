@@ -16,7 +16,7 @@ from amends.local.servers.postgres import start_postgres
 from amends.schemas.facts import UNKNOWN_OFFSET, StepEvent, UndoEvent, WorkflowEvent
 from amends.schemas.serialization.codec import decode, encode
 from bench import recovery
-from bench.place import BenchEnvironment, place
+from bench.environment import BenchEnvironment, bench_environment
 from bench.processes import cpu_s
 from bench.report import Figures
 from bench.scale import read_model
@@ -31,7 +31,7 @@ def run(partitions: int) -> Figures:
     with contextlib.ExitStack() as stack:
         postgres = start_postgres()
         stack.callback(postgres.stop)
-        found = stack.enter_context(place("consoles", partitions))
+        found = stack.enter_context(bench_environment("consoles", partitions))
         store = stack.enter_context(contextlib.closing(Store(postgres.url(), found.settings.topics)))
         parts = [found.parts.amends("processor", "processor")]
         for count, name in enumerate(("one", "two"), 1):

@@ -16,8 +16,8 @@ from amends.kafka.settings import KafkaSettings
 from amends.producers import workflow
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from bench.drain import write
+from bench.environment import BenchEnvironment, bench_environment
 from bench.loads import Generator
-from bench.place import BenchEnvironment, place
 from bench.report import Figures, met
 from bench.scale.meters import socket_bytes, thread_cpu_s
 from bench.tools import step
@@ -33,7 +33,7 @@ TARGET = 0.1
 
 
 def run(partitions: int) -> Figures:
-    with place("foreign", partitions, status_shards=SHARDS) as found:
+    with bench_environment("foreign", partitions, status_shards=SHARDS) as found:
         found.parts.amends("processor", "processor")
         return {"unsharded": _measure(found, 0), "sharded": _measure(found, SHARDS)}
 

@@ -23,7 +23,7 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.state_machine.partition import Partition
 from amends.processors.store import changelog
 from bench.drain import write_records
-from bench.place import BenchEnvironment, place
+from bench.environment import BenchEnvironment, bench_environment
 from bench.processes import cpu_s
 from bench.report import Figures, met
 from bench.scale.in_process import InProcessAgent, InProcessProcessor, Records, in_own_process
@@ -109,7 +109,7 @@ def describe_closed(figures: Figures) -> list[str]:
 
 def run_restart() -> Figures:
     (events,) = in_own_process(_run_workflows, 1, 1)
-    with place("restart", 1) as here, Publisher(here.settings) as publisher:
+    with bench_environment("restart", 1) as here, Publisher(here.settings) as publisher:
         settings, topic = here.settings, here.settings.topics.changelog()
         _set_config(settings, {"min.compaction.lag.ms": "3600000", "max.compaction.lag.ms": "3600000"})
         write_records(publisher, (Outgoing(settings.topics.ledger, key, value, 0) for key, value in events))

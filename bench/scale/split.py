@@ -8,8 +8,8 @@ import time
 import httpx
 
 from amends.local.supervision.child_process import free_port
+from bench.environment import bench_environment
 from bench.loads import Agent
-from bench.place import place
 from bench.processes import cpu_s
 from bench.report import Figures
 from bench.workload.jobs import H
@@ -22,7 +22,7 @@ BALANCED_WITHIN_S = 40
 def run(partitions: int) -> Figures:
     """Measure one processor alone, then start a second and measure both."""
     figures = {}
-    with place("split", partitions) as found:
+    with bench_environment("split", partitions) as found:
         found.compensator()
         processors: dict[int, int] = {}  # process ids by health port
         for name in ("one", "two"):

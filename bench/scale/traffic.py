@@ -7,8 +7,8 @@ from collections import Counter
 
 import redis
 
+from bench.environment import BenchEnvironment, bench_environment
 from bench.loads import Agent
-from bench.place import BenchEnvironment, place
 from bench.report import Figures
 from bench.scale.meters import log_bytes, socket_bytes
 from bench.workload.jobs import JOBS, Job
@@ -19,7 +19,7 @@ RAMP_S, SECONDS = 4.0, 8.0
 
 
 def run(partitions: int) -> Figures:
-    with place("traffic", partitions) as found:
+    with bench_environment("traffic", partitions) as found:
         pids = {"processor": found.parts.amends("processor", "processor").pid, "compensator": found.compensator().pid}
         return {name: _measure(found, pids, job) for name, job in JOBS.items()}
 

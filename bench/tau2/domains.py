@@ -88,8 +88,8 @@ def cases_of(domain: str) -> list[Case]:
     found: list[Case] = []
     for task in tasks_of(domain):
         calls = tuple(_call(domain, action) for action in _actions(task))
-        places = [place for place, call in enumerate(calls) if call.writes]
-        found += [Case(domain, task.id, number, calls[: place + 1]) for number, place in enumerate(places, start=1)]
+        indexes = [index for index, call in enumerate(calls) if call.writes]
+        found += [Case(domain, task.id, number, calls[: index + 1]) for number, index in enumerate(indexes, start=1)]
     return found
 
 

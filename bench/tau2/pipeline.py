@@ -107,14 +107,14 @@ class Pipeline:
             Broken: The deadline passed, or a component exited.
         """
         seen, topics = Seen(), self.settings.topics
-        places = [
+        partitions = [
             TopicPartition(topic, number)
             for topic in (topics.workflows, topics.ledger, topics.incidents)
             for number in range(self.settings.partitions)
         ]
         consumer = PartitionConsumer(self.settings)
         try:
-            consumer.add(dict.fromkeys(places, HEAD))
+            consumer.add(dict.fromkeys(partitions, HEAD))
             heard_at = time.monotonic()
             give_up_at = heard_at + deadline_s
             while True:

@@ -89,7 +89,7 @@ class Store:
 
     def image(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         """Return the records that a write with these arguments may change. A missing record is None."""
-        return {str(place): self.read(str(place)) for place in touched(self.tables, arguments)}
+        return {str(address): self.read(str(address)) for address in touched(self.tables, arguments)}
 
     def restore(self, image: Mapping[str, Any]) -> None:
         """Restore the records in `image`, deleting those that it has as None."""
@@ -102,20 +102,22 @@ class Store:
 
     def read(self, name: str) -> Any:
         """Return one record, or None if it does not exist."""
-        place = RecordAddress.parse(name)
-        record = self.tables[place.table].get(place.key)
-        if record is not None and place.date:
-            record = record.dates.get(place.date)
+        address = RecordAddress.parse(name)
+        record = self.tables[address.table].get(address.key)
+        if record is not None and address.date:
+            record = record.dates.get(address.date)
         return None if record is None else record.model_dump(mode="json")
 
-    def _write(self, place: RecordAddress, record: Any) -> None:
-        table = self.tables[place.table]
-        if place.date:
-            flight = table[place.key]
+    def _write(self, address: RecordAddress, record: Any) -> None:
+        table = self.tables[address.table]
+        if address.date:
+            flight = table[address.key]
             whole = flight.model_dump(mode="json")
-            table[place.key] = type(flight).model_validate({**whole, "dates": {**whole["dates"], place.date: record}})
+            table[address.key] = type(flight).model_validate(
+                {**whole, "dates": {**whole["dates"], address.date: record}}
+            )
         elif record is None:
-            table.pop(place.key, None)
+            table.pop(address.key, None)
         else:
             kind = type(next(iter(table.shared.values())))
-            table[place.key] = kind.model_validate(record)
+            table[address.key] = kind.model_validate(record)

@@ -95,10 +95,10 @@ def _is_condemned(case: Case, kind: str) -> bool:
     return _is_behind_a_turn(case, calls)
 
 
-def _is_behind_a_turn(case: Case, places: Iterable[tuple[int, int]]) -> bool:
+def _is_behind_a_turn(case: Case, positions: Iterable[tuple[int, int]]) -> bool:
     """Whether one of these (epoch, offset) is behind a savepoint that the workflow was undone to."""
     assert case.echo is not None
-    return any(epoch <= turn.epoch and offset > turn.offset for epoch, offset in places for turn in case.echo.turns)
+    return any(epoch <= turn.epoch and offset > turn.offset for epoch, offset in positions for turn in case.echo.turns)
 
 
 def _undone_by_parent(case: Case) -> bool:
@@ -184,11 +184,11 @@ def _out_of_order(case: Case) -> Iterable[str]:
     A call that was sent again, to learn what became of it, stands in the order where it was first made.
     """
     made = sorted(case.effects, key=lambda effect: effect.made_serial)
-    for place, first in enumerate(made):
+    for index, first in enumerate(made):
         if first.stands:
             continue
         began = _undo_began(case, first.kind)
-        for later in made[place + 1 :]:
+        for later in made[index + 1 :]:
             waits = later.stands or later.undone_serials[0] > first.undone_serials[0]
             if _called_at(case, later.kind) < _called_at(case, first.kind):
                 continue

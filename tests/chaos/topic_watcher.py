@@ -91,11 +91,11 @@ class TopicWatcher:
             return None
 
     def _lag(self, group: str, topic: str) -> int:
-        places = [ClientPartition(topic, number) for number in range(self.settings.partitions)]
+        partitions = [ClientPartition(topic, number) for number in range(self.settings.partitions)]
         client = Consumer({"bootstrap.servers": self.settings.bootstrap_servers, "group.id": group, "log_level": 0})
         try:
-            ends = [client.get_watermark_offsets(place, timeout=5)[1] for place in places]
-            taken = [max(place.offset, 0) for place in client.committed(places, timeout=5)]
+            ends = [client.get_watermark_offsets(tp, timeout=5)[1] for tp in partitions]
+            taken = [max(tp.offset, 0) for tp in client.committed(partitions, timeout=5)]
             return max(0, sum(ends) - sum(taken))
         finally:
             client.close()
@@ -121,17 +121,17 @@ class TopicWatcher:
         topics = self.settings.topics
         names = [topics.ledger, topics.workflows, topics.incidents, topics.ledger_dead_letters]
         names += [topics.undo_dead_letters(lane) for lane in topics.lanes]
-        places: dict[TopicPartition, int] = {}
+        partitions: dict[TopicPartition, int] = {}
         while not self._stopping.is_set():
             try:
                 with PartitionConsumer(self.settings, fetch_wait_ms=100) as consumer:
-                    if not places:
+                    if not partitions:
                         counts = {name: consumer.partitions_of(name) for name in names}
-                        places = {TopicPartition(n, number): FIRST for n in names for number in range(counts[n])}
-                    consumer.add(places)
+                        partitions = {TopicPartition(n, number): FIRST for n in names for number in range(counts[n])}
+                    consumer.add(partitions)
                     while not self._stopping.is_set():
                         for record in consumer.poll_batch(200).records:
-                            places[TopicPartition(record.topic, record.partition)] = record.offset + 1
+                            partitions[TopicPartition(record.topic, record.partition)] = record.offset + 1
                             self._take(record)
             except KafkaFault as fault:  # of the watch's own connection: it begins again where it was
                 self.failures.append(str(fault))

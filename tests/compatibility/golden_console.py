@@ -38,7 +38,7 @@ def ask(store: Store) -> dict[str, Any]:
         "audit": store.audit().rows,
         "overview": store.overview(NOW_MS),
         "counters": (totals.workflows_started, totals.workflows_closed, totals.dead_letters),
-        "positions": sorted((*place, offset) for place, offset in store.positions().items()),
+        "positions": sorted((*tp, offset) for tp, offset in store.positions().items()),
     }
     return as_json(answers)
 
@@ -79,14 +79,16 @@ def write(folder: Path) -> None:
 def later_records(golden: dict[str, Any]) -> list[Record]:
     """Return the records that followed the dump."""
     return [
-        Record(*place, key.encode(), bytes.fromhex(value), tuple((name, bytes.fromhex(data)) for name, data in headers))
-        for place, key, value, headers in golden["later"]
+        Record(
+            *position, key.encode(), bytes.fromhex(value), tuple((name, bytes.fromhex(data)) for name, data in headers)
+        )
+        for position, key, value, headers in golden["later"]
     ]
 
 
 def _as_row(record: Record) -> list[object]:
-    place = [record.topic, record.partition, record.offset, record.appended_at_ms]
-    return [place, record.key.decode(), record.value.hex(), [[name, data.hex()] for name, data in record.headers]]
+    position = [record.topic, record.partition, record.offset, record.appended_at_ms]
+    return [position, record.key.decode(), record.value.hex(), [[name, data.hex()] for name, data in record.headers]]
 
 
 def _decide(ledger: ShopLedger, decision: Decision) -> None:

@@ -224,8 +224,8 @@ class _MemoryTopics:
     def offset_at(self, *_: object) -> int:
         return 0
 
-    def beginnings(self, places: Iterable[TopicPartition], *_: int) -> dict[TopicPartition, int]:
-        return dict.fromkeys(places, 0)
+    def beginnings(self, partitions: Iterable[TopicPartition], *_: int) -> dict[TopicPartition, int]:
+        return dict.fromkeys(partitions, 0)
 
     def ends(self, topic: str, partitions: Iterable[int], *_: int) -> dict[TopicPartition, int]:
         return {TopicPartition(topic, 0): len(self._topics[topic])}

@@ -75,8 +75,8 @@ def test_an_accepted_loss_outlasts_the_ledger_and_the_consoles_database(headless
     assert find_audit_backlog(made.settings, now_ms) == ""
     assert "no console has written" in find_audit_backlog(made.settings, now_ms + DAY_MS)
 
-    places = [TopicPartition(topics.ledger, number, OFFSET_END) for number in range(made.settings.partitions)]
-    for answer in connection.admin.delete_records(places).values():
+    partitions = [TopicPartition(topics.ledger, number, OFFSET_END) for number in range(made.settings.partitions)]
+    for answer in connection.admin.delete_records(partitions).values():
         answer.result()
     with running_console(made.env, tmp_path) as made.url:
         wait_for(lambda: summarize(read_report())[1] == expected[1])

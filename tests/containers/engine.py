@@ -105,10 +105,10 @@ def _started(folder: Path, socket: Path) -> subprocess.Popen[bytes]:
         raise DockerMissing("no Docker answers, and one can be started only by root where `dockerd` is (docker.io)")
     # What it keeps, images and what was built of them, makes the next run quick.
     kept = _kept("docker")
-    places = ["--data-root", str(kept), "--exec-root", str(folder / "exec"), "--pidfile", str(folder / "pid")]
+    path_options = ["--data-root", str(kept), "--exec-root", str(folder / "exec"), "--pidfile", str(folder / "pid")]
     with (folder / "log").open("wb") as log:
         # A session of its own: what ends us from a terminal must leave it there, to take down what runs in it.
-        command = [program, *places, "--host", f"unix://{socket}"]
+        command = [program, *path_options, "--host", f"unix://{socket}"]
         return subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
 
 
@@ -155,8 +155,8 @@ def _found(variables: Mapping[str, str], compose: str | None) -> Docker:
 
 
 def _programs() -> list[str]:
-    places = [Path(folder) / "docker" for folder in os.environ.get("PATH", "").split(os.pathsep)]
-    return [str(place) for place in places if os.access(place, os.X_OK)]
+    candidates = [Path(folder) / "docker" for folder in os.environ.get("PATH", "").split(os.pathsep)]
+    return [str(candidate) for candidate in candidates if os.access(candidate, os.X_OK)]
 
 
 def _builds_with_secrets(program: str) -> bool:

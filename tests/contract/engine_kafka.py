@@ -166,9 +166,9 @@ class KafkaWorld:
         return [(record.key or b"", decode(record.value or b"")) for record in self._read(self.kafka.topics.workflows)]
 
     def forget_ledger(self, key: bytes, before_offset: int) -> None:
-        place = ClientPartition(self.kafka.topics.ledger, partition_for(key, PARTITIONS), before_offset)
+        tp = ClientPartition(self.kafka.topics.ledger, partition_for(key, PARTITIONS), before_offset)
         client = AdminClient({"bootstrap.servers": self.kafka.bootstrap_servers})
-        for future in client.delete_records([place]).values():
+        for future in client.delete_records([tp]).values():
             future.result(DEADLINE_S)
 
     def why_it_ended(self, name: str) -> str:

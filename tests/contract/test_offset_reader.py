@@ -30,16 +30,16 @@ def filled(kafka: KafkaServer, topic_prefix: str) -> Iterator[Filled]:
 
 
 def test_exactly_the_wanted_records_are_returned_and_a_missing_one_is_an_error(filled: Filled) -> None:
-    reader, place = filled
+    reader, tp = filled
     chosen = random.Random(1)
     for offsets in ([], [0], [RECORDS - 1, 7, 7], *(chosen.sample(range(RECORDS), n) for n in (10, 40, 1_000))):
-        assert [record.value for record in reader.read_offsets(place, offsets)] == [
+        assert [record.value for record in reader.read_offsets(tp, offsets)] == [
             b"%d" % offset for offset in sorted(set(offsets))
         ]
-    found = reader.read_ranges(place, [(3, 5), (6, 6), (2_000, 2_001)])
+    found = reader.read_ranges(tp, [(3, 5), (6, 6), (2_000, 2_001)])
     assert [record.offset for record in found] == [3, 4, 5, 6, 2_000, 2_001]
 
     for beyond in (RECORDS, RECORDS + 500):
         with pytest.raises(RecordGone):
-            reader.read_offsets(place, [5, beyond], idle_max_ms=10_000)
-    assert [record.offset for record in reader.read_offsets(place, [9])] == [9]
+            reader.read_offsets(tp, [5, beyond], idle_max_ms=10_000)
+    assert [record.offset for record in reader.read_offsets(tp, [9])] == [9]

@@ -110,8 +110,8 @@ def test_a_record_is_read_as_it_was_written(settings: KafkaSettings, publisher: 
     first = publisher.publish_sync(topic, key=b"k", value=b"\x00value", headers=headers)
     second = publisher.publish_sync(topic, key=b"k", value=None)
     with PartitionReader(settings) as reader:
-        place = TopicPartition(topic, first.partition)
-        (whole, tombstone) = [r for b in reader.read({place: first.offset}, {place: second.offset + 1}) for r in b]
+        tp = TopicPartition(topic, first.partition)
+        (whole, tombstone) = [r for b in reader.read({tp: first.offset}, {tp: second.offset + 1}) for r in b]
     assert (whole.key, whole.value, list(whole.headers)) == (b"k", b"\x00value", headers)
     assert whole.header("again") == b"b"
     assert (whole.offset, whole.appended_at_ms) == (first.offset, first.appended_at_ms)
@@ -220,19 +220,19 @@ def test_a_group_hears_what_it_gets_and_gives_up_and_may_say_where_to_begin(
 ) -> None:
     topic = settings.topics.ledger
     write_all(publisher, topic, ["a", "b", "c"], partition=2)
-    place = TopicPartition(topic, 2)
+    tp = TopicPartition(topic, 2)
     heard: list[tuple[str, int]] = []
 
-    def assigned(places: list[TopicPartition]) -> dict[TopicPartition, int]:
-        heard.append(("assigned", len(places)))
-        return {place: 2}
+    def assigned(partitions: list[TopicPartition]) -> dict[TopicPartition, int]:
+        heard.append(("assigned", len(partitions)))
+        return {tp: 2}
 
-    def revoked(places: list[TopicPartition]) -> None:
-        heard.append(("revoked", len(places)))
+    def revoked(partitions: list[TopicPartition]) -> None:
+        heard.append(("revoked", len(partitions)))
 
     consumer = group(settings, "fold", topic, on_assigned=assigned, on_revoked=revoked)
     assert [record.value for record in take(consumer, 1)] == [b"c"]
-    assert consumer.positions()[place] == 3
+    assert consumer.positions()[tp] == 3
     consumer.close()
     assert heard == [("assigned", PARTITIONS), ("revoked", PARTITIONS)]
 
@@ -255,37 +255,37 @@ def test_a_consumer_refuses_a_second_thread(settings: KafkaSettings) -> None:
 
 
 def test_the_end_of_a_partition_is_reported_and_can_be_asked_for(settings: KafkaSettings, publisher: Publisher) -> None:
-    place = TopicPartition(settings.topics.ledger, 1)
-    write_all(publisher, place.topic, ["a", "b"], partition=1)
+    tp = TopicPartition(settings.topics.ledger, 1)
+    write_all(publisher, tp.topic, ["a", "b"], partition=1)
     with PartitionConsumer(settings) as consumer:
-        assert consumer.add({place: HEAD}) == {place: 0}
+        assert consumer.add({tp: HEAD}) == {tp: 0}
         ends = eventually(lambda: consumer.poll_batch(100).ends)
-        assert ends == {place: 2}
-        quiet = TopicPartition(place.topic, 3)
-        observed = consumer.observe_ends([place, quiet])
-        assert {p: end.offset for p, end in observed.items()} == {place: 2, quiet: 0}
-        assert consumer.watermarks(place) == (0, 2)
-        assert consumer.partitions_of(place.topic) == PARTITIONS
+        assert ends == {tp: 2}
+        quiet = TopicPartition(tp.topic, 3)
+        observed = consumer.observe_ends([tp, quiet])
+        assert {p: end.offset for p, end in observed.items()} == {tp: 2, quiet: 0}
+        assert consumer.watermarks(tp) == (0, 2)
+        assert consumer.partitions_of(tp.topic) == PARTITIONS
 
 
 def test_an_end_is_after_the_last_record_of_a_batch(settings: KafkaSettings, publisher: Publisher) -> None:
-    place = TopicPartition(settings.topics.ledger, 1)
+    tp = TopicPartition(settings.topics.ledger, 1)
     values = [b"%d" % number for number in range(50)]
     for value in values:  # not waited for: they go to the broker together
-        publisher.send(place.topic, key=b"k", value=value, partition=place.partition, on_done=lambda _: None)
+        publisher.send(tp.topic, key=b"k", value=value, partition=tp.partition, on_done=lambda _: None)
     assert publisher.flush() == 0
     with PartitionConsumer(settings) as consumer:
-        assert consumer.observe_ends([place])[place].offset == 50
-        assert consumer.watermarks(place) == (0, 50)
-    assert read_all(settings, place.topic) == values
+        assert consumer.observe_ends([tp])[tp].offset == 50
+        assert consumer.watermarks(tp) == (0, 50)
+    assert read_all(settings, tp.topic) == values
 
 
 def test_a_consumer_at_the_tail_misses_nothing_that_comes_after(settings: KafkaSettings, publisher: Publisher) -> None:
-    place = TopicPartition(settings.topics.ledger, 0)
-    write_all(publisher, place.topic, ["before"], partition=0)
+    tp = TopicPartition(settings.topics.ledger, 0)
+    write_all(publisher, tp.topic, ["before"], partition=0)
     with PartitionConsumer(settings) as consumer:
-        consumer.add({place: TAIL})
-        write_all(publisher, place.topic, ["after"], partition=0)
+        consumer.add({tp: TAIL})
+        write_all(publisher, tp.topic, ["after"], partition=0)
         assert [r.value for r in eventually(lambda: consumer.poll_batch(100).records)] == [b"after"]
 
 
@@ -303,14 +303,14 @@ def test_a_paused_partition_is_silent_until_it_is_resumed(settings: KafkaSetting
 
 
 def test_a_range_is_read_to_its_end_and_no_further(settings: KafkaSettings, publisher: Publisher) -> None:
-    place = TopicPartition(settings.topics.ledger, 0)
-    write_all(publisher, place.topic, [str(n) for n in range(20)], partition=0)
+    tp = TopicPartition(settings.topics.ledger, 0)
+    write_all(publisher, tp.topic, [str(n) for n in range(20)], partition=0)
     with PartitionReader(settings) as reader:
-        values = [r.value for b in reader.read({place: 5}, {place: 12}) for r in b]
+        values = [r.value for b in reader.read({tp: 5}, {tp: 12}) for r in b]
         assert values == [str(n).encode() for n in range(5, 12)]
-        assert list(reader.read({place: 5}, {place: 5})) == []
+        assert list(reader.read({tp: 5}, {tp: 5})) == []
         with pytest.raises(ReadTimedOut):
-            list(reader.read({place: 15}, {place: 25}, idle_max_ms=300))
+            list(reader.read({tp: 15}, {tp: 25}, idle_max_ms=300))
 
 
 # Following
@@ -497,10 +497,10 @@ async def test_a_ledger_that_was_made_anew_is_read_and_not_what_was_held_of_the_
 async def test_who_asks_for_what_the_topic_no_longer_holds_is_told_and_others_are_answered(
     settings: KafkaSettings, publisher: Publisher, follower: LedgerFollower
 ) -> None:
-    place = TopicPartition(settings.topics.ledger, 0)
-    offsets = write_all(publisher, place.topic, ["k"] * 20, partition=0)
+    tp = TopicPartition(settings.topics.ledger, 0)
+    offsets = write_all(publisher, tp.topic, ["k"] * 20, partition=0)
     admin = AdminClient({"bootstrap.servers": settings.bootstrap_servers})
-    for future in admin.delete_records([ClientPartition(*place, offsets[10])]).values():
+    for future in admin.delete_records([ClientPartition(*tp, offsets[10])]).values():
         future.result()
     gone = asyncio.ensure_future(follower.read(0, b"k", offsets[0], offsets[-1]))
     here = asyncio.ensure_future(follower.read(0, b"k", offsets[12], offsets[-1]))
@@ -514,7 +514,7 @@ async def test_who_asks_for_what_the_topic_no_longer_holds_is_told_and_others_ar
 
 def test_records_and_offsets_of_a_checkpoint_appear_together(settings: KafkaSettings, publisher: Publisher) -> None:
     ledger, changelog = settings.topics.ledger, settings.topics.changelog()
-    place = TopicPartition(ledger, 0)
+    tp = TopicPartition(ledger, 0)
     write_all(publisher, ledger, ["a", "b"], partition=0)
     with (
         group(settings, "fold", ledger) as consumer,
@@ -524,9 +524,9 @@ def test_records_and_offsets_of_a_checkpoint_appear_together(settings: KafkaSett
         last = take(consumer, 2)[-1]
         records = [Outgoing(changelog, b"k%d" % n, b"state", partition=0) for n in range(3)]
         for step in (1, 2):
-            offsets = {place: last.offset - 1 + step}
+            offsets = {tp: last.offset - 1 + step}
             checkpointer.commit(records, offsets, consumer.group_metadata())
-            assert consumer.committed([place]) == offsets
+            assert consumer.committed([tp]) == offsets
     eventually(lambda: read_all(settings, changelog) == [b"state"] * 6)  # a commit returns before its mark is written
 
 

@@ -116,9 +116,9 @@ class CompensatorRig:
     # --- looking ----------------------------------------------------------------------------------------------------
 
     def records(self, topic: str) -> list[Record]:
-        places = [TopicPartition(topic, partition) for partition in range(self.kafka.partitions)]
+        partitions = [TopicPartition(topic, partition) for partition in range(self.kafka.partitions)]
         ends = self.reader.ends(topic, range(self.kafka.partitions))
-        return [r for batch in self.reader.read(dict.fromkeys(places, 0), ends) for r in batch]
+        return [r for batch in self.reader.read(dict.fromkeys(partitions, 0), ends) for r in batch]
 
     def facts(self, workflow: str) -> list[Fact]:
         found = [decode(r.value) for r in self.records(self.kafka.topics.ledger) if r.key == record_key(workflow)]
@@ -140,8 +140,8 @@ class CompensatorRig:
         """Wait until so many commands of the lane are committed, over all partitions."""
         with GroupConsumer(self.kafka, group=lane_consumer_group(self.kafka, LANE), topics=("unused",)) as consumer:
             topic = self.kafka.topics.undo(LANE)
-            places = [TopicPartition(topic, partition) for partition in range(self.kafka.partitions)]
-            await self.until(lambda: sum(consumer.committed(places).values()) >= count)
+            partitions = [TopicPartition(topic, partition) for partition in range(self.kafka.partitions)]
+            await self.until(lambda: sum(consumer.committed(partitions).values()) >= count)
 
     def done(self, name: str) -> int:
         return lines_of(self.world).count(f"undo {name}")

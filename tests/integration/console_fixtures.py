@@ -46,9 +46,9 @@ class ManualProcessor:
 
     def read(self, topic: str, start: int = 0) -> list[Record]:
         with PartitionReader(self.settings) as reader:
-            place = TopicPartition(topic, 0)
+            tp = TopicPartition(topic, 0)
             ends = reader.ends(topic, [0])
-            return [record for batch in reader.read({place: start}, ends) for record in batch] if ends[place] else []
+            return [record for batch in reader.read({tp: start}, ends) for record in batch] if ends[tp] else []
 
     def turn(self, wait_ms: int = 0) -> None:
         """Fold what is new and write what follows; then let `wait_ms` pass, and fold the Timeouts due by then."""

@@ -93,7 +93,7 @@ def test_a_killed_parent_has_its_finished_and_forgotten_child_undone_in_order_ac
 
 def test_the_ledger_is_found_by_append_time(settings: KafkaSettings) -> None:
     topic = settings.topics.ledger
-    place = TopicPartition(topic, 1)
+    tp = TopicPartition(topic, 1)
     with Publisher(settings) as publisher:
         acks = [publisher.publish_sync(topic, key=b"w", value=b"x", partition=1)]
         while acks[-1].appended_at_ms < acks[0].appended_at_ms + 3:
@@ -101,6 +101,6 @@ def test_the_ledger_is_found_by_append_time(settings: KafkaSettings) -> None:
     with PartitionReader(settings) as reader:
         for ack in acks:
             first = next(a.offset for a in acks if a.appended_at_ms >= ack.appended_at_ms)
-            assert reader.offset_at(place, ack.appended_at_ms) == first
-        assert reader.offset_at(place, 0) == 0
-        assert reader.offset_at(place, acks[-1].appended_at_ms + 1_000) == len(acks)
+            assert reader.offset_at(tp, ack.appended_at_ms) == first
+        assert reader.offset_at(tp, 0) == 0
+        assert reader.offset_at(tp, acks[-1].appended_at_ms + 1_000) == len(acks)

@@ -91,7 +91,7 @@ def test_a_checkpoint_that_cannot_be_written_leaves_nothing_and_can_be_tried_aga
     kafka: KafkaServer, topic_prefix: str
 ) -> None:
     settings = with_topics(kafka, topic_prefix)
-    changelog, place = settings.topics.changelog(), TopicPartition(settings.topics.ledger, 0)
+    changelog, tp = settings.topics.changelog(), TopicPartition(settings.topics.ledger, 0)
     with (
         GroupConsumer(settings, group="fold", topics=[settings.topics.ledger]) as consumer,
         Checkpointer(settings, f"{topic_prefix}-0") as checkpointer,
@@ -102,16 +102,16 @@ def test_a_checkpoint_that_cannot_be_written_leaves_nothing_and_can_be_tried_aga
         # A compacted topic takes no record without a key.
         bad = Outgoing(changelog, None, b"bad", partition=0)
         with pytest.raises(CheckpointAborted):
-            checkpointer.commit([good, bad], {place: 5}, consumer.group_metadata())
-        assert consumer.committed([place]) == {}
-        _insist(lambda: checkpointer.commit([good], {place: 5}, consumer.group_metadata()))
-        assert consumer.committed([place]) == {place: 5}
+            checkpointer.commit([good, bad], {tp: 5}, consumer.group_metadata())
+        assert consumer.committed([tp]) == {}
+        _insist(lambda: checkpointer.commit([good], {tp: 5}, consumer.group_metadata()))
+        assert consumer.committed([tp]) == {tp: 5}
     eventually(lambda: visible(settings, changelog) == [b"good"])
 
 
 def test_a_member_the_group_replaced_cannot_move_its_offsets(kafka: KafkaServer, topic_prefix: str) -> None:
     settings = with_topics(kafka, topic_prefix)
-    topic, place = settings.topics.ledger, TopicPartition(settings.topics.ledger, 0)
+    topic, tp = settings.topics.ledger, TopicPartition(settings.topics.ledger, 0)
     old = GroupConsumer(settings, group="fold", topics=[topic])
     eventually(lambda: old.poll_batch(100) and old.assignment())
     stale = old.group_metadata()
@@ -123,8 +123,8 @@ def test_a_member_the_group_replaced_cannot_move_its_offsets(kafka: KafkaServer,
         eventually(lambda: new.poll_batch(100) and new.assignment())
         checkpointer.initialise()
         with pytest.raises((CheckpointFenced, CheckpointAborted)):
-            checkpointer.commit([], {place: 3}, stale)
-        assert new.committed([place]) == {}
+            checkpointer.commit([], {tp: 3}, stale)
+        assert new.committed([tp]) == {}
 
 
 def _insist(commit: Callable[[], None]) -> None:

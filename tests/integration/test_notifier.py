@@ -35,7 +35,7 @@ DEADLINE_S = 120
 
 
 @dataclass
-class Place:
+class NotifierRig:
     """One partition, so that what is written last is paged last: when that has come, nothing before it will."""
 
     kafka: KafkaSettings
@@ -91,46 +91,46 @@ def until(look: Callable[[], list[str]]) -> list[str]:
 
 
 @pytest.fixture
-def place(kafka: KafkaServer, topic_prefix: str, tmp_path: Path) -> Iterator[Place]:
+def rig(kafka: KafkaServer, topic_prefix: str, tmp_path: Path) -> Iterator[NotifierRig]:
     with serving() as pagerduty, serving() as webhook, serving() as slack:
-        yield Place(with_topics(kafka, topic_prefix, partitions=1), pagerduty, webhook, slack, tmp_path / "log")
+        yield NotifierRig(with_topics(kafka, topic_prefix, partitions=1), pagerduty, webhook, slack, tmp_path / "log")
 
 
 @pytest.mark.failure_case("C36")
-def test_what_is_open_is_paged_once_and_resolved_over_a_restart_and_history_pages_nobody(place: Place) -> None:
+def test_what_is_open_is_paged_once_and_resolved_over_a_restart_and_history_pages_nobody(rig: NotifierRig) -> None:
     old, a, b, last = opened("old"), opened("a"), opened("b"), opened("last")
-    place.write(old, closed(old), a)
-    with place.notifier():
-        until(place.events)
-        place.write(b)
-        eventually(lambda: len(place.events()) >= 2 and len(place.messages()) >= 2, DEADLINE_S)
-    place.write(closed(a), a, b, old)
-    with place.notifier():
-        place.write(last)
-        eventually(lambda: len(place.events()) >= 4 and len(place.messages()) >= 4, DEADLINE_S)
-    assert place.events() == ["trigger a-1", "trigger b-1", "resolve a-1", "trigger last-1"]
-    assert place.messages() == [a.summary, b.summary, f"Closed: {a.summary}", last.summary]
+    rig.write(old, closed(old), a)
+    with rig.notifier():
+        until(rig.events)
+        rig.write(b)
+        eventually(lambda: len(rig.events()) >= 2 and len(rig.messages()) >= 2, DEADLINE_S)
+    rig.write(closed(a), a, b, old)
+    with rig.notifier():
+        rig.write(last)
+        eventually(lambda: len(rig.events()) >= 4 and len(rig.messages()) >= 4, DEADLINE_S)
+    assert rig.events() == ["trigger a-1", "trigger b-1", "resolve a-1", "trigger last-1"]
+    assert rig.messages() == [a.summary, b.summary, f"Closed: {a.summary}", last.summary]
 
 
 @pytest.mark.failure_case("C36")
-def test_a_sink_that_is_down_holds_up_no_other_and_has_its_page_when_it_is_back(place: Place) -> None:
-    place.pagerduty.status = 503
-    place.write(opened("a"))
-    with place.notifier():
-        eventually(lambda: place.pagerduty.posted and place.messages() and place.webhook.taken(), DEADLINE_S)
+def test_a_sink_that_is_down_holds_up_no_other_and_has_its_page_when_it_is_back(rig: NotifierRig) -> None:
+    rig.pagerduty.status = 503
+    rig.write(opened("a"))
+    with rig.notifier():
+        eventually(lambda: rig.pagerduty.posted and rig.messages() and rig.webhook.taken(), DEADLINE_S)
         # Not at one look: on a slow machine it may lose its group, and knows of no page until it has read again.
-        eventually(lambda: 'amends_notifier_pages_waiting{sink="pagerduty"} 1' in place.get("/metrics"), DEADLINE_S)
-        place.pagerduty.status = 202
-        until(place.events)
-        shown = place.get("/metrics") + place.get("/livez")
-    assert (place.events(), len(place.slack.posted), len(place.webhook.posted)) == (["trigger a-1"], 1, 1)
-    shown += place.log.read_text()
+        eventually(lambda: 'amends_notifier_pages_waiting{sink="pagerduty"} 1' in rig.get("/metrics"), DEADLINE_S)
+        rig.pagerduty.status = 202
+        until(rig.events)
+        shown = rig.get("/metrics") + rig.get("/livez")
+    assert (rig.events(), len(rig.slack.posted), len(rig.webhook.posted)) == (["trigger a-1"], 1, 1)
+    shown += rig.log.read_text()
     assert "geheim" not in shown
     assert WEBHOOK_SECRET not in shown
 
 
 def test_however_long_history_takes_to_read_the_group_is_answered_and_what_comes_meanwhile_is_paged(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    rig: NotifierRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reading, enough, joined, stop = (threading.Event() for _ in range(4))
 
@@ -145,28 +145,28 @@ def test_however_long_history_takes_to_read_the_group_is_answered_and_what_comes
 
     monkeypatch.setattr(consumer, "PartitionReader", Endless)
     monkeypatch.setenv("no_proxy", "127.0.0.1")
-    topics, a, b = place.kafka.topics, opened("a"), opened("b")
-    settings, sinks = NotifierSettings(request_ms=60_000, group_wait_ms=0), [Slack("amends", place.slack.url)]
-    place.write(a)
+    topics, a, b = rig.kafka.topics, opened("a"), opened("b")
+    settings, sinks = NotifierSettings(request_ms=60_000, group_wait_ms=0), [Slack("amends", rig.slack.url)]
+    rig.write(a)
     with ThreadPoolExecutor(1) as thread:
-        running = thread.submit(serve, place.kafka, settings, sinks, stop)
+        running = thread.submit(serve, rig.kafka, settings, sinks, stop)
         try:
             assert reading.wait(DEADLINE_S)
             reading.clear()
             # Nobody joins a group before each of its members has polled.
             with GroupConsumer(
-                place.kafka,
+                rig.kafka,
                 group=topics.sink_group("slack"),
                 topics=[topics.workflows],
                 on_assigned=lambda _: joined.set(),
             ) as other:
                 eventually(lambda: (other.poll_batch(100), joined.is_set())[1], DEADLINE_S)
                 assert reading.wait(DEADLINE_S)
-                place.write(b)
+                rig.write(b)
                 enough.set()
-                eventually(lambda: (other.poll_batch(100), len(place.messages()) >= 2)[1], DEADLINE_S)
+                eventually(lambda: (other.poll_batch(100), len(rig.messages()) >= 2)[1], DEADLINE_S)
         finally:
             enough.set()
             stop.set()
         running.result()
-    assert place.messages() == [a.summary, b.summary]
+    assert rig.messages() == [a.summary, b.summary]

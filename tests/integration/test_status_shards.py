@@ -101,7 +101,7 @@ def request_rollback(runtime):
 def used_shards(settings):
     with PartitionReader(settings) as reader:
         ends = reader.ends(settings.topics.status, range(settings.wanted_shards))
-    return {place.partition for place, end in ends.items() if end}
+    return {tp.partition for tp, end in ends.items() if end}
 
 
 def phase_of(wf):

@@ -127,9 +127,9 @@ def allowed(plan: Plan, agent_exit: AgentExit) -> list[Mapping[Kind, ExpectedSta
 
 def _after_a_kill(plan: Plan) -> list[Mapping[Kind, ExpectedState]]:
     at = next(strike for strike in plan.strikes if strike.act is Act.KILL_CALLER and not strike.call.undoes)
-    place = SEQUENCE.index(at.call.kind)
+    index = SEQUENCE.index(at.call.kind)
     # A call that was cut before its effect may be made, and undone, when it is sent again with its key.
-    undone = _undone(place if at.moment is Moment.BEFORE else place + 1)
+    undone = _undone(index if at.moment is Moment.BEFORE else index + 1)
     # In the moment between an answer and death, even the rest of the calls may be made and success be claimed.
     claimed = at.moment is Moment.ANSWERED
     return [undone, ALL_IN_EFFECT] if claimed else [undone]

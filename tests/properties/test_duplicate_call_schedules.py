@@ -80,8 +80,8 @@ def test_in_every_order_two_processes_make_an_equal_call_once(kind: Idempotency,
                 agents = [
                     Agent(wf, _named(call(kind, fence=fence), name), world) for wf, name in ((one, "a-1"), (two, "b-1"))
                 ]
-                for place in range(2 * STEPS):
-                    agents[0 if place in chosen else 1].act()
+                for index in range(2 * STEPS):
+                    agents[0 if index in chosen else 1].act()
                 for agent in agents:
                     agent.act()
                 one.leave_open("1h")
@@ -130,8 +130,8 @@ def test_in_every_order_two_processes_that_wait_for_one_approval_have_one_effect
                 agents = [Agent(wf, asked, world, sees=BESIDE) for wf in (one, two)]
                 for wf in (one, two):
                     wf._session.scope.events.others._seen_at_ms = 0 if knows else None
-                for place in [0 if place in chosen else 1 for place in range(2 * steps)] + [0, 1] * steps:
-                    agents[place].act()
+                for index in [0 if index in chosen else 1 for index in range(2 * steps)] + [0, 1] * steps:
+                    agents[index].act()
                 one.leave_open("1h")
                 two.leave_open("1h")
             for other in others:

@@ -57,10 +57,10 @@ def test_condemned_is_what_was_started_in_an_ended_epoch_behind_its_savepoint(sa
             epoch = header.epoch
     workflow = held(fold)
     for step in workflow.steps:
-        places = [(a.epoch, stands_at(a)) for a in step.attempts if not a.repeats]
+        positions = [(a.epoch, stands_at(a)) for a in step.attempts if not a.repeats]
         expected = any(
             (turn_offset == NOWHERE and final)
-            or any(offset > turn_offset and (final or epoch <= turn_epoch) for epoch, offset in places)
+            or any(offset > turn_offset and (final or epoch <= turn_epoch) for epoch, offset in positions)
             for turn_epoch, turn_offset, final in turns
         )
         assert (step.number in workflow.marked) is expected

@@ -114,8 +114,8 @@ def test_a_postgres_console_without_its_group_reads_every_partition(secured, lac
     with contextlib.closing(Store(new_postgres_url(), kafka.topics)) as store:
         (follower := Follower(store, kafka, topic_prefix)).start()
         try:
-            place = TopicPartition(last.topic, last.partition)
-            eventually(lambda: store.positions().get(place, 0) > last.offset, 30)
+            tp = TopicPartition(last.topic, last.partition)
+            eventually(lambda: store.positions().get(tp, 0) > last.offset, 30)
         finally:
             follower.stop()
     assert caplog.text.count("reads every partition") == 1

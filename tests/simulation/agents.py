@@ -155,12 +155,12 @@ class AgentProcess(Process):
 
     def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History:
         pipeline = self._pipeline
-        count, place = to_offset - from_offset + 1, (pipeline.topics.ledger, pipeline.partition_of(workflow_id))
-        if pipeline.broker.start(*place) > from_offset:
+        count, tp = to_offset - from_offset + 1, (pipeline.topics.ledger, pipeline.partition_of(workflow_id))
+        if pipeline.broker.start(*tp) > from_offset:
             raise LedgerUnavailable(f"the history of {workflow_id} is gone")
         if pipeline.mix.unread and not pipeline.calm and pipeline.chance.random() < pipeline.mix.unread:
             raise LedgerUnavailable(f"the history of {workflow_id} can't be read")
-        records = pipeline.broker.read(*place, from_offset, count)
+        records = pipeline.broker.read(*tp, from_offset, count)
         key = workflow_id.encode()
         found: list[tuple[int, Any]] = []
         for record in records:

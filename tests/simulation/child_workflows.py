@@ -101,7 +101,7 @@ def _of_order(case: Case, world: World, bond: ParentLink) -> list[Broken]:
         if not base.undone or step_id is None or bond.parent.find(step_id) is None or base.undone[0].key == BY_HAND:
             continue
         starts = [offset for offset, owner, _ in case.undo_started[step_id] if owner == base.undone[0].by]
-        if not starts or not case.place_of(step_id) < bond.offset < starts[-1]:
+        if not starts or not case.position_of(step_id) < bond.offset < starts[-1]:
             continue
         if bond.record.step_id in case.given_up_at(instance, starts[-1]):
             continue

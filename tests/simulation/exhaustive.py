@@ -19,7 +19,7 @@ ROLES = ("agent", "processor", "compensator")
 def orders() -> Iterator[tuple[int, ...]]:
     """Yield which kind of remote each step has, so that every kind is at every place once."""
     for first in range(len(KINDS)):
-        yield tuple((first + 3 * place) % len(KINDS) for place in range(STEPS))
+        yield tuple((first + 3 * index) % len(KINDS) for index in range(STEPS))
 
 
 def play_with(
@@ -29,8 +29,8 @@ def play_with(
     has steps that are built on one another; in the others all may be undone side by side. One that goes back undoes
     its last two steps, does them again, and succeeds."""
     in_order = kinds[0] % 2 == 0
-    tools = tuple(Tool(f"tool{place}", KINDS[kind]) for place, kind in enumerate(kinds))
-    bases = tuple(tuple(range(place)) for place in range(STEPS)) if in_order else ()
+    tools = tuple(Tool(f"tool{index}", KINDS[kind]) for index, kind in enumerate(kinds))
+    bases = tuple(tuple(range(index)) for index in range(STEPS)) if in_order else ()
     script = Script("w", tools, fails_at_the_end=not goes_back, bases=bases)
     if goes_back:
         script = replace(script, savepoints=frozenset({STEPS - 2}), backs=(SavepointRollback(STEPS - 1, STEPS - 2),))

@@ -244,7 +244,7 @@ def _of_abandoned(case: Case, world: World, deed: AppliedEffect) -> list[Broken]
         Broken(3, f"deed {deed.number} ({deed.tool}) was undone alone, and deed {other.number} is built on it")
         for other in world.deeds
         if (later := case.steps.get(other.reference)) is not None and workflow.find(later) is not None
-        if case.place_of(step_id) < case.place_of(later) < case.abandoned[step_id] and other.took_back < 0
+        if case.position_of(step_id) < case.position_of(later) < case.abandoned[step_id] and other.took_back < 0
         if not case.is_marked_step(workflow, later) and (_is_built_on(other, deed) or step_id in case.told[later])
     ]
 
@@ -370,7 +370,7 @@ def _of_order(case: Case, world: World, deed: AppliedEffect) -> list[Broken]:
         later = case.steps.get(other.reference)
         if other is deed or later is None or workflow.find(later) is None or later in given_up:
             continue
-        if not case.place_of(step_id) < case.place_of(later) < since or other.landed_at_ms > done.at_ms:
+        if not case.position_of(step_id) < case.position_of(later) < since or other.landed_at_ms > done.at_ms:
             continue
         if _was_absent_at(case, later, since):
             continue  # it was refused, and sent again behind the undo's STARTED

@@ -100,7 +100,7 @@ class Case:
         self.steps: dict[str, str] = {}  # forward key -> step
         self.workflow_ids: dict[str, str] = {}  # by step
         self.started: dict[str, int] = {}  # step -> offset of its first STARTED
-        self.placed: dict[str, int] = {}  # step -> its last STARTED that named other things, before it was present
+        self.positions: dict[str, int] = {}  # step -> its last STARTED that named other things, before it was present
         self.undo_started: dict[str, list[tuple[int, str, int]]] = defaultdict(list)  # step -> (offset, owner, number)
         self.dead: dict[int, list[tuple[int, list[str]]]] = defaultdict(list)  # instance -> (offset, dead steps)
         self._lost: dict[str, int] = {}  # step -> where a person first accepted its loss
@@ -266,7 +266,7 @@ class Case:
             named = (fact.uses, fact.touches, fact.after)
             if fact.writer is Party.AGENT and named not in self._named[step_id]:
                 self._named[step_id].add(named)
-                self.placed[step_id] = offset
+                self.positions[step_id] = offset
 
     def _look_at(self, workflow: Workflow, fact: Fact, offset: int) -> None:
         header = workflow.header
@@ -302,9 +302,9 @@ class Case:
         if not kept or kept[-1][1] != dead:
             kept.append((offset, dead))
 
-    def place_of(self, step_id: str) -> int:
+    def position_of(self, step_id: str) -> int:
         """Return a step's position in the undo order."""
-        return self.placed.get(step_id, self.started[step_id])
+        return self.positions.get(step_id, self.started[step_id])
 
     def epoch_of(self, reference: str) -> int:
         """Return the epoch in which the step of a deed was first started."""

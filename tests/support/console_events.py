@@ -13,7 +13,7 @@ from amends.schemas.facts import (
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 
 
-def placed(ledger: Ledger) -> list[LedgerEntry]:
+def list_entries(ledger: Ledger) -> list[LedgerEntry]:
     found = []
     for entry in ledger.entries:
         fact: Fact | None = None

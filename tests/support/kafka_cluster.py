@@ -138,9 +138,9 @@ def kafka_cluster(count: int, *, advertised_ports: Sequence[int] | None = None) 
     for number in range(1, count + 1):
         client, inner, controller = free_port(), free_port(), free_port()
         advertised = advertised_ports[number - 1] if advertised_ports else client
-        place = folder / f"broker-{number}"
-        place.mkdir()
-        brokers.append(Broker(number, client, advertised, inner, controller, place))
+        broker_folder = folder / f"broker-{number}"
+        broker_folder.mkdir()
+        brokers.append(Broker(number, client, advertised, inner, controller, broker_folder))
     cluster = KafkaCluster(apache, brokers)
     try:
         for broker in brokers:

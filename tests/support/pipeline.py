@@ -108,10 +108,10 @@ class MemoryPipeline(ProcessedLedger):
     def rule(self, kind: str, decision: Decision, *, by: str = "ann", arguments: bytes | None = None) -> None:
         """Decide the first open incident of a kind, as the CLI does."""
         incident = next(each for each in self.incidents.values() if each.kind == kind and each.closed_at_ms is None)
-        placed = [LedgerEntry(offset, 0, fact) for offset, fact in enumerate(self.all_facts())]
+        entries = [LedgerEntry(offset, 0, fact) for offset, fact in enumerate(self.all_facts())]
         ruling = IncidentDecision(decision, by, "looked", arguments=arguments)
         for fact in build_resolutions(
-            incident, ruling, phase=self.phase("w"), placed=placed, unread=(), now_ms=self.now_ms
+            incident, ruling, phase=self.phase("w"), entries=entries, unread=(), now_ms=self.now_ms
         ):
             self.add(fact)
 

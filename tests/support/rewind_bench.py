@@ -94,8 +94,8 @@ class RewindBench(ActionBench):
         for name, incident in self.pipeline.incidents.items():
             if self._published.get(name) != incident:
                 self._published[name], self._incident_count = incident, self._incident_count + 1
-                place = Topics().incidents, 0, self._incident_count, self.pipeline.now_ms
-                records.append(Record(*place, name.encode(), encode(incident)))
+                position = Topics().incidents, 0, self._incident_count, self.pipeline.now_ms
+                records.append(Record(*position, name.encode(), encode(incident)))
         self.store.ingest(records)
 
     def oldest(self, _partition):

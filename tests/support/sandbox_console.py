@@ -28,8 +28,8 @@ def read_into_console(sandbox, order=None):
     with Store.temporary(topics) as store:
         for partition, workflow_id in enumerate(order or [None]):
             for each in sandbox._parts.processor.records(workflow_id):
-                place = topics.ledger, partition, each.offset, each.appended_at_ms
-                store.ingest([Record(*place, each.key, each.value, each.headers)])
+                position = topics.ledger, partition, each.offset, each.appended_at_ms
+                store.ingest([Record(*position, each.key, each.value, each.headers)])
         store.progress.finish_round(sandbox.now_ms)
         yield store
 

@@ -50,7 +50,7 @@ class WorkflowTrees:
         for name, incident in pipeline.incidents.items():
             if self._published.get(name) != incident:
                 self._published[name] = incident
-                place = topics.incidents, 0, len(self._incidents), pipeline.now_ms
-                self._incidents.append(Record(*place, name.encode(), encode(incident)))
+                position = topics.incidents, 0, len(self._incidents), pipeline.now_ms
+                self._incidents.append(Record(*position, name.encode(), encode(incident)))
         ledger = [Record(topics.ledger, 0, e.offset, e.appended_at_ms, e.key, e.value) for e in pipeline._entries]
         return ledger + self._incidents

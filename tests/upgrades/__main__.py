@@ -38,14 +38,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         wrong = 0
         for previous in options.previous:
-            place = take_out(previous, folder)
+            checkout = take_out(previous, folder)
             for first in options.first:
                 with servers(quick_start=False) as found:
                     print(f"{previous}, {first} first, seed {seed}; {found}", flush=True)
                     new = {"AMENDS_KAFKA__RECORDS_OF": options.records_of} if options.records_of else {}
                     old = ("--refold",) if options.refold else ()
                     with rolling(
-                        found, place, folder, new_settings=new, old_arguments=old, engine=options.engine
+                        found, checkout, folder, new_settings=new, old_arguments=old, engine=options.engine
                     ) as played:
                         runs = play(played, ORDERS[first], seed, options.at_once, options.between)
                         wrong += not report(played, runs, folder)

@@ -52,27 +52,27 @@ def commit_of(version: str) -> str:
 def take_out(version: str, folder: Path) -> Path:
     """Put the code of a version into a new folder inside `folder`, and return that. Raises NoSuchVersion."""
     commit = commit_of(version)
-    place = folder / f"amends-{version}"
+    checkout = folder / f"amends-{version}"
     archive = subprocess.run(
         ["git", "-C", str(REPOSITORY), "archive", "--format=zip", commit], capture_output=True, check=True, timeout=120
     )
     with zipfile.ZipFile(BytesIO(archive.stdout)) as files:
-        files.extractall(place)
-    _write_distribution(place)
-    return place
+        files.extractall(checkout)
+    _write_distribution(checkout)
+    return checkout
 
 
-def _project(place: Path) -> dict[str, object]:
-    project: dict[str, object] = tomllib.loads((place / "pyproject.toml").read_text("utf-8"))["project"]
+def _project(checkout: Path) -> dict[str, object]:
+    project: dict[str, object] = tomllib.loads((checkout / "pyproject.toml").read_text("utf-8"))["project"]
     return project
 
 
-def _write_distribution(place: Path) -> None:
+def _write_distribution(checkout: Path) -> None:
     """Write what an installer would: name, version and entry points."""
-    project = _project(place)
+    project = _project(checkout)
     groups = project.get("entry-points")
     assert isinstance(groups, Mapping)
-    folder = place / f"amends-{project['version']}.dist-info"
+    folder = checkout / f"amends-{project['version']}.dist-info"
     folder.mkdir()
     (folder / "METADATA").write_text(f"Metadata-Version: 2.1\nName: amends\nVersion: {project['version']}\n")
     lines = list[str]()
@@ -81,19 +81,19 @@ def _write_distribution(place: Path) -> None:
     (folder / "entry_points.txt").write_text("\n".join(lines) + "\n")
 
 
-def path_of(place: Path) -> str:
-    """Return the PYTHONPATH on which the version in `place` stands before everything else."""
-    roots = sorted(folder.parent for folder in place.glob("*/amends") if folder.is_dir())
+def path_of(checkout: Path) -> str:
+    """Return the PYTHONPATH on which the version in `checkout` stands before everything else."""
+    roots = sorted(folder.parent for folder in checkout.glob("*/amends") if folder.is_dir())
     # Without `site` the libraries have to be named; with it, today's editable install would be found first.
-    return os.pathsep.join([*map(str, roots), str(place), str(Path(msgspec.__file__).parents[1])])
+    return os.pathsep.join([*map(str, roots), str(checkout), str(Path(msgspec.__file__).parents[1])])
 
 
 class PreviousParts(ManagedProcesses):
-    """Starts components from the version extracted to `place`."""
+    """Starts components from the version extracted to `checkout`."""
 
-    def __init__(self, place: Path, environment: Mapping[str, str], folder: Path) -> None:
+    def __init__(self, checkout: Path, environment: Mapping[str, str], folder: Path) -> None:
         super().__init__(environment, folder)
-        self.environment["PYTHONPATH"] = path_of(place)
+        self.environment["PYTHONPATH"] = path_of(checkout)
 
     def _start(
         self,

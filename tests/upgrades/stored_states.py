@@ -162,15 +162,17 @@ def continue_all(checkpoints):
 
 
 def _describe(output):
-    record, place = decode(output.value), f"{output.topic}[{output.partition}]"
+    record, location = decode(output.value), f"{output.topic}[{output.partition}]"
     if isinstance(record, WorkflowEcho):
         agents = [each.agent_id for each in record.resumptions]
-        return f"{place} {record.phase} {record.story.splitlines()[0]} {json.dumps(record.attributes)} {agents}"
+        return f"{location} {record.phase} {record.story.splitlines()[0]} {json.dumps(record.attributes)} {agents}"
     if isinstance(record, Incident):
-        return f"{place} {record.kind} {record.state} {record.detail.splitlines()[0]} {json.dumps(record.attributes)}"
+        return (
+            f"{location} {record.kind} {record.state} {record.detail.splitlines()[0]} {json.dumps(record.attributes)}"
+        )
     if isinstance(record, UndoCommand):
-        return f"{place} undo {[entry.step_id for entry in record.entries]}"
-    return f"{place} probe {record.step_id}" if isinstance(record, ProbeCommand) else type(record).__name__
+        return f"{location} undo {[entry.step_id for entry in record.entries]}"
+    return f"{location} probe {record.step_id}" if isinstance(record, ProbeCommand) else type(record).__name__
 
 
 if __name__ == "__main__":

@@ -15,18 +15,18 @@ GIT = ["git", "-c", "user.name=amends", "-c", "user.email=amends@localhost"]
 @pytest.fixture
 def whole(tmp_path: Path) -> Path:
     """A repository of two commits, of which none is a release."""
-    place = tmp_path / "whole"
-    subprocess.run([*GIT, "init", "--quiet", str(place)], check=True)
+    checkout = tmp_path / "whole"
+    subprocess.run([*GIT, "init", "--quiet", str(checkout)], check=True)
     for words in ("first", "second"):
-        subprocess.run([*GIT, "-C", str(place), "commit", "--quiet", "--allow-empty", "-m", words], check=True)
-    return place
+        subprocess.run([*GIT, "-C", str(checkout), "commit", "--quiet", "--allow-empty", "-m", words], check=True)
+    return checkout
 
 
 @pytest.fixture
 def shallow(whole: Path, tmp_path: Path) -> Path:
-    place = tmp_path / "shallow"
-    subprocess.run([*GIT, "clone", "--quiet", "--depth", "1", whole.as_uri(), str(place)], check=True)
-    return place
+    checkout = tmp_path / "shallow"
+    subprocess.run([*GIT, "clone", "--quiet", "--depth", "1", whole.as_uri(), str(checkout)], check=True)
+    return checkout
 
 
 def test_in_ci_a_clone_that_was_cut_short_fails_and_the_words_say_how_to_have_the_rest(
@@ -41,8 +41,8 @@ def test_in_ci_a_clone_that_was_cut_short_fails_and_the_words_say_how_to_have_th
 def test_elsewhere_it_skips_and_so_does_a_history_that_never_had_the_release(
     shallow: Path, whole: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for place, ci in ((shallow, ""), (whole, "true"), (tmp_path, "true")):
-        monkeypatch.setattr(previous, "REPOSITORY", place)
+    for checkout, ci in ((shallow, ""), (whole, "true"), (tmp_path, "true")):
+        monkeypatch.setattr(previous, "REPOSITORY", checkout)
         monkeypatch.setenv("CI", ci)
         with pytest.raises(pytest.skip.Exception, match=r"0\.1\.0 is not in this clone"):
             release("0.1.0", tmp_path)

@@ -29,17 +29,17 @@ VERSIONS = released_versions()
 
 
 @pytest.fixture(scope="module")
-def places(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+def checkouts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     folder = tmp_path_factory.mktemp("releases")
     return {version: release(version, folder) for version in VERSIONS}
 
 
-def told(place: Path, records: list[bytes]) -> tuple[list[str], dict[str, list[str]]]:
-    """Return what the version in `place` makes of records, and its words."""
+def told(checkout: Path, records: list[bytes]) -> tuple[list[str], dict[str, list[str]]]:
+    """Return what the version in `checkout` makes of records, and its words."""
     asked = subprocess.run(
         [sys.executable, "-S", str(read_records.__file__)],
         input="".join(f"{data.hex()}\n" for data in records),
-        env={"PYTHONPATH": path_of(place)},
+        env={"PYTHONPATH": path_of(checkout)},
         capture_output=True,
         text=True,
         check=True,
@@ -75,16 +75,16 @@ def sayable(version: str) -> list[tuple[Record, bytes]]:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_release_reads_what_is_written_for_it(version: str, places: dict[str, Path]) -> None:
+def test_a_release_reads_what_is_written_for_it(version: str, checkouts: dict[str, Path]) -> None:
     written = sayable(version)
     assert {type(record) for record, _ in written} == set(RECORDS)
-    answers, _ = told(places[version], [data for _, data in written])
+    answers, _ = told(checkouts[version], [data for _, data in written])
     assert answers == [type(record).__name__ for record, _ in written]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_every_word_that_a_release_does_not_know_is_listed(version: str, places: dict[str, Path]) -> None:
-    _, words = told(places[version], [])
+def test_every_word_that_a_release_does_not_know_is_listed(version: str, checkouts: dict[str, Path]) -> None:
+    _, words = told(checkouts[version], [])
     new = {
         member
         for name, members in words_now().items()
@@ -95,10 +95,10 @@ def test_every_word_that_a_release_does_not_know_is_listed(version: str, places:
     assert new == NEW_WORDS.get(version, frozenset())
 
 
-def test_without_it_a_release_can_not_read_what_has_a_newer_schema(places: dict[str, Path]) -> None:
+def test_without_it_a_release_can_not_read_what_has_a_newer_schema(checkouts: dict[str, Path]) -> None:
     """Why any of this is needed."""
     data: Any = encode(least(StepEvent))
-    answers, _ = told(places["0.1.0"], [data])
+    answers, _ = told(checkouts["0.1.0"], [data])
     assert "unknown schema fingerprint" in answers[0]
 
 

@@ -124,8 +124,8 @@ def _headers_of(message: Message) -> Headers:
 
 def by_partition(records: Iterable[Record]) -> Iterator[tuple[TopicPartition, list[Record]]]:
     """Yield runs of consecutive records from the same partition, preserving their order."""
-    for place, run in groupby(records, attrgetter("topic", "partition")):
-        yield TopicPartition(*place), list(run)
+    for tp, run in groupby(records, attrgetter("topic", "partition")):
+        yield TopicPartition(*tp), list(run)
 
 
 def record_from_message(message: Message) -> Record:

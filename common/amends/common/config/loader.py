@@ -174,8 +174,10 @@ def from_file(file: Path | str | None, section: str, model: type[BaseModel]) -> 
             _check_table(file, name, table)
             for key in table:
                 if is_misplaced(key, name, section, fields):
-                    place = "above the first table" if key in SHARED else f"to [{section}]"
-                    raise SettingsWrong(f"{key} of [{name}] in {file} is not a setting of that table: move it {place}")
+                    destination = "above the first table" if key in SHARED else f"to [{section}]"
+                    raise SettingsWrong(
+                        f"{key} of [{name}] in {file} is not a setting of that table: move it {destination}"
+                    )
     if section == "compensator" and "mode" in tables.get("processor", ()):
         log.warning("mode of [processor] in %s does not apply to compensators: move it above the first table", file)
     values = {name: tables[name] for name in SHARED if name in tables and name in fields} | tables.get(section, {})

@@ -23,7 +23,7 @@ def connection_name(spec: CheckSpec, contract: Contract) -> str:
 
 def reads_input(spec: CheckSpec) -> bool:
     """Return whether a check needs the arguments of a call, for its request or to judge the response."""
-    return bool(spec.request and spec.request.places) or judges_input(spec)
+    return bool(spec.request and spec.request.placeholders) or judges_input(spec)
 
 
 def judges_input(spec: CheckSpec) -> bool:

@@ -74,7 +74,7 @@ def evaluate_or_none(text: str, root: Mapping[str, Any]) -> Any:
 
 def resolve_placeholders(request: RequestSpec, known: Mapping[str, Any], root: Mapping[str, Any]) -> dict[str, Any]:
     """Return each placeholder's JSON value, taken from `known` or else evaluated against `root`. Raises Unfit."""
-    values = {text: known[text] if text in known else evaluate_or_none(text, root) for text in request.places}
+    values = {text: known[text] if text in known else evaluate_or_none(text, root) for text in request.placeholders}
     for text, value in values.items():
         if value is None or contains_not_kept(value):
             raise Unfit(f"{{{text}}} finds nothing in the recorded step")

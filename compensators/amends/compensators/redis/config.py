@@ -110,10 +110,10 @@ def _nodes(parts: SplitResult, port: int) -> tuple[tuple[str, int], ...]:
     """Parse the URL's comma-separated hosts and ports. Raises ValueError."""
     found: list[tuple[str, int]] = []
     for each in parts.netloc.rpartition("@")[2].split(","):
-        place = urlsplit(f"//{each}")
-        if not place.hostname:
+        address = urlsplit(f"//{each}")
+        if not address.hostname:
             raise ValueError(each)
-        found.append((place.hostname, place.port or port))
+        found.append((address.hostname, address.port or port))
     return tuple(found)
 
 

@@ -44,10 +44,10 @@ def safe_error_text(error: BaseException) -> str:
     return str(error).partition(", with args beginning")[0]
 
 
-def why_unusable(error: BaseException, places: Sequence[RedisEndpoint]) -> str:
+def why_unusable(error: BaseException, endpoints: Sequence[RedisEndpoint]) -> str:
     """Return the problem and its fix, or an empty string if Redis is just unreachable.
 
-    This may open diagnostic connections to `places`.
+    This may open diagnostic connections to `endpoints`.
     """
     text = " ".join(safe_error_text(each) for each in _chain(error))
     if isinstance(error, NoPermissionError) or (isinstance(error, ResponseError) and _NO_RIGHT.search(text)):
@@ -67,9 +67,9 @@ def why_unusable(error: BaseException, places: Sequence[RedisEndpoint]) -> str:
     if _ALERT.search(text):
         return _client_certificate_message(text)
     if any(isinstance(each, InvalidResponse) for each in _chain(error)):
-        there = ", ".join(f"{endpoint.host}:{endpoint.port}" for endpoint in places)
+        there = ", ".join(f"{endpoint.host}:{endpoint.port}" for endpoint in endpoints)
         return f"the server at {there} is not Redis ({error}): check {URL}"
-    return next(filter(None, map(_find_tls_mismatch, places)), "")
+    return next(filter(None, map(_find_tls_mismatch, endpoints)), "")
 
 
 def _client_certificate_message(why: str) -> str:
@@ -141,21 +141,21 @@ def find_redis_endpoints(client: Any) -> list[RedisEndpoint]:
     """Return the client's initial endpoints: its server, a cluster's startup nodes, or the sentinels."""
     sentinel = getattr(getattr(client, "connection_pool", None), "sentinel_manager", None)
     clients = sentinel.sentinels if sentinel is not None else [client]
-    return [endpoint for each in clients for endpoint in _places(each)]
+    return [endpoint for each in clients for endpoint in _list_endpoints(each)]
 
 
-def _places(client: Any) -> Iterator[RedisEndpoint]:
+def _list_endpoints(client: Any) -> Iterator[RedisEndpoint]:
     pool = getattr(client, "connection_pool", None)
     if pool is not None:
         options = pool.connection_kwargs
         if "host" in options:
-            yield _place(options["host"], options["port"], options)
+            yield _build_endpoint(options["host"], options["port"], options)
         return
     for node in getattr(getattr(client, "nodes_manager", None), "startup_nodes", {}).values():
-        yield _place(node.host, node.port, node.connection_kwargs)
+        yield _build_endpoint(node.host, node.port, node.connection_kwargs)
 
 
-def _place(host: str, port: int, options: Mapping[str, Any]) -> RedisEndpoint:
+def _build_endpoint(host: str, port: int, options: Mapping[str, Any]) -> RedisEndpoint:
     own = (options.get(f"ssl_{name}") for name in ("certfile", "keyfile", "password"))
     return RedisEndpoint(host, int(port), "ssl_cert_reqs" in options, *own)
 

@@ -44,22 +44,22 @@ async def dead_letter(kafka: KafkaSettings, publisher: Publisher, lane: str, rec
         record, group=lane_consumer_group(kafka, lane), lane=lane, reason=reason, now_ms=int(time.time() * 1000)
     )
     topic = kafka.topics.undo_dead_letters(lane)
-    place = f"{record.topic}[{record.partition}]@{record.offset}"
-    log.error("%s is not a valid command; sending it to %s: %s", place, topic, reason)
+    location = f"{record.topic}[{record.partition}]@{record.offset}"
+    log.error("%s is not a valid command; sending it to %s: %s", location, topic, reason)
     with contextlib.ExitStack() as stack:
         if is_large(record.key, record.value, headers):
             publisher = stack.enter_context(Publisher(compressed_dead_letter_settings(kafka)))
-        await _written(publisher, topic, record, headers, place)
+        await _written(publisher, topic, record, headers, location)
 
 
-async def _written(publisher: Publisher, topic: str, record: Record, headers: Headers, place: str) -> None:
+async def _written(publisher: Publisher, topic: str, record: Record, headers: Headers, location: str) -> None:
     while True:
         try:
             await publisher.publish(
                 topic, key=record.key, value=record.value, headers=headers, partition=record.partition
             )
         except WriteError as error:
-            log.warning("could not write the dead letter for %s; retrying: %s", place, error)
+            log.warning("could not write the dead letter for %s; retrying: %s", location, error)
             await asyncio.sleep(WRITE_AGAIN_MS / 1000)
         else:
             return

@@ -42,7 +42,7 @@ class LaneCheck:
             if self._unchecked:
                 check.require_own_offsets(self._unchecked)
                 ends = check.reader.ends(self._topic, self._unchecked)
-                self._backlog_ends |= {place.partition: end for place, end in ends.items()}
+                self._backlog_ends |= {tp.partition: end for tp, end in ends.items()}
                 self._unchecked.clear()
             for record in filter(self._is_backlog, records):
                 references = [] if record.partition in confirmed else find_output_references([record])

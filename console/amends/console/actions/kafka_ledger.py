@@ -65,8 +65,8 @@ class KafkaLedger:
         if problem := self._offsets.find_problem():
             raise LedgerReplaced(problem)
         keys = {number: destinations(event, count) for number, event in enumerate(events)}
-        homes = {n: None if places[0][1] is None else DECIDING_PARTITION for n, places in keys.items()}
-        copies = [(n, key, p) for n, places in keys.items() for key, p in places if p != homes[n]]
+        homes = {n: None if targets[0][1] is None else DECIDING_PARTITION for n, targets in keys.items()}
+        copies = [(n, key, p) for n, targets in keys.items() for key, p in targets if p != homes[n]]
         results = self._send(events, copies)
         whole = [n for n in keys if all(isinstance(result, Ack) for result in results.get(n, ()))]
         last = self._send(events, [(n, keys[n][0][0], homes[n]) for n in whole])

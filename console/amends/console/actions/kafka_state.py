@@ -95,16 +95,16 @@ class KafkaState:
 
     def entries(self, key: str) -> Sequence[LedgerEntry]:
         with self._lock:
-            place = self._place(self._settings.topics.ledger, key)
-            if place not in self._fresh or key.encode() not in self._ledger.get(place, ()):
+            tp = self._locate(self._settings.topics.ledger, key)
+            if tp not in self._fresh or key.encode() not in self._ledger.get(tp, ()):
                 self.prefetch([key])
-            return self.decode_admitted(self._ledger[place][key.encode()])
+            return self.decode_admitted(self._ledger[tp][key.encode()])
 
     def offsets(self, workflow_id: str) -> tuple[Sequence[int], int]:
         with self._lock:
             self.prefetch([workflow_id])
-            place = self._place(self._settings.topics.ledger, workflow_id)
-            return [record.offset for record in self._ledger[place][workflow_id.encode()]], self._next[place]
+            tp = self._locate(self._settings.topics.ledger, workflow_id)
+            return [record.offset for record in self._ledger[tp][workflow_id.encode()]], self._next[tp]
 
     def decode_admitted(self, records: Iterable[Record]) -> list[LedgerEntry]:
         """Decode ledger records, without the decisions that are ignored for their signature."""
@@ -114,12 +114,12 @@ class KafkaState:
     def prefetch(self, keys: Collection[str]) -> None:
         with self._lock:
             for key in keys:
-                place = self._place(self._settings.topics.ledger, key)
-                known = self._ledger.setdefault(place, {})
+                tp = self._locate(self._settings.topics.ledger, key)
+                known = self._ledger.setdefault(tp, {})
                 if key.encode() not in known:
                     known[key.encode()] = []
-                    self._next.pop(place, None)
-                    self._fresh.discard(place)
+                    self._next.pop(tp, None)
+                    self._fresh.discard(tp)
             for record in self._read_new(self._ledger):
                 kept = self._ledger[TopicPartition(record.topic, record.partition)].get(record.key or b"")
                 if kept is not None and (not kept or kept[-1].offset < record.offset):
@@ -129,7 +129,7 @@ class KafkaState:
         """Bring a table up to date: the partition of `key`, or all of it."""
         with self._lock:
             every = (TopicPartition(topic, number) for number in range(self._partitions_of(topic)))
-            apply_records(table, self._read_new(every if key is None else [self._place(topic, key)]))
+            apply_records(table, self._read_new(every if key is None else [self._locate(topic, key)]))
         return table
 
     def _partitions_of(self, topic: str) -> int:
@@ -137,19 +137,19 @@ class KafkaState:
             self._partitions[topic] = count_partitions(self._settings, topic)
         return self._partitions[topic]
 
-    def _place(self, topic: str, key: str) -> TopicPartition:
+    def _locate(self, topic: str, key: str) -> TopicPartition:
         if key.encode().startswith(BREAKER_RESET_PREFIX):
             return TopicPartition(topic, DECIDING_PARTITION)
         return TopicPartition(topic, partition_for(key.encode(), self._partitions_of(topic)))
 
-    def _read_new(self, places: Iterable[TopicPartition]) -> Iterator[Record]:
+    def _read_new(self, partitions: Iterable[TopicPartition]) -> Iterator[Record]:
         """Yield what has been appended to partitions of one topic since they were last read."""
-        stale = [place for place in places if place not in self._fresh]
+        stale = [tp for tp in partitions if tp not in self._fresh]
         if not stale:
             return
         with open_reader(self._settings) as reader:
-            ends = reader.ends(stale[0].topic, [place.partition for place in stale])
-            for batch in reader.read({place: self._next.get(place, HEAD) for place in stale}, ends):
+            ends = reader.ends(stale[0].topic, [tp.partition for tp in stale])
+            for batch in reader.read({tp: self._next.get(tp, HEAD) for tp in stale}, ends):
                 yield from batch
         self._next |= ends
         self._fresh.update(stale)

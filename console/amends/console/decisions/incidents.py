@@ -65,7 +65,7 @@ def build_resolutions(
     resolution: IncidentDecision,
     *,
     phase: Phase | None,
-    placed: Sequence[LedgerEntry],
+    entries: Sequence[LedgerEntry],
     unread: Iterable[int],
     now_ms: int,
 ) -> list[Resolution]:
@@ -73,7 +73,7 @@ def build_resolutions(
 
     Args:
         phase: The workflow's phase in its latest status record, or None if there is no record.
-        placed: All ledger records with the workflow's key, in order.
+        entries: All ledger records with the workflow's key, in order.
         unread: The offsets of the records that the processor could not read or apply.
 
     Raises:
@@ -85,8 +85,8 @@ def build_resolutions(
         raise Refused("only retry takes --no-effect")
     if resolution.no_effect and incident.kind in (BREAKER_OPEN, "child_waits"):
         raise Refused(f"an incident of kind {incident.kind!r} has no idempotency key: retry without --no-effect")
-    _check_argument_names(incident, resolution, placed)
-    found = _build_events(incident, resolution, phase, placed, unread, now_ms)
+    _check_argument_names(incident, resolution, entries)
+    found = _build_events(incident, resolution, phase, entries, unread, now_ms)
     return [_apply_two_person_rule(event, incident) for event in found]
 
 
@@ -94,18 +94,18 @@ def _build_events(
     incident: Incident,
     resolution: IncidentDecision,
     phase: Phase | None,
-    placed: Sequence[LedgerEntry],
+    entries: Sequence[LedgerEntry],
     unread: Iterable[int],
     now_ms: int,
 ) -> list[Resolution]:
     if incident.kind == "unreadable":
         return [
             _resolution(incident, resolution, now_ms, unread_offset=o)
-            for o in _undecided_offsets(incident, unread, placed)
+            for o in _undecided_offsets(incident, unread, entries)
         ]
     if resolution.decision in EVIDENCE:
-        return [_resolution(incident, resolution, now_ms, attempts=_attempts(incident, resolution, placed))]
-    if incident.kind in ("window_closing", "unknown") and _is_in_flight(incident, placed):
+        return [_resolution(incident, resolution, now_ms, attempts=_attempts(incident, resolution, entries))]
+    if incident.kind in ("window_closing", "unknown") and _is_in_flight(incident, entries):
         raise Refused(
             "the call is still in progress, and any effect it has later would be undone: decide after it ends"
         )
@@ -156,9 +156,9 @@ def _check_arguments(resolution: IncidentDecision) -> None:
         raise Refused(f"invalid undo arguments: {unfit} (--arguments takes a JSON object)")
 
 
-def _check_argument_names(incident: Incident, resolution: IncidentDecision, placed: Sequence[LedgerEntry]) -> None:
+def _check_argument_names(incident: Incident, resolution: IncidentDecision, entries: Sequence[LedgerEntry]) -> None:
     """Compare the names with the recorded undo's. With a misspelt name, the undo could use a default value."""
-    contract = recorded_contract(incident.step_id, placed)
+    contract = recorded_contract(incident.step_id, entries)
     if resolution.arguments is None or resolution.other_names or contract is None or contract.undo is None:
         return
     given, known = decode_payload(resolution.arguments), contract.undo.arguments
@@ -172,16 +172,16 @@ def _check_argument_names(incident: Incident, resolution: IncidentDecision, plac
         )
 
 
-def _attempts(incident: Incident, resolution: IncidentDecision, placed: Sequence[LedgerEntry]) -> tuple[str, ...]:
+def _attempts(incident: Incident, resolution: IncidentDecision, entries: Sequence[LedgerEntry]) -> tuple[str, ...]:
     """Return all attempts of the incident's step, because evidence applies only to the attempts that it names."""
-    row = next((row for row in build_step_rows(placed) if row.step_id == incident.step_id), None)
+    row = next((row for row in build_step_rows(entries) if row.step_id == incident.step_id), None)
     if row is None:
         raise Refused("the ledger no longer holds this step's calls: use mark-undone or accept-loss")
     ends = {end for _, end in row.attempts}
     is_decided_present = row.evidence == Decision.PRESENT and UNCONFIRMED not in incident.attributes
     # If the processor has read a `present` and the incident is still open, that decision was ignored.
     if is_decided_present and incident.kind == "unknown":
-        late = (p.fact for p in placed if p.offset > incident.folded_to and isinstance(p.fact, Resolution))
+        late = (p.fact for p in entries if p.offset > incident.folded_to and isinstance(p.fact, Resolution))
         is_decided_present = any((f.step_id, f.decision) == (incident.step_id, Decision.PRESENT) for f in late)
     if StepStatus.SUCCEEDED in ends or is_decided_present:
         raise Refused(f"{row.tool} is already known to have taken effect: use mark-undone or accept-loss")
@@ -195,8 +195,8 @@ def _attempts(incident: Incident, resolution: IncidentDecision, placed: Sequence
     return _names(row)
 
 
-def _is_in_flight(incident: Incident, placed: Sequence[LedgerEntry]) -> bool:
-    rows = (row for row in build_step_rows(placed) if row.step_id == incident.step_id)
+def _is_in_flight(incident: Incident, entries: Sequence[LedgerEntry]) -> bool:
+    rows = (row for row in build_step_rows(entries) if row.step_id == incident.step_id)
     return any(end is StepStatus.STARTED for row in rows for _, end in row.attempts)
 
 
@@ -204,14 +204,14 @@ def _names(row: StepRow) -> tuple[str, ...]:
     return tuple(name for name, _ in row.attempts)
 
 
-def _undecided_offsets(incident: Incident, unread: Iterable[int], placed: Sequence[LedgerEntry]) -> list[int]:
+def _undecided_offsets(incident: Incident, unread: Iterable[int], entries: Sequence[LedgerEntry]) -> list[int]:
     waits = UNCONFIRMED in incident.attributes  # two-person rule: one operator's decision does not count yet
     deciders: dict[int, list[str]] = {}
-    for item in placed:
+    for item in entries:
         if isinstance(item.fact, Resolution) and item.fact.unread_offset is not None:
             deciders.setdefault(item.fact.unread_offset, []).append(item.fact.approved_by or item.fact.by)
     ruled = {offset for offset, people in deciders.items() if not waits or _are_two(people)}
-    found = sorted({*unread, *(item.offset for item in placed if item.fact is None)} - ruled)
+    found = sorted({*unread, *(item.offset for item in entries if item.fact is None)} - ruled)
     if not found:
         raise Refused("neither the ledger nor its dead-letter topic holds an undecided record of this workflow")
     return found

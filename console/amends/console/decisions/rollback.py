@@ -63,18 +63,18 @@ def target_from_status(status: WorkflowEcho) -> RollbackTarget:
     )
 
 
-def target_from_ledger(workflow_id: str, placed: Sequence[LedgerEntry]) -> RollbackTarget | None:
+def target_from_ledger(workflow_id: str, entries: Sequence[LedgerEntry]) -> RollbackTarget | None:
     """Return the latest run of an evicted workflow from its ledger events, or None if there is none."""
-    named = [item.fact.workflow_offset for item in placed if item.fact is not None]
+    named = [item.fact.workflow_offset for item in entries if item.fact is not None]
     starts = [
         item.offset
-        for item in placed
+        for item in entries
         if isinstance(item.fact, WorkflowEvent) and item.fact.status is WorkflowStatus.STARTED
     ]
     offset = max((o for o in named if o != UNKNOWN_OFFSET), default=max(starts, default=UNKNOWN_OFFSET))
     if offset == UNKNOWN_OFFSET:
         return None
-    events = [item.fact for item in placed if isinstance(item.fact, WorkflowEvent) and item.offset >= offset]
+    events = [item.fact for item in entries if isinstance(item.fact, WorkflowEvent) and item.offset >= offset]
     start = next((event for event in events if event.status is WorkflowStatus.STARTED), None)
     parent = None
     if start is not None and start.parent_workflow_id and not start.detached:

@@ -103,11 +103,11 @@ class SinkConsumer:
                 if self._work is not None:
                     next(self._work)
 
-    def _begin(self, places: list[TopicPartition]) -> None:
-        self._reset(places)
-        self._work = self._lead() if TopicPartition(self._kafka.topics.pages, 0) in places else self._stand_by()
+    def _begin(self, partitions: list[TopicPartition]) -> None:
+        self._reset(partitions)
+        self._work = self._lead() if TopicPartition(self._kafka.topics.pages, 0) in partitions else self._stand_by()
 
-    def _reset(self, places: list[TopicPartition]) -> None:
+    def _reset(self, partitions: list[TopicPartition]) -> None:
         if self._work is not None:
             self._work.close()
         self._work, self.sender.backlog, self.problem = None, PageBacklog(self._policy), JOINING

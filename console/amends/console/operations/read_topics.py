@@ -42,15 +42,15 @@ def read_topics(settings: KafkaSettings, topics: Iterable[str]) -> Iterator[Reco
     """
     with open_reader(settings) as reader:
         for topic in topics:
-            places = [TopicPartition(topic, number) for number in range(reader.partitions_of(topic))]
-            yield from _read(reader, dict.fromkeys(places, HEAD))
+            partitions = [TopicPartition(topic, number) for number in range(reader.partitions_of(topic))]
+            yield from _read(reader, dict.fromkeys(partitions, HEAD))
 
 
 def read_since(settings: KafkaSettings, topic: str, since_ms: int | None) -> Iterator[Record]:
     """Yield the records that were appended at or after a time, or all records. Raises KafkaFault."""
     with open_reader(settings) as reader:
-        places = [TopicPartition(topic, number) for number in range(reader.partitions_of(topic))]
-        yield from _read(reader, {p: HEAD if since_ms is None else reader.offset_at(p, since_ms) for p in places})
+        partitions = [TopicPartition(topic, number) for number in range(reader.partitions_of(topic))]
+        yield from _read(reader, {p: HEAD if since_ms is None else reader.offset_at(p, since_ms) for p in partitions})
 
 
 def read_partition(
@@ -58,10 +58,10 @@ def read_partition(
 ) -> Iterator[Record]:
     """Yield the records with this key, from `from_offset` or the oldest available. Raises KafkaFault."""
     with open_reader(settings) as reader:
-        place = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
-        oldest, _ = reader.watermarks(place)
+        tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
+        oldest, _ = reader.watermarks(tp)
         start = oldest if from_offset is None else max(oldest, from_offset)
-        for record in _read(reader, {place: start}):
+        for record in _read(reader, {tp: start}):
             if record.key == key:
                 yield record
 
@@ -117,10 +117,10 @@ def read_workflow_status(
     """
     topic, key = settings.topics.workflows, record_key(workflow_id)
     with open_reader(settings) as reader:
-        place = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
-        if workflows and (status := workflows.find_status(reader, workflow_id, place.partition, archived_too=False)):
+        tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
+        if workflows and (status := workflows.find_status(reader, workflow_id, tp.partition, archived_too=False)):
             return status
-        records = (record for record in _read(reader, {place: HEAD}) if record.key == key)
+        records = (record for record in _read(reader, {tp: HEAD}) if record.key == key)
         return next(iter(_current_rows(WorkflowEcho, records)), None)
 
 
@@ -130,23 +130,23 @@ def read_run_records(
     """Return the ledger records of a workflow's run that are still stored, from `from_offset`. Raises KafkaFault."""
     topic, key = settings.topics.ledger, record_key(workflow_id)
     with open_reader(settings) as reader:
-        place = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
-        oldest, end = reader.watermarks(place)
+        tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
+        oldest, end = reader.watermarks(tp)
         start = max(oldest, from_offset)
         if end - start <= SCAN_MAX:
-            return [record for record in _read(reader, {place: start}) if record.key == key]
-    return workflows.read_records(workflow_id, place.partition, start, end - 1)
+            return [record for record in _read(reader, {tp: start}) if record.key == key]
+    return workflows.read_records(workflow_id, tp.partition, start, end - 1)
 
 
-def read_one(settings: KafkaSettings, place: TopicPartition, offset: int) -> Record | None:
+def read_one(settings: KafkaSettings, tp: TopicPartition, offset: int) -> Record | None:
     """Return the record at `offset`, or None if none is there. Raises KafkaFault."""
     with open_reader(settings) as reader:
-        if not 0 <= place.partition < reader.partitions_of(place.topic):
+        if not 0 <= tp.partition < reader.partitions_of(tp.topic):
             return None
-        oldest, end = reader.watermarks(place)
+        oldest, end = reader.watermarks(tp)
         if not oldest <= offset < end:
             return None
-        for batch in reader.read({place: offset}, {place: offset + 1}):
+        for batch in reader.read({tp: offset}, {tp: offset + 1}):
             return batch[0]
     return None
 
@@ -161,9 +161,9 @@ def decode_ledger_entry(record: Record) -> LedgerEntry:
 
 
 def _read(reader: PartitionReader, starts: Mapping[TopicPartition, int]) -> Iterator[Record]:
-    topics = {place.topic for place in starts}
+    topics = {tp.topic for tp in starts}
     ends: dict[TopicPartition, int] = {}
     for topic in topics:
-        ends |= reader.ends(topic, [place.partition for place in starts if place.topic == topic])
+        ends |= reader.ends(topic, [tp.partition for tp in starts if tp.topic == topic])
     for batch in reader.read(starts, ends):
         yield from batch

@@ -27,8 +27,8 @@ def read_tree(settings: KafkaSettings, workflow_id: str, started_at_ms: int) -> 
         count = reader.partitions_of(topic)
         while generation:
             ends = reader.ends(topic, {partition_for(key, count) for key in generation})
-            starts = {place: reader.offset_at(place, looked_for_from_ms(started_at_ms)) for place in ends}
-            scanned += sum(ends[place] - starts[place] for place in ends)
+            starts = {tp: reader.offset_at(tp, looked_for_from_ms(started_at_ms)) for tp in ends}
+            scanned += sum(ends[tp] - starts[tp] for tp in ends)
             if scanned > SCANNED_MAX:
                 return None
             children = set[bytes]()

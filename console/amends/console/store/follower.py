@@ -172,7 +172,7 @@ class Follower:
                     store.write_note("as_of_ms", str(as_of_ms))
                 progress.finish_round(as_of_ms)
             if began_at >= prune_at and reading.reached:
-                oldest = {place: reading.offsets.watermarks(place, REQUEST_MS)[0] for place in reading.reached}
+                oldest = {tp: reading.offsets.watermarks(tp, REQUEST_MS)[0] for tp in reading.reached}
                 prune_at = began_at + (0 if store.prune(oldest) else PRUNE_S)
             while time.monotonic() < began_at + ROUND_S and not (progress.is_wanted or self._stopping.is_set()):
                 self._poll(reading)
@@ -185,9 +185,7 @@ class Follower:
         store, give_up_at, before = self._store, 0.0, -1
         while not self._stopping.is_set():
             positions = store.positions()
-            if ahead := {
-                place: offset for place, offset in reading.reached.items() if offset > positions.get(place, 0)
-            }:
+            if ahead := {tp: offset for tp, offset in reading.reached.items() if offset > positions.get(tp, 0)}:
                 store.advance(ahead)
             if (positions := positions | ahead) != reading.positions:
                 store.changes += store.database.is_shared
@@ -212,7 +210,7 @@ class Follower:
         if batch.records or all(reached[p] >= end for p, end in reading.ends.items() if p in reached):
             self._worked_at = time.monotonic()
         last = {(record.topic, record.partition): record.offset for record in batch.records}
-        reached |= {TopicPartition(*place): offset + 1 for place, offset in last.items()}
+        reached |= {TopicPartition(*tp): offset + 1 for tp, offset in last.items()}
         reached |= {p: max(end, reached[p]) for p, end in batch.ends.items() if p in reached}  # past commit markers
 
     def _take_share(self, reading: _Reading) -> None:
@@ -222,11 +220,11 @@ class Follower:
             self._membership.poll()
         if self._membership is not None and not self._membership.is_refused:
             count = len(self._partitions(self._topics.ledger))
-            mine = {place for place in mine if place.partition % count in self._membership.partitions}
+            mine = {tp for tp in mine if tp.partition % count in self._membership.partitions}
         if lost := reading.reached.keys() - mine:
             reading.consumer.remove(lost)
             self._store.release(lost)
-            reading.reached = {place: offset for place, offset in reading.reached.items() if place in mine}
+            reading.reached = {tp: offset for tp, offset in reading.reached.items() if tp in mine}
         if gained := mine - reading.reached.keys():
             reading.reached |= reading.consumer.add(self._find_starts(reading.offsets, gained), REQUEST_MS)
         if (lost or gained) and self._membership is not None and not self._membership.is_refused:
@@ -251,7 +249,7 @@ class Follower:
         self._check_ids({"the cluster": cluster_id} | {f"topic {n}": t.id for n, t in found.items() if is_followed(n)})
         self._check_keys()
         self._known = found
-        reading.followed = {place for name in filter(is_followed, found) for place in self._partitions(name)}
+        reading.followed = {tp for name in filter(is_followed, found) for tp in self._partitions(name)}
 
     def _claim(self) -> None:
         if self._store.database.is_shared and self._cluster_id:
@@ -266,16 +264,16 @@ class Follower:
                 if store.keyring is not None and self._known:
                     store.announce_keys({key.key_id for key in store.keyring.trust().keys}, time.time_ns() // 1_000_000)
 
-    def _find_starts(self, offsets: PartitionReader, places: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
+    def _find_starts(self, offsets: PartitionReader, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
         starts = {}
-        for place, stored in self._store.take(places).items():
-            oldest, end = offsets.watermarks(place, REQUEST_MS)
+        for tp, stored in self._store.take(partitions).items():
+            oldest, end = offsets.watermarks(tp, REQUEST_MS)
             position = stored or oldest
             if position > end:
-                raise _OutdatedError(f"{place.topic}[{place.partition}] ends before offset {position}")
-            if position < oldest and place.topic in self._required:
-                raise _OutdatedError(f"{place.topic}[{place.partition}] has deleted records that were not read yet")
-            starts[place] = max(position, oldest)
+                raise _OutdatedError(f"{tp.topic}[{tp.partition}] ends before offset {position}")
+            if position < oldest and tp.topic in self._required:
+                raise _OutdatedError(f"{tp.topic}[{tp.partition}] has deleted records that were not read yet")
+            starts[tp] = max(position, oldest)
         return starts
 
     def _check_ids(self, ids: Mapping[str, str]) -> None:
@@ -332,7 +330,7 @@ class Follower:
             def read(group: str, topic: str) -> GroupFacts:
                 if self._stopping.is_set():
                     return GroupFacts()
-                marks = {place: offsets.watermarks(place, REQUEST_MS) for place in self._partitions(topic)}
+                marks = {tp: offsets.watermarks(tp, REQUEST_MS) for tp in self._partitions(topic)}
                 return read_group_facts(self._settings, group, marks)
 
             lanes = [name.removeprefix(start) for name in self._known if name.startswith(start)]
@@ -345,8 +343,8 @@ class Follower:
 def _require_progress(reading: _Reading) -> None:
     """Raise ReadTimedOut, which replaces the clients, if one of this console's partitions is stuck."""
     now = time.monotonic()
-    waiting = [(place, offset) for place, offset in reading.reached.items() if offset < reading.ends.get(place, 0)]
+    waiting = [(tp, offset) for tp, offset in reading.reached.items() if offset < reading.ends.get(tp, 0)]
     reading.waiting_since = {each: reading.waiting_since.get(each, now) for each in waiting}
-    for (place, offset), since in reading.waiting_since.items():
+    for (tp, offset), since in reading.waiting_since.items():
         if now - since > STUCK_S:
-            raise ReadTimedOut(f"{place.topic}[{place.partition}] returned nothing at offset {offset} for {STUCK_S} s")
+            raise ReadTimedOut(f"{tp.topic}[{tp.partition}] returned nothing at offset {offset} for {STUCK_S} s")

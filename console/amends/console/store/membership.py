@@ -54,8 +54,8 @@ class Membership:
             on_lost=lambda _: self._take([]),
         )
 
-    def _take(self, places: list[TopicPartition]) -> None:
-        self.partitions, self._needs_pause = frozenset(place.partition for place in places), True
+    def _take(self, partitions: list[TopicPartition]) -> None:
+        self.partitions, self._needs_pause = frozenset(tp.partition for tp in partitions), True
 
     def poll(self) -> None:
         """Update `partitions`, without waiting. After a KafkaFault, every call raises it."""

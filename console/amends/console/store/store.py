@@ -183,22 +183,22 @@ class Store:
         with self._writing() as writer:
             writer.advance(offsets)
 
-    def take(self, places: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
+    def take(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
         """Return the next offset to read in these partitions, or 0 in one that was never read.
 
         If the database later goes back before these offsets, as it can in a failover, writing raises StoreResetError.
         """
-        unmoved = dict.fromkeys(places, 0)
+        unmoved = dict.fromkeys(partitions, 0)
         with self._writing() as writer:
             writer.advance(unmoved)
             offsets = writer.offsets()
-        return {place: offsets[place] for place in unmoved}
+        return {tp: offsets[tp] for tp in unmoved}
 
-    def release(self, places: Iterable[TopicPartition]) -> None:
+    def release(self, partitions: Iterable[TopicPartition]) -> None:
         """Free the memory for partitions that another console has taken over."""
         with self._write_lock:
             if self._writer is not None:
-                self._writer.release(places)
+                self._writer.release(partitions)
 
     def prune(self, oldest: Mapping[TopicPartition, int]) -> bool:
         """Delete one batch of what Kafka has deleted, given each partition's oldest offset. Return whether any was.
@@ -206,9 +206,9 @@ class Store:
         Open workflows and open incidents are kept, with their events and dead letters.
         """
         has_changed = False
-        for place, offset in oldest.items():  # short transactions, because other consoles may wait for their locks
+        for tp, offset in oldest.items():  # short transactions, because other consoles may wait for their locks
             with self._writing() as writer:
-                has_changed |= writer.prune({place: offset}) > 0
+                has_changed |= writer.prune({tp: offset}) > 0
         self.changes += has_changed
         if not has_changed:
             self.database.erase_deleted()
@@ -313,7 +313,7 @@ class Store:
 
         def has_all() -> bool:
             positions = self.positions()
-            return all(positions.get(place, 0) > offset for place, offset in offsets.items())
+            return all(positions.get(tp, 0) > offset for tp, offset in offsets.items())
 
         return self.progress.wait(has_all, timeout_s)
 
@@ -463,11 +463,11 @@ class Store:
             partitions = db.all("SELECT DISTINCT part FROM runs WHERE workflow_id = ?", workflow_id)
             if len(partitions) != 1 or list_misplaced(db, workflow_id):
                 return None
-            place = self._config.topics.ledger, partitions[0][0]
-            skipped = int(_read_note(db, skipped_note(place[1])) or -1)
+            tp = self._config.topics.ledger, partitions[0][0]
+            skipped = int(_read_note(db, skipped_note(tp[1])) or -1)
             offsets = [offset for offset in list_offsets(db, workflow_id) if offset > skipped]
-            complete_to = db.one("SELECT next FROM positions WHERE topic = ? AND part = ?", *place)
-        return LedgerOffsets(place[1], tuple(offsets), complete_to)
+            complete_to = db.one("SELECT next FROM positions WHERE topic = ? AND part = ?", *tp)
+        return LedgerOffsets(tp[1], tuple(offsets), complete_to)
 
     def control_entries(self, key: bytes, partition: int | None = None) -> list[LedgerEntry]:
         """Return the valid actions on a tool, lane or incident under `key` in one partition, by default the first."""

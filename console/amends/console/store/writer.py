@@ -90,26 +90,26 @@ class Writer:
         self._db = self._decisions.db = db
         self._ledger.begin(db, source)
 
-    def _take(self, places: Collection[tuple[str, int]]) -> None:
+    def _take(self, partitions: Collection[tuple[str, int]]) -> None:
         """Lock partitions and read their offsets. Raises StoreResetError."""
-        self._db.lock(*(f"{topic} {partition}" for topic, partition in places))
-        rows = self._db.among("SELECT * FROM positions WHERE topic IN", list({topic for topic, _ in places}))
+        self._db.lock(*(f"{topic} {partition}" for topic, partition in partitions))
+        rows = self._db.among("SELECT * FROM positions WHERE topic IN", list({topic for topic, _ in partitions}))
         stored = {(topic, partition): (offset, at_ms) for topic, partition, offset, at_ms in rows}
-        now = {place: stored.get(place, (0, 0)) for place in places}
-        moved = [place for place in places if self._positions.get(place, now[place])[0] != now[place][0]]
-        for place in places:
-            if now[place][0] < self._seen.get(place, 0):
-                raise StoreResetError(f"the database has gone back to offset {now[place][0]} of {place[0]}[{place[1]}]")
+        now = {tp: stored.get(tp, (0, 0)) for tp in partitions}
+        moved = [tp for tp in partitions if self._positions.get(tp, now[tp])[0] != now[tp][0]]
+        for tp in partitions:
+            if now[tp][0] < self._seen.get(tp, 0):
+                raise StoreResetError(f"the database has gone back to offset {now[tp][0]} of {tp[0]}[{tp[1]}]")
         self.release(moved)
         self._positions |= now
 
     def offsets(self) -> Offsets:
         """Return the next offset in each partition that this writer has locked so far."""
-        return {place: offset for place, (offset, _) in self._positions.items()}
+        return {tp: offset for tp, (offset, _) in self._positions.items()}
 
-    def release(self, places: Iterable[tuple[str, int]]) -> None:
+    def release(self, topic_partitions: Iterable[tuple[str, int]]) -> None:
         """Drop what is cached about these partitions."""
-        if partitions := {partition for topic, partition in places if topic == self._topics.ledger}:
+        if partitions := {partition for topic, partition in topic_partitions if topic == self._topics.ledger}:
             self._ledger.forget_partitions(partitions)
             self._decisions.forget_partitions(partitions)
 
@@ -135,8 +135,8 @@ class Writer:
     def _apply(self, records: Iterable[Record], counts: Counts, *, skip: bool) -> None:
         positions, ledger = self._positions, self._topics.ledger
         for record in records:
-            place = record.topic, record.partition
-            next_offset, at_ms = positions[place]
+            tp = record.topic, record.partition
+            next_offset, at_ms = positions[tp]
             if record.offset < next_offset:
                 continue
             try:
@@ -147,14 +147,14 @@ class Writer:
                 else:
                     self._write(record, counts)
             except UnreadableRecord as error:
-                logger.warning("cannot read %s[%d]@%d: %s", *place, record.offset, truncate_text(str(error)))
+                logger.warning("cannot read %s[%d]@%d: %s", *tp, record.offset, truncate_text(str(error)))
                 self._note_skipped(record, counts)
             except StoreError:
                 raise
             except Exception:  # a bug that one record triggers must not stop the console
-                logger.exception("skipped %s[%d]@%d", *place, record.offset)
+                logger.exception("skipped %s[%d]@%d", *tp, record.offset)
                 self._note_skipped(record, counts)
-            positions[place] = record.offset + 1, record.appended_at_ms
+            positions[tp] = record.offset + 1, record.appended_at_ms
 
     def _note_skipped(self, record: Record, counts: Counts) -> None:
         counts.totals["unreadable", ""] += 1
@@ -164,12 +164,12 @@ class Writer:
     def advance(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Note that the partitions have no unwritten records before these offsets."""
         self._take(offsets.keys())
-        later = {place: (offset, 0) for place, offset in offsets.items() if offset > self._positions[place][0]}
+        later = {tp: (offset, 0) for tp, offset in offsets.items() if offset > self._positions[tp][0]}
         self._positions.update(later.items())
         self._write_positions(later)
 
-    def _write_positions(self, places: Iterable[tuple[str, int]]) -> None:
-        rows = [(*place, *self._positions[place]) for place in places]
+    def _write_positions(self, partitions: Iterable[tuple[str, int]]) -> None:
+        rows = [(*tp, *self._positions[tp]) for tp in partitions]
         self._db.insert("positions", rows, replacing("topic, part", "next, at_ms"))
 
     def _add_counts(self, table: str, key: str, counts: Mapping[Any, int]) -> None:

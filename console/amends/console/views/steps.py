@@ -69,11 +69,11 @@ class StepRow:
         return "requested" if StepStatus.REQUESTED in ends else "absent"
 
 
-def build_step_rows(placed: Iterable[LedgerEntry]) -> list[StepRow]:
+def build_step_rows(entries: Iterable[LedgerEntry]) -> list[StepRow]:
     """Return the steps of a workflow in the order in which they were started."""
     rows: dict[str, StepRow] = {}
     steps: dict[str, Step] = {}
-    for item in placed:
+    for item in entries:
         event = item.fact
         if event is None or isinstance(event, WorkflowEvent):
             continue
@@ -90,9 +90,9 @@ def build_step_rows(placed: Iterable[LedgerEntry]) -> list[StepRow]:
     return sorted(rows.values(), key=lambda row: row.started_offset)
 
 
-def recorded_contract(step_id: str | None, placed: Iterable[LedgerEntry]) -> Contract | None:
+def recorded_contract(step_id: str | None, entries: Iterable[LedgerEntry]) -> Contract | None:
     """Return the contract that was recorded with a step, or None if it has expired or is unreadable."""
-    for item in placed:
+    for item in entries:
         if isinstance(item.fact, StepEvent) and item.fact.step_id == step_id and item.fact.contract is not None:
             try:
                 return decode_as(Contract, item.fact.contract)

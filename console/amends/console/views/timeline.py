@@ -89,19 +89,19 @@ def resume_advice(workflow_id: str) -> str:
 def build_workflow_report(
     workflow_id: str,
     status: WorkflowEcho | None,
-    placed: Sequence[LedgerEntry],
+    entries: Sequence[LedgerEntry],
     incidents: Sequence[Incident],
 ) -> WorkflowReport:
     """Build the report for the latest run of a workflow.
 
     Args:
         status: The workflow's latest status record, if there is one.
-        placed: All ledger records with the workflow's key, in order.
+        entries: All ledger records with the workflow's key, in order.
         incidents: All incidents. Those of other workflows are ignored; those of tools and lanes explain a wait.
     """
-    begin = status.workflow_offset if status is not None and status.workflow_offset >= 0 else _newest_start(placed)
-    mine = [item for item in placed if _belongs(item, begin)]
-    run = replay_entries(workflow_id, begin, placed, status)
+    begin = status.workflow_offset if status is not None and status.workflow_offset >= 0 else _newest_start(entries)
+    mine = [item for item in entries if _belongs(item, begin)]
+    run = replay_entries(workflow_id, begin, entries, status)
     effective = (item for item in mine if run.outcomes.get(item.offset) not in (IGNORED, UNCONFIRMED))
     steps = [_with_safeguards(row, run.workflow) for row in build_step_rows(effective)]
     obstacles = find_obstacles((i.kind, i.tool_name, i.lane) for i in incidents if i.state is IncidentState.OPEN)
@@ -143,14 +143,14 @@ def _with_safeguards(row: StepRow, workflow: Workflow | None) -> StepRow:
     return row
 
 
-def _parent(placed: Sequence[LedgerEntry]) -> str:
-    starts = (i.fact for i in placed if isinstance(i.fact, WorkflowEvent) and i.fact.status is WorkflowStatus.STARTED)
+def _parent(entries: Sequence[LedgerEntry]) -> str:
+    starts = (i.fact for i in entries if isinstance(i.fact, WorkflowEvent) and i.fact.status is WorkflowStatus.STARTED)
     return next((event.parent_workflow_id or "" for event in starts), "")
 
 
-def _children(placed: Sequence[LedgerEntry]) -> tuple[ChildRow, ...]:
+def _children(entries: Sequence[LedgerEntry]) -> tuple[ChildRow, ...]:
     found: dict[int, ChildRow] = {}
-    for item in placed:
+    for item in entries:
         if not isinstance(item.fact, WorkflowEvent) or item.fact.child_workflow_id is None or item.fact.detached:
             continue
         if item.fact.status is WorkflowStatus.CHILD_STARTED:
@@ -168,10 +168,10 @@ def _names(steps: Sequence[StepRow]) -> dict[str, str]:
     return {s.step_id: f"{s.tool} ({s.step_id[:8]})" if called[s.tool] > 1 else s.tool for s in steps}
 
 
-def _newest_start(placed: Sequence[LedgerEntry]) -> int:
+def _newest_start(entries: Sequence[LedgerEntry]) -> int:
     starts = [
         item.offset
-        for item in placed
+        for item in entries
         if isinstance(item.fact, WorkflowEvent)
         and item.fact.status is WorkflowStatus.STARTED
         and item.fact.workflow_offset == UNKNOWN_OFFSET

@@ -36,14 +36,14 @@ class McpTool:
 class HttpOperation:
     """An operation of an OpenAPI document.
 
-    `places` says where each argument goes: `path`, `query`, `headers`, `json` or `form`. `statuses` are those of the
+    `locations` says where each argument goes: `path`, `query`, `headers`, `json` or `form`. `statuses` are those of the
     documented responses.
     """
 
     connection: str
     method: str
     path: str
-    places: Mapping[str, str]
+    locations: Mapping[str, str]
     statuses: frozenset[str] = frozenset()
 
 

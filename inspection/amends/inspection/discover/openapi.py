@@ -16,7 +16,7 @@ from amends.schemas.inputs.text_files import UnreadableFileError, read_text
 DOCUMENT_BYTES_MAX = 64 * 1024 * 1024
 
 _METHODS = ("get", "head", "post", "put", "patch", "delete")
-_PLACES = {"path": "path", "query": "query", "header": "headers"}
+_LOCATIONS = {"path": "path", "query": "query", "header": "headers"}
 _FORM = "application/x-www-form-urlencoded"
 
 
@@ -57,17 +57,17 @@ def _parsed(path: Path) -> object:
 
 def _operation(document: object, url: str, method: str, item: Mapping[str, Any], connection: str) -> FoundTool:
     operation = mapping(item[method])
-    place, body = _content(dereference(operation.get("requestBody"), document), document)
+    location, body = _content(dereference(operation.get("requestBody"), document), document)
     properties, required = dict(body.properties or {}), set(body.required & set(body.properties or ()))
-    places = dict.fromkeys(properties, place)
+    locations = dict.fromkeys(properties, location)
     implied = [{"name": name, "in": "path"} for name in re.findall(r"\{([^}]*)\}", url)]
     for given in (*implied, *sequence(item.get("parameters")), *sequence(operation.get("parameters"))):
         parameter = dereference(given, document)
-        name, where = str(parameter.get("name")), _PLACES.get(str(parameter.get("in")))
+        name, where = str(parameter.get("name")), _LOCATIONS.get(str(parameter.get("in")))
         if where is not None and name.lower() != "authorization":  # a connection supplies the credentials
             schema = read_schema(parameter.get("schema"), document)
             # A URL holds only text, so the id "10000" of a response fits a parameter that is declared as a number.
-            properties[name], places[name] = Schema(SCALARS) if schema.is_scalar else schema, where
+            properties[name], locations[name] = Schema(SCALARS) if schema.is_scalar else schema, where
             if where == "path" or parameter.get("required"):
                 required.add(name)
     responses = sorted(mapping(operation.get("responses")).items(), key=lambda each: str(each[0]))
@@ -76,7 +76,7 @@ def _operation(document: object, url: str, method: str, item: Mapping[str, Any],
     texts = [operation.get("summary"), operation.get("description"), *(each.get("description") for each in successes)]
     return FoundTool(
         str(operation.get("operationId") or "_".join([method, *re.findall(r"\w+", url)])),
-        HttpOperation(connection, method.upper(), url, places, frozenset(str(status) for status, _ in responses)),
+        HttpOperation(connection, method.upper(), url, locations, frozenset(str(status) for status, _ in responses)),
         Schema(frozenset({"object"}), properties, frozenset(required)),
         next((each for each in outputs if each != Schema()), Schema()),
         " ".join(_sentence(text) for text in texts if isinstance(text, str) and text.strip()),

@@ -153,6 +153,6 @@ def _handlers(undo: FoundTool, arguments: Mapping[str, str]) -> dict[str, Any]:
     url = "{base}" + re.sub(r"\{([^}]*)\}", lambda found: filled.get(found[1], found[0]), target.path)
     request: dict[str, Any] = {"method": target.method, "url": url}
     for name, value in filled.items():
-        if target.places[name] != "path":
-            request.setdefault(target.places[name], {})[name] = value
+        if target.locations[name] != "path":
+            request.setdefault(target.locations[name], {})[name] = value
     return {"undo": {"http": request, "credentials": target.connection}}

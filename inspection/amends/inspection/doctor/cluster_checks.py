@@ -75,8 +75,8 @@ def _check_group(name: str, kafka: KafkaSettings, group: str, topic: str, advice
     if found.topics and topic not in found.topics:
         return Finding(name, Status.FAILED, f"the members of the group {group} do not read {topic}", advice, lane)
     with PartitionReader(kafka) as reader:
-        places = [TopicPartition(topic, number) for number in range(reader.partitions_of(topic))]
-        lag = read_group_facts(kafka, group, {place: reader.watermarks(place) for place in places}).lag
+        partitions = [TopicPartition(topic, number) for number in range(reader.partitions_of(topic))]
+        lag = read_group_facts(kafka, group, {tp: reader.watermarks(tp) for tp in partitions}).lag
     detail = f"{found.members} running, " + ("lag unknown" if lag is None else f"{lag:,} record(s) behind")
     if lag is not None and lag > LAG_WARNING:
         return Finding(name, Status.WARNING, detail, "If the lag does not fall, read their logs or start more.", lane)

@@ -61,10 +61,10 @@ class Statuses:
         if self._reader is None:
             self._reader = PartitionReader(settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS)
         ends = self._reader.ends(settings.topics.workflows, range(settings.partitions))
-        ends = {place: end for place, end in ends.items() if end > self._next.get(place, 0)}
+        ends = {tp: end for tp, end in ends.items() if end > self._next.get(tp, 0)}
         if not ends:
             return
-        starts = {place: self._next.get(place, HEAD) for place in ends}
+        starts = {tp: self._next.get(tp, HEAD) for tp in ends}
         for batch in self._reader.read(starts, ends, idle_max_ms=IDLE_MAX_MS):
             for record in batch:
                 if (

@@ -32,8 +32,8 @@ def paired_contract(
     Raises:
         ContractError: The pair cannot be used as an undo.
     """
-    places = (as_object(listed.get("inputSchema")), listed, as_object(listed.get("annotations")))
-    pair = next((place[KEY] for place in places if KEY in place), None)
+    sources = (as_object(listed.get("inputSchema")), listed, as_object(listed.get("annotations")))
+    pair = next((source[KEY] for source in sources if KEY in source), None)
     if pair is None:
         return None
     if not isinstance(pair, str) or pair not in tools:

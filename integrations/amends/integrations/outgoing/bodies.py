@@ -110,12 +110,12 @@ def parse_form(text: str) -> dict[str, Any]:
     form: dict[str, Any] = {}
     for name, value in parse_qsl(text, keep_blank_values=True, errors="backslashreplace"):
         found = _BRACKETED.fullmatch(name)
-        if found is None or not _place(form, [found[1], *found[2][1:-1].split("][")], value):
-            _place(form, [name], value)
+        if found is None or not _insert(form, [found[1], *found[2][1:-1].split("][")], value):
+            _insert(form, [name], value)
     return {name: _with_lists(value) for name, value in form.items()}
 
 
-def _place(form: dict[str, Any], path: list[str], value: str) -> bool:
+def _insert(form: dict[str, Any], path: list[str], value: str) -> bool:
     """Put a value at a path, or return False if another value is in the way."""
     parent: Any = form
     for name in path[:-1]:

@@ -28,7 +28,7 @@ class SentRequest:
 
     id: str
     first_sent_at_ms: int
-    place: LedgerPosition
+    position: LedgerPosition
     may_be_retried: bool = False
 
 
@@ -40,7 +40,7 @@ class RequestIds:
         self._by_key: dict[tuple[str, str], SentRequest] = {}
 
     def take(
-        self, content: str, place: LedgerPosition, turns: tuple[EndedEpoch, ...], now_ms: int, key: str = ""
+        self, content: str, position: LedgerPosition, turns: tuple[EndedEpoch, ...], now_ms: int, key: str = ""
     ) -> SentRequest:
         """Return the request that is being sent: a retry of an earlier one, or a new one.
 
@@ -49,12 +49,12 @@ class RequestIds:
         """
         equal = self._by_content.setdefault(content, [])
         request = self._by_key.get((content, key)) or next(
-            (each for each in equal if each.may_be_retried or is_rolled_back((each.place,), turns)), None
+            (each for each in equal if each.may_be_retried or is_rolled_back((each.position,), turns)), None
         )
         if request is None:
-            request = SentRequest(digest_parts(content, str(len(equal))), now_ms, place)
+            request = SentRequest(digest_parts(content, str(len(equal))), now_ms, position)
             equal.append(request)
-        request.place, request.may_be_retried = place, False
+        request.position, request.may_be_retried = position, False
         if key:
             self._by_key[content, key] = request
         return request

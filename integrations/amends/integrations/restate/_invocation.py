@@ -89,7 +89,7 @@ class Interceptor:
         if attempt.may_have_joined:
             await record_joins(runtime, self.admin, origin["workflow_id"])
         if attempt.may_have_effects and attempt.is_replay:
-            checked = Activity(origin["workflow_id"], ORIGIN, ORIGIN, {}, **attempt.place)
+            checked = Activity(origin["workflow_id"], ORIGIN, ORIGIN, {}, **attempt.workflow_arguments)
             await asyncio.to_thread(self.activities.confirm, checked)
 
     def _find_origin(self, request: Any, kind: str | None) -> Origin:
@@ -137,7 +137,7 @@ class _Attempt:
         is_replay: An action or call was replayed, so the invocation was suspended, paused or retried after it.
         may_have_effects: The handler has called another one, or run an action that is not read-only.
         may_have_joined: It has made a call with a key, or attached to an invocation.
-        place: The arguments of `Activity` that say where the workflow belongs.
+        workflow_arguments: The arguments of `Activity` that say where the workflow belongs.
     """
 
     def __init__(self, context: Any, origin: Origin, activities: Activities, refusal: str | None) -> None:
@@ -146,7 +146,7 @@ class _Attempt:
         self._run, self._run_typed, self._call = context.run, context.run_typed, context.do_raw_call
         self._attach = context.attach_invocation
         self.is_replay = self.may_have_effects = self.may_have_joined = False
-        self.place: dict[str, Any] = {
+        self.workflow_arguments: dict[str, Any] = {
             "parents": tuple(origin["parents"]),
             "began_ms": origin["began_ms"],
             "shared": frozenset(origin.get("shared", ())),
@@ -202,7 +202,9 @@ class _Attempt:
         def describe(call: NamedCall) -> Activity:
             if self._refusal is not None:
                 raise TerminalError(self._refusal)
-            return Activity(origin["workflow_id"], str(number), name, call.arguments, call.function, **self.place)
+            return Activity(
+                origin["workflow_id"], str(number), name, call.arguments, call.function, **self.workflow_arguments
+            )
 
         def attempt(*args: Any, **kwargs: Any) -> Any:
             call = NamedCall(action, args, kwargs)

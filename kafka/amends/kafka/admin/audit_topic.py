@@ -30,8 +30,10 @@ def find_audit_backlog(settings: KafkaSettings, now_ms: int) -> str:
         except (AccessRefused, TopicsWrong) as error:
             return f"not checked on {audit.topic}: {error}"
         written_ms, due_ms = batches[-1][-1].appended_at_ms if batches else 0, now_ms - 2 * COVERAGE_EVERY_MS
-        places = (TopicPartition(ledger, number) for number in range(reader.partitions_of(ledger)))
-        if written_ms >= due_ms or all(reader.offset_at(p, written_ms) == reader.offset_at(p, due_ms) for p in places):
+        partitions = (TopicPartition(ledger, number) for number in range(reader.partitions_of(ledger)))
+        if written_ms >= due_ms or all(
+            reader.offset_at(p, written_ms) == reader.offset_at(p, due_ms) for p in partitions
+        ):
             return ""
     return (
         f"no console has written to {audit.topic} for over two hours, so new audit entries and report data will expire "

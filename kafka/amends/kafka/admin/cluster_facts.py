@@ -66,7 +66,7 @@ def read_group_facts(
         contextlib.closing(Consumer(consumer_options(settings, group=group), logger=logger)) as consumer,
         contextlib.suppress(KafkaException),
     ):
-        committed = consumer.committed([ClientPartition(*place) for place in watermarks], timeout=REQUEST_S)
+        committed = consumer.committed([ClientPartition(*tp) for tp in watermarks], timeout=REQUEST_S)
         if not any(each.error for each in committed):
             ranges = ((each.offset, *watermarks[TopicPartition(each.topic, each.partition)]) for each in committed)
             lag = sum(max(0, end - max(offset, oldest)) for offset, oldest, end in ranges)

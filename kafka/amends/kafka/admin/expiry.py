@@ -28,7 +28,7 @@ Headers = Sequence[tuple[str, bytes]]
 def expire_keys(
     reader: PartitionReader,
     publisher: Publisher,
-    place: TopicPartition,
+    tp: TopicPartition,
     is_expired: Callable[[Record], bool],
     tombstone_headers: Callable[[Record], Headers] = lambda _: (),
 ) -> Iterator[None]:
@@ -47,11 +47,11 @@ def expire_keys(
 
     def write(key: bytes, value: bytes | None, headers: Headers) -> None:
         headers = [*(each for each in headers if each[0] != REPLACES), (REPLACES, b"%d" % latest[key])]
-        publisher.publish_sync(place.topic, key=key, value=value, headers=headers, partition=place.partition)
+        publisher.publish_sync(tp.topic, key=key, value=value, headers=headers, partition=tp.partition)
 
     while True:
-        end = reader.ends(place.topic, [place.partition])[place]
-        for batch in reader.read({place: position}, {place: end}):
+        end = reader.ends(tp.topic, [tp.partition])[tp]
+        for batch in reader.read({tp: position}, {tp: end}):
             for record in batch:
                 key, replaced = record.key or b"", record.header(REPLACES) or b""
                 if replaced.isdigit() and latest.get(key, -1) > int(replaced):
@@ -71,7 +71,7 @@ def expire_keys(
         if overtaken:
             while overtaken:
                 offset = latest[key := overtaken.pop()]
-                for record in [each for batch in reader.read({place: offset}, {place: offset + 1}) for each in batch]:
+                for record in [each for batch in reader.read({tp: offset}, {tp: offset + 1}) for each in batch]:
                     write(key, record.value, record.headers)
         elif expired:
             yield
@@ -80,4 +80,4 @@ def expire_keys(
         else:
             break
     if position:
-        publisher.publish_sync(place.topic, key=UNUSED_KEY, value=None, partition=place.partition)
+        publisher.publish_sync(tp.topic, key=UNUSED_KEY, value=None, partition=tp.partition)

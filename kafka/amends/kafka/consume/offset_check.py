@@ -56,25 +56,25 @@ class OffsetCheck:
         """Check that the newest workflows begin where their own events say, which they do not in a mirror."""
         bounds, back = self._find_bounds(self._ledger, partitions), FIRST_RECORDS
         while bounds:
-            for place, records in self._read(bounds, back).items():
-                verdict = self._judge(place.partition, find_ledger_references(records))
-                begin, end = bounds[place]
+            for tp, records in self._read(bounds, back).items():
+                verdict = self._judge(tp.partition, find_ledger_references(records))
+                begin, end = bounds[tp]
                 # The first sample may be too short to show the sound runs before a few imported ones.
                 is_settled = verdict is not None and (verdict.broken is None or back > FIRST_RECORDS)
                 if is_settled or end - back <= begin:
-                    del bounds[place]
-                    self._refuse(verdict, place.partition, "its own events")
+                    del bounds[tp]
+                    self._refuse(verdict, tp.partition, "its own events")
             back = max(MORE_RECORDS, back * STRIDE)
 
     def require_described_by(self, topic: str, partitions: Iterable[int], find: FindReferences) -> None:
         """Check that the newest records of `topic` describe this ledger, which they do not if it was created again."""
         bounds = self._find_bounds(topic, partitions)
         for back in (FIRST_RECORDS, MORE_RECORDS):  # always up to the end, so that no tombstone is missed
-            for place, records in self._read(bounds, back).items():
-                verdict = self._judge(place.partition, find(records))
+            for tp, records in self._read(bounds, back).items():
+                verdict = self._judge(tp.partition, find(records))
                 if back == MORE_RECORDS or (verdict is not None and verdict.broken is None):
-                    del bounds[place]
-                    self._refuse(verdict, place.partition, f"the topic {topic}")
+                    del bounds[tp]
+                    self._refuse(verdict, tp.partition, f"the topic {topic}")
 
     def require_references(self, partition: int, references: Sequence[Reference], source: str) -> bool:
         """Check references from `source`, and return whether they were enough to confirm the ledger."""
@@ -84,40 +84,40 @@ class OffsetCheck:
 
     def _find_bounds(self, topic: str, partitions: Iterable[int]) -> dict[TopicPartition, tuple[int, int]]:
         ends = self.reader.ends(topic, partitions, self._deadline_ms)
-        begins = self.reader.beginnings([place for place, end in ends.items() if end], self._deadline_ms)
-        return {place: (begin, ends[place]) for place, begin in begins.items() if begin < ends[place]}
+        begins = self.reader.beginnings([tp for tp, end in ends.items() if end], self._deadline_ms)
+        return {tp: (begin, ends[tp]) for tp, begin in begins.items() if begin < ends[tp]}
 
     def _read(self, bounds: Mapping[TopicPartition, tuple[int, int]], back: int) -> dict[TopicPartition, list[Record]]:
         """Read a sample of each partition that starts `back` records before its end, or at its beginning."""
-        starts = {place: max(begin, end - back) for place, (begin, end) in bounds.items()}
-        ends = {place: min(bounds[place][1], start + MORE_RECORDS) for place, start in starts.items()}
-        found: dict[TopicPartition, list[Record]] = {place: [] for place in bounds}
+        starts = {tp: max(begin, end - back) for tp, (begin, end) in bounds.items()}
+        ends = {tp: min(bounds[tp][1], start + MORE_RECORDS) for tp, start in starts.items()}
+        found: dict[TopicPartition, list[Record]] = {tp: [] for tp in bounds}
         try:
             for batch in self.reader.read(starts, ends, idle_max_ms=self._deadline_ms) if bounds else ():
                 for record in batch:
                     found[TopicPartition(record.topic, record.partition)].append(record)
         except RecordGone:  # retention has just deleted the oldest records
             begins = self.reader.beginnings(bounds, self._deadline_ms)
-            if all(begins[place] <= start for place, start in starts.items()):
+            if all(begins[tp] <= start for tp, start in starts.items()):
                 raise
-            return self._read({place: (begins[place], end) for place, (_, end) in bounds.items()}, back)
+            return self._read({tp: (begins[tp], end) for tp, (_, end) in bounds.items()}, back)
         return found
 
     def _judge(self, partition: int, references: Sequence[Reference]) -> Verdict | None:
         return judge(references, partial(self._holds, TopicPartition(self._ledger, partition), {}))
 
     def _holds(
-        self, place: TopicPartition, known: dict[TopicPartition, tuple[int, int]], reference: Reference
+        self, tp: TopicPartition, known: dict[TopicPartition, tuple[int, int]], reference: Reference
     ) -> bool | None:
-        if place not in known:  # only now, because the ledger grows while its references are being read
-            known[place] = self.reader.watermarks(place, self._deadline_ms)
-        (begin, end), offset = known[place], reference.offset
+        if tp not in known:  # only now, because the ledger grows while its references are being read
+            known[tp] = self.reader.watermarks(tp, self._deadline_ms)
+        (begin, end), offset = known[tp], reference.offset
         if offset < begin:
             return None
         if offset >= end:
             return False
         with contextlib.suppress(RecordGone):
-            batches = list(self.reader.read({place: offset}, {place: offset + 1}, idle_max_ms=self._deadline_ms))
+            batches = list(self.reader.read({tp: offset}, {tp: offset + 1}, idle_max_ms=self._deadline_ms))
             if batches:  # there is none at a transaction marker
                 return may_begin_run(batches[0][0], reference.key)
         return None

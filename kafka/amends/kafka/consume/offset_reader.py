@@ -32,7 +32,7 @@ class OffsetReader(PartitionReader):
     }
 
     def read_offsets(
-        self, place: TopicPartition, offsets: Iterable[int], *, idle_max_ms: int = REQUEST_MS
+        self, tp: TopicPartition, offsets: Iterable[int], *, idle_max_ms: int = REQUEST_MS
     ) -> list[Record]:
         """Return the records at these offsets, in the order of the partition and each once.
 
@@ -41,14 +41,14 @@ class OffsetReader(PartitionReader):
             ReadTimedOut: Nothing arrived for `idle_max_ms`.
         """
         wanted = sorted(set(offsets))
-        found = list(self.read_ranges(place, ((offset, offset) for offset in wanted), idle_max_ms=idle_max_ms))
+        found = list(self.read_ranges(tp, ((offset, offset) for offset in wanted), idle_max_ms=idle_max_ms))
         if len(found) < len(wanted):
             missing = min(set(wanted) - {record.offset for record in found})
-            raise RecordGone(f"{place.topic}[{place.partition}] has no record at offset {missing}")
+            raise RecordGone(f"{tp.topic}[{tp.partition}] has no record at offset {missing}")
         return found
 
     def read_ranges(
-        self, place: TopicPartition, ranges: Iterable[tuple[int, int]], *, idle_max_ms: int = REQUEST_MS
+        self, tp: TopicPartition, ranges: Iterable[tuple[int, int]], *, idle_max_ms: int = REQUEST_MS
     ) -> Generator[Record, None, None]:
         """Yield the records in these inclusive offset ranges, which must be in ascending order and not overlap.
 
@@ -63,10 +63,10 @@ class OffsetReader(PartitionReader):
             for first, last in ranges:
                 if records is None or first - position > READ_THROUGH_MAX:
                     if records is None:
-                        self.replace({place: first})
+                        self.replace({tp: first})
                     else:
-                        self.seek(place, first)
-                    records, ahead = self._receive(place, idle_max_ms), None
+                        self.seek(tp, first)
+                    records, ahead = self._receive(tp, idle_max_ms), None
                     position = first
                 while position <= last:
                     record = ahead or next(records)
@@ -77,17 +77,17 @@ class OffsetReader(PartitionReader):
         finally:
             self._owned_consumer().unassign()
 
-    def _receive(self, place: TopicPartition, idle_max_ms: int) -> Iterator[Record]:
+    def _receive(self, tp: TopicPartition, idle_max_ms: int) -> Iterator[Record]:
         """Yield the records from the current position on. Raises RecordGone if one is wanted after the last."""
         give_up_at = time.monotonic() + idle_max_ms / 1000
         count = 1  # after a seek, the first record is often the only one that is wanted
         while True:
             batch = self.poll_batch(100, count)
             yield from batch.records
-            end = batch.ends.get(place)
+            end = batch.ends.get(tp)
             if end is not None and not (batch.records and batch.records[-1].offset >= end):
-                raise RecordGone(f"{place.topic}[{place.partition}] has no record at or after offset {end}")
+                raise RecordGone(f"{tp.topic}[{tp.partition}] has no record at or after offset {end}")
             if batch.records:
                 give_up_at, count = time.monotonic() + idle_max_ms / 1000, min(4 * count, 1_024)
             elif time.monotonic() > give_up_at:
-                raise ReadTimedOut(f"no records received from {place.topic}[{place.partition}] for {idle_max_ms} ms")
+                raise ReadTimedOut(f"no records received from {tp.topic}[{tp.partition}] for {idle_max_ms} ms")

@@ -123,7 +123,7 @@ class PartitionReader(PartitionConsumer):
 
     def beginnings(self, places: Iterable[TopicPartition], deadline_ms: int = REQUEST_MS) -> dict[TopicPartition, int]:
         """Return the oldest offset of each partition, using one request per broker. Raises ReadTimedOut."""
-        consumer, asked = self._owned_consumer(), [ClientPartition(*place, OFFSET_BEGINNING) for place in places]
+        consumer, asked = self._owned_consumer(), [ClientPartition(*tp, OFFSET_BEGINNING) for tp in places]
 
         def request(left_s: float) -> dict[TopicPartition, int]:
             answers = consumer.offsets_for_times(asked, timeout=left_s) if asked else []

@@ -31,8 +31,8 @@ def read_failed_checks(kafka: KafkaSettings, lane: str) -> tuple[UndoCheck, ...]
     key, topic, now_ms = check_incident_id(lane).encode(), kafka.topics.incidents, time.time_ns() // 1_000_000
     found: list[Incident] = []
     with PartitionReader(kafka) as reader:
-        place = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
-        for record in _read_since(reader, place, now_ms - FORGOTTEN_MS):
+        tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
+        for record in _read_since(reader, tp, now_ms - FORGOTTEN_MS):
             if record.key == key and record.value:
                 with contextlib.suppress(UnreadableRecord):
                     found.append(decode_as(Incident, record.value, record))
@@ -52,7 +52,7 @@ def read_check_reports(kafka: KafkaSettings, now_ms: int) -> dict[str, Reports]:
     return lanes
 
 
-def _read_since(reader: PartitionReader, place: TopicPartition, at_ms: int) -> Iterator[Record]:
-    start = reader.offset_at(place, at_ms)
-    for batch in reader.read({place: start}, reader.ends(place.topic, [place.partition]), idle_max_ms=REQUEST_MS):
+def _read_since(reader: PartitionReader, tp: TopicPartition, at_ms: int) -> Iterator[Record]:
+    start = reader.offset_at(tp, at_ms)
+    for batch in reader.read({tp: start}, reader.ends(tp.topic, [tp.partition]), idle_max_ms=REQUEST_MS):
         yield from batch

@@ -26,6 +26,6 @@ class RecentReader(PartitionReader):
         )
         firsts = {TopicPartition(topic, each.partition): each.offset for each in found if each.offset >= 0}
         if firsts:
-            ends = self.ends(topic, [place.partition for place in firsts])
-            starts = {place: max(first, ends[place] - records_max) for place, first in firsts.items()}
+            ends = self.ends(topic, [tp.partition for tp in firsts])
+            starts = {tp: max(first, ends[tp] - records_max) for tp, first in firsts.items()}
             yield from self.read(starts, ends, idle_max_ms=REQUEST_MS)

@@ -189,7 +189,7 @@ class LedgerFollower:
         """Return the cached record at `offset`, if any, and whether the follower is still reading towards it."""
         with self._lock:
             index = self._indexes.get(partition)
-            if index is None or not index.placed:
+            if index is None or not index.is_positioned:
                 return None, False
             return index.at(offset), partition in self._read_now and not index.reached(offset)
 
@@ -256,9 +256,9 @@ class LedgerFollower:
         """
         give_up_at_ms = _now_ms() + RETRY_MS
         for partition, index in list(self._read_now.items()):
-            place = TopicPartition(self.topic, partition)
+            tp = TopicPartition(self.topic, partition)
             try:
-                first, end = consumer.watermarks(place, max(1, give_up_at_ms - _now_ms()))
+                first, end = consumer.watermarks(tp, max(1, give_up_at_ms - _now_ms()))
             except ReadTimedOut as error:
                 logger.warning("%s", error)
                 with self._lock:
@@ -268,7 +268,7 @@ class LedgerFollower:
                 index.resume_within(first, end)
                 start = index.resumes_at
                 index.stalled_since_ms = _now_ms()
-            consumer.add({place: start})
+            consumer.add({tp: start})
 
     def _read_with(self, consumer: PartitionConsumer) -> None:
         while not self._stopping.is_set():

@@ -82,7 +82,7 @@ class Mailbox:
 
 
 class PartitionIndex:
-    """A cache of every record from `begins_at` up to, but excluding, `next_offset`. Valid once `placed` is true.
+    """A cache of every record from `begins_at` up to, but excluding, `next_offset`. Valid once `is_positioned` is true.
 
     The ledger has no offset gaps, so a gap means that reading went wrong, and the index restarts at the record after
     it. The ledger may also be truncated or recreated while the partition is not tailed. Tailing therefore resumes at
@@ -98,13 +98,13 @@ class PartitionIndex:
         "_unverified",
         "_waiters",
         "begins_at",
+        "is_positioned",
         "next_offset",
-        "placed",
         "stalled_since_ms",
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.placed = False
+        self.is_positioned = False
         self.begins_at = 0
         self.next_offset = 0
         self.stalled_since_ms = 0
@@ -120,11 +120,11 @@ class PartitionIndex:
         """Prepare to resume with a new consumer. Restart if the position is outside the topic's `first` to `end`."""
         self.let_go()
         if not first <= self.resumes_at <= self.next_offset <= end:
-            self.place(min(max(first, self.next_offset), end))
+            self.restart_at(min(max(first, self.next_offset), end))
 
-    def place(self, offset: int) -> None:
+    def restart_at(self, offset: int) -> None:
         """Clear the index and restart it at `offset`."""
-        self.placed = True
+        self.is_positioned = True
         self.begins_at = self.next_offset = offset
         self._bytes = 0
         self._unverified = False
@@ -148,7 +148,7 @@ class PartitionIndex:
                 return
             if record.offset < self.resumes_at:
                 return
-            self.place(record.offset)
+            self.restart_at(record.offset)
         self._order.append((now_ms, record))
         self._by_key.setdefault(record.key or b"", []).append(record)
         self._bytes += _cost(record)
@@ -185,7 +185,7 @@ class PartitionIndex:
 
     def reached(self, offset: int) -> bool:
         """Return whether the index is verified and has been read through `offset`."""
-        return self.placed and not self._unverified and self.next_offset > offset
+        return self.is_positioned and not self._unverified and self.next_offset > offset
 
     def ask(self, from_offset: int, to_offset: int, now_ms: int, seek_facts: int) -> None:
         """Count a read of this range in the cost model."""
@@ -202,8 +202,8 @@ class PartitionIndex:
         """
         first = min(waiter.from_offset for waiter in self._waiters)
         start = max(first, max(waiter.to_offset for waiter in self._waiters) - LOOKBACK_MAX_RECORDS)
-        if not self.placed or (start > self.next_offset and not self.begins_at <= first < self.next_offset):
-            self.place(start)
+        if not self.is_positioned or (start > self.next_offset and not self.begins_at <= first < self.next_offset):
+            self.restart_at(start)
 
     @property
     def awaited(self) -> bool:

@@ -73,13 +73,13 @@ class WorkflowReader:
         Raises:
             KafkaFault: The status topic cannot be read.
         """
-        place = TopicPartition(self._settings.topics.workflows, partition)
-        oldest, end = reader.watermarks(place)
+        tp = TopicPartition(self._settings.topics.workflows, partition)
+        oldest, end = reader.watermarks(tp)
         answer = self._ask(reader, workflow_id, partition) if end - oldest > SCAN_MAX else Answer()
         if answer.archived_at_ms is None or not archived_too:
             return answer.status
-        start = reader.offset_at(place, answer.archived_at_ms - ARCHIVE_LEAD_MS)
-        copies = (_decode_status(record) for record in _select(reader, place, archive_key(workflow_id), start, end - 1))
+        start = reader.offset_at(tp, answer.archived_at_ms - ARCHIVE_LEAD_MS)
+        copies = (_decode_status(record) for record in _select(reader, tp, archive_key(workflow_id), start, end - 1))
         return next((copy for copy in copies if copy and copy.timestamp_ms == answer.archived_at_ms), None)
 
     def read_records(self, workflow_id: str, partition: int, first: int, last: int | None = None) -> list[Record]:
@@ -96,17 +96,17 @@ class WorkflowReader:
             RecordGone: The start of the range has been deleted.
             KafkaFault: The ledger cannot be read.
         """
-        place, key = TopicPartition(self._settings.topics.ledger, partition), record_key(workflow_id)
+        tp, key = TopicPartition(self._settings.topics.ledger, partition), record_key(workflow_id)
         if first == HEAD or (last is not None and last - first < SCAN_MAX):
-            return self._scan(place, key, first, last)
+            return self._scan(tp, key, first, last)
         with OffsetReader(self._settings) as reader:
-            last = _newest(reader, place) if last is None else last
+            last = _newest(reader, tp) if last is None else last
             if last - first < SCAN_MAX:
-                return list(_select(reader, place, key, first, last))
+                return list(_select(reader, tp, key, first, last))
             status, skips, _ = self._recall(workflow_id, last) or self._ask(reader, workflow_id, partition)
             is_covered = status is not None and skips and first >= status.workflow_offset
-            found = self._read_around(reader, place, key, first, last, skips) if is_covered else None
-        return self._scan(place, key, first, last) if found is None else found
+            found = self._read_around(reader, tp, key, first, last, skips) if is_covered else None
+        return self._scan(tp, key, first, last) if found is None else found
 
     def _recall(self, workflow_id: str, last: int) -> Answer | None:
         """Return the latest answer if it is about this workflow and its skips reach near `last`. They stay true."""
@@ -115,25 +115,25 @@ class WorkflowReader:
         return answer if is_near else None
 
     def _read_around(
-        self, reader: OffsetReader, place: TopicPartition, key: bytes, first: int, last: int, skips: Skips
+        self, reader: OffsetReader, tp: TopicPartition, key: bytes, first: int, last: int, skips: Skips
     ) -> list[Record] | None:
         """Read a range without the skips. Return None if the ledger does not match them."""
         ranges = ranges_to_read(first, last, skips)
         short, long = ([(a, b) for a, b in ranges if (b - a < SCAN_MAX) is is_short] for is_short in (True, False))
         try:
-            found = [record for record in reader.read_ranges(place, short) if record.key == key]
+            found = [record for record in reader.read_ranges(tp, short) if record.key == key]
             if long:
                 with PartitionReader(self._settings) as scanner:  # it prefetches
-                    found += [record for a, b in long for record in _select(scanner, place, key, a, b)]
+                    found += [record for a, b in long for record in _select(scanner, tp, key, a, b)]
         except RecordGone:
             return None
         preceding = {start - 1 for start, _ in skips if first < start <= last + 1}  # each is a record of the run
         is_consistent = preceding <= {record.offset for record in found}
         return sorted(found, key=lambda record: record.offset) if is_consistent else None
 
-    def _scan(self, place: TopicPartition, key: bytes, first: int, last: int | None) -> list[Record]:
+    def _scan(self, tp: TopicPartition, key: bytes, first: int, last: int | None) -> list[Record]:
         with PartitionReader(self._settings) as reader:
-            return list(_select(reader, place, key, first, _newest(reader, place) if last is None else last))
+            return list(_select(reader, tp, key, first, _newest(reader, tp) if last is None else last))
 
     def _ask(self, reader: PartitionReader, workflow_id: str, partition: int) -> Answer:
         """Return the processor's answer, or an empty one if there is none."""
@@ -184,12 +184,12 @@ class WorkflowReader:
         raise TimeoutError(f"no processor answered within {ANSWER_WITHIN_S:g} s")
 
 
-def _newest(reader: PartitionReader, place: TopicPartition) -> int:
-    return reader.ends(place.topic, [place.partition])[place] - 1
+def _newest(reader: PartitionReader, tp: TopicPartition) -> int:
+    return reader.ends(tp.topic, [tp.partition])[tp] - 1
 
 
-def _select(reader: PartitionReader, place: TopicPartition, key: bytes, first: int, last: int) -> Iterator[Record]:
-    for batch in reader.read({place: first}, {place: last + 1}, idle_max_ms=REQUEST_MS):
+def _select(reader: PartitionReader, tp: TopicPartition, key: bytes, first: int, last: int) -> Iterator[Record]:
+    for batch in reader.read({tp: first}, {tp: last + 1}, idle_max_ms=REQUEST_MS):
         yield from [record for record in batch if record.key == key]
 
 

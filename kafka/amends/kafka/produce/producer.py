@@ -114,11 +114,11 @@ class OffsetValidator:
         partition, offset = message.partition(), message.offset()
         if partition is not None and offset is not None and offset >= 0 and not self._counted:  # the common case
             return Ack(partition, offset, message.timestamp()[1])
-        place = (message.topic(), partition)
-        if partition is None or offset is None or offset < 0 or offset == self._counted.get(place):
-            self._counted[place] = (-1 if offset is None else offset) + 1
+        tp = (message.topic(), partition)
+        if partition is None or offset is None or offset < 0 or offset == self._counted.get(tp):
+            self._counted[tp] = (-1 if offset is None else offset) + 1
             return MaybeWritten(f"{message.topic()}: written, but the broker returned no offset", code="NO_OFFSET")
-        self._counted.pop(place, None)
+        self._counted.pop(tp, None)
         return Ack(partition, offset, message.timestamp()[1])
 
 

@@ -88,8 +88,8 @@ class Checkpointer:
             for record in records:
                 self._produce(producer, record)
             if offsets:
-                places = [ClientPartition(p.topic, p.partition, offset) for p, offset in offsets.items()]
-                self._retry(lambda: producer.send_offsets_to_transaction(places, group_metadata, CALL_MS / 1000))
+                positions = [ClientPartition(p.topic, p.partition, offset) for p, offset in offsets.items()]
+                self._retry(lambda: producer.send_offsets_to_transaction(positions, group_metadata, CALL_MS / 1000))
             ending = True
             self._retry(lambda: producer.commit_transaction(CALL_MS / 1000))
         except KafkaException as error:

@@ -93,9 +93,9 @@ def current_position(kafka: KafkaSettings) -> Position:
     """Return the position after every record that is in the ledger now. Raises KafkaFault."""
     topic = kafka.topics.ledger
     with PartitionReader(kafka) as reader:
-        places = [TopicPartition(topic, partition) for partition in range(reader.partitions_of(topic))]
-        ends = reader.ends(topic, [place.partition for place in places])
-        filled = {place: ends[place] for place in places if reader.watermarks(place)[0] < ends[place]}
-        last = reader.read({place: end - 1 for place, end in filled.items()}, filled)
+        partitions = [TopicPartition(topic, partition) for partition in range(reader.partitions_of(topic))]
+        ends = reader.ends(topic, [tp.partition for tp in partitions])
+        filled = {tp: ends[tp] for tp in partitions if reader.watermarks(tp)[0] < ends[tp]}
+        last = reader.read({tp: end - 1 for tp, end in filled.items()}, filled)
         at_ms = max((record.appended_at_ms for batch in last for record in batch), default=0)
-    return Position(tuple(ends[place] for place in places), at_ms)
+    return Position(tuple(ends[tp] for tp in partitions), at_ms)

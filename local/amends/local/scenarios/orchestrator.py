@@ -139,9 +139,9 @@ class ScenarioRun:
         """Kill each process that is waiting in a hanging call. The service keeps holding the call."""
         for service in SERVICES:
             for held in self.services.held(self._base(service)):
-                place = (service, int(held["peer_port"]))
-                if place not in self.handled and self._handled(held):
-                    self.handled.add(place)
+                connection = (service, int(held["peer_port"]))
+                if connection not in self.handled and self._handled(held):
+                    self.handled.add(connection)
 
     def _handled(self, held: Mapping[str, Any]) -> bool:
         """Kill the caller of a held call, or only report it if it runs elsewhere. Return whether it was handled."""

@@ -59,10 +59,10 @@ class TopicListener:
                 topics = self._settings.topics
                 names = [topics.ledger, topics.workflows, topics.incidents, topics.ledger_dead_letters]
                 names += [topics.undo_dead_letters(lane) for lane in topics.lanes]
-                places = [
+                partitions = [
                     TopicPartition(name, number) for name in names for number in range(consumer.partitions_of(name))
                 ]
-                consumer.add(dict.fromkeys(places, FIRST if self._among is None else TAIL))
+                consumer.add(dict.fromkeys(partitions, FIRST if self._among is None else TAIL))
                 self._reading.set()
                 while not self._stopping.is_set():
                     for record in consumer.poll_batch(POLL_MS).records:

@@ -106,42 +106,42 @@ class _Name(Struct, gc=False):
             return self.writers
         return self.readers if role is _READS else self.makers
 
-    def after(self, place: StepPosition, role: ClaimRole) -> list[StepPosition]:
-        """Return the nearest dependents of the claim at `place`."""
-        writer = _next(self.writers, place) if self.writers else _LAST
+    def after(self, position: StepPosition, role: ClaimRole) -> list[StepPosition]:
+        """Return the nearest dependents of the claim at `position`."""
+        writer = _next(self.writers, position) if self.writers else _LAST
         if role is not _READS and self.makers:
-            writer = min(writer, _next(self.makers, place))
-        found = _between(self.readers, place, writer) if role is not _READS and self.readers else []
+            writer = min(writer, _next(self.makers, position))
+        found = _between(self.readers, position, writer) if role is not _READS and self.readers else []
         if writer is not _LAST:
             found.append(writer)
         return found
 
-    def before(self, place: StepPosition, role: ClaimRole) -> list[StepPosition]:
-        """Return the nearest dependencies of the claim at `place`."""
-        writer = _previous(self.writers, place) if self.writers else _FIRST
-        found = _between(self.readers, writer, place) if role is _WRITES and self.readers else []
-        nearest = max(writer, _previous(self.makers, place)) if self.makers else writer
+    def before(self, position: StepPosition, role: ClaimRole) -> list[StepPosition]:
+        """Return the nearest dependencies of the claim at `position`."""
+        writer = _previous(self.writers, position) if self.writers else _FIRST
+        found = _between(self.readers, writer, position) if role is _WRITES and self.readers else []
+        nearest = max(writer, _previous(self.makers, position)) if self.makers else writer
         if nearest is not _FIRST:
             found.append(nearest)
         return found
 
 
-def _next(places: list[StepPosition], place: StepPosition) -> StepPosition:
-    at = bisect_right(places, place)
-    return places[at] if at < len(places) else _LAST
+def _next(positions: list[StepPosition], position: StepPosition) -> StepPosition:
+    at = bisect_right(positions, position)
+    return positions[at] if at < len(positions) else _LAST
 
 
-def _previous(places: list[StepPosition], place: StepPosition) -> StepPosition:
-    at = bisect_left(places, place)
-    return places[at - 1] if at else _FIRST
+def _previous(positions: list[StepPosition], position: StepPosition) -> StepPosition:
+    at = bisect_left(positions, position)
+    return positions[at - 1] if at else _FIRST
 
 
-def _between(places: list[StepPosition], low: StepPosition, high: StepPosition) -> list[StepPosition]:
-    return places[bisect_right(places, low) : bisect_left(places, high)]
+def _between(positions: list[StepPosition], low: StepPosition, high: StepPosition) -> list[StepPosition]:
+    return positions[bisect_right(positions, low) : bisect_left(positions, high)]
 
 
 class _Node(Struct, gc=False):
-    place: StepPosition
+    position: StepPosition
     claims: frozenset[Claim]
     queue: str = ""
     rank: Rank = (0, 0, 0)
@@ -168,17 +168,17 @@ class DependencyGraph:
     def built_on(self, number: int) -> set[int]:
         """Return the direct dependents of a step."""
         node = self._nodes[number]
-        found = {n for claim in node.claims for _, n in self._names[claim.name].after(node.place, claim.role)}
+        found = {n for claim in node.claims for _, n in self._names[claim.name].after(node.position, claim.role)}
         if node.declared_dependents:
-            found.update(n for n in node.declared_dependents if self._nodes[n].place > node.place)
+            found.update(n for n in node.declared_dependents if self._nodes[n].position > node.position)
         return found
 
     def bases_of(self, number: int) -> set[int]:
         """Return the direct dependencies of a step."""
         node = self._nodes[number]
-        found = self._before(node.place, node.claims)
+        found = self._before(node.position, node.claims)
         if node.declared_bases:
-            found.update(n for n in node.declared_bases if self._nodes[n].place < node.place)
+            found.update(n for n in node.declared_bases if self._nodes[n].position < node.position)
         return found
 
     def holds(self, number: int) -> bool:
@@ -200,8 +200,8 @@ class DependencyGraph:
         """Yield the steps that claim a name."""
         found = self._names.get(name)
         if found is not None:
-            for places in (found.writers, found.readers, found.makers):
-                yield from (number for _, number in places)
+            for positions in (found.writers, found.readers, found.makers):
+                yield from (number for _, number in positions)
 
     # --- updates ----------------------------------------------------------------------------------------------------
 
@@ -213,21 +213,21 @@ class DependencyGraph:
         ):  # bases first
             node = self._node(step, closes_at_ms)
             node.claims, node.pending = self._claims(step), pending
-            self._add(node.place, node.claims)
+            self._add(node.position, node.claims)
             if declared:
                 self._declare(step.number, declared)
-        for number in sorted(self._nodes, key=lambda n: self._nodes[n].place, reverse=True):
+        for number in sorted(self._nodes, key=lambda n: self._nodes[n].position, reverse=True):
             self._count(number)
 
     def put(self, step: Step, declared: Iterable[int], pending: bool, closes_at_ms: int = WINDOW_OPEN) -> None:
         """Bring one step up to date, or add it."""
-        number, place = step.number, (step.first_offset, step.number)
+        number, position = step.number, (step.first_offset, step.number)
         node = self._nodes.get(number)
         if node is None:
             node = self._node(step, closes_at_ms)
         claims = self._claims(step)
-        if node.place != place or node.claims != claims or any(t not in node.declared_bases for t in declared):
-            self._move(number, node, place, claims, declared)
+        if node.position != position or node.claims != claims or any(t not in node.declared_bases for t in declared):
+            self._move(number, node, position, claims, declared)
         rank = (closes_at_ms, -step.first_offset, number)
         if node.rank != rank or node.queue != step.tool_name:
             self._mark(node, ready=False)
@@ -251,29 +251,29 @@ class DependencyGraph:
         return _BARRIER if claims and self._lifo else claims
 
     def _move(
-        self, number: int, node: _Node, place: StepPosition, claims: frozenset[Claim], declared: Iterable[int]
+        self, number: int, node: _Node, position: StepPosition, claims: frozenset[Claim], declared: Iterable[int]
     ) -> None:
         """Change a step's position or claims, and recount only the neighbours of the claims that changed."""
-        gone = node.claims if node.place != place else node.claims - claims
-        new = claims if node.place != place else claims - node.claims
-        touched = {number, *self._before(node.place, gone), *node.declared_bases}
+        gone = node.claims if node.position != position else node.claims - claims
+        new = claims if node.position != position else claims - node.claims
+        touched = {number, *self._before(node.position, gone), *node.declared_bases}
         for claim in gone:
-            self._names[claim.name].of(claim.role).remove(node.place)
-        node.place, node.claims = place, claims
-        self._add(place, new)
+            self._names[claim.name].of(claim.role).remove(node.position)
+        node.position, node.claims = position, claims
+        self._add(position, new)
         self._declare(number, declared)
-        touched.update(self._before(place, new), node.declared_bases)
-        for each in sorted(touched, key=lambda n: self._nodes[n].place, reverse=True):
+        touched.update(self._before(position, new), node.declared_bases)
+        for each in sorted(touched, key=lambda n: self._nodes[n].position, reverse=True):
             held = self.holds(each)
             self._count(each)
             self._propagate(each, held)
 
-    def _add(self, place: StepPosition, claims: Iterable[Claim]) -> None:
+    def _add(self, position: StepPosition, claims: Iterable[Claim]) -> None:
         for claim in claims:
-            insort(self._names.setdefault(claim.name, _Name()).of(claim.role), place)
+            insort(self._names.setdefault(claim.name, _Name()).of(claim.role), position)
 
-    def _before(self, place: StepPosition, claims: Iterable[Claim]) -> set[int]:
-        return {number for claim in claims for _, number in self._names[claim.name].before(place, claim.role)}
+    def _before(self, position: StepPosition, claims: Iterable[Claim]) -> set[int]:
+        return {number for claim in claims for _, number in self._names[claim.name].before(position, claim.role)}
 
     def _declare(self, number: int, declared: Iterable[int]) -> None:
         """Record a step's declared dependencies. Queries ignore any that come after the step."""

@@ -20,9 +20,9 @@ class BreakerConfig:
 
 
 class LimitShare(NamedTuple):
-    """One partition's share of the concurrency limit (`places`) and rate limit of a lane or tool."""
+    """One partition's share of the concurrency limit and rate limit of a lane or tool."""
 
-    places: int
+    concurrency: int
     per_s: float | None
 
 
@@ -75,5 +75,5 @@ class PartitionConfig:
             self.tool_undos_per_minute if own is None or own.undos_per_minute is None else own.undos_per_minute,
         )
 
-    def _limit_share(self, places: int, per_minute: int | None) -> LimitShare:
-        return LimitShare(self.share(places), None if per_minute is None else per_minute / 60 / self.partitions)
+    def _limit_share(self, concurrency: int, per_minute: int | None) -> LimitShare:
+        return LimitShare(self.share(concurrency), None if per_minute is None else per_minute / 60 / self.partitions)

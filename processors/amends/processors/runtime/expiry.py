@@ -96,9 +96,9 @@ def expire(
             publisher.publish_sync(topics.workflows, key=ARCHIVE_KEY_PREFIX, value=None, partition=partition)
         for number in range(reader.partitions_of(topics.incidents)):  # it may have more partitions than the ledger
             if number % kafka.partitions in partitions:
-                place = TopicPartition(topics.incidents, number)
+                tp = TopicPartition(topics.incidents, number)
                 is_old = partial(is_expired, closed_before_ms=closed_before_ms)
-                for _ in expire_keys(reader, publisher, place, is_old, _build_tombstone_headers):
+                for _ in expire_keys(reader, publisher, tp, is_old, _build_tombstone_headers):
                     if is_stopping():
                         return
 

@@ -64,7 +64,7 @@ class Admission:
         """Tools whose breaker may need its incident published."""
         self._counted: dict[Limiter, tuple[int, int]] = {}
         """The number of waiting runs in each breaker's last incident, and when that was published."""
-        self.inquiries = ReconciliationLimits(terms, partial(self._passes, mine=None, has_place=False))
+        self.inquiries = ReconciliationLimits(terms, partial(self._passes, mine=None, has_permit=False))
 
     # --- breakers ---------------------------------------------------------------------------------------------------
 
@@ -275,8 +275,8 @@ class Admission:
         header = workflow.header
         turn = (header.rollbacks[-1].at_ms if header.rollbacks else header.rollback_at_ms, header.started_offset)
         lane = self._lane(command.lane)
-        has_place = bool(before) and not is_parallel  # a batch's permits cover its undos in sequence, not in parallel
-        if not self._passes(lane, slot, turn, now_ms, None, has_place=has_place):
+        has_permit = bool(before) and not is_parallel  # a batch's permits cover its undos in sequence, not in parallel
+        if not self._passes(lane, slot, turn, now_ms, None, has_permit=has_permit):
             return []
         permits: list[UndoPermit] = []
         begun: dict[Limiter, int] = {}
@@ -285,7 +285,7 @@ class Admission:
             limiter = permit.tool
             if not permits:
                 mine = (slot, permit.number)
-                if not self._passes(limiter, slot, turn, now_ms, mine, has_place=has_place):
+                if not self._passes(limiter, slot, turn, now_ms, mine, has_permit=has_permit):
                     return []
             elif not _may_extend_batch(limiter, begun.get(limiter, 0), now_ms) or not _may_extend_batch(
                 lane, len(permits), now_ms
@@ -353,11 +353,11 @@ class Admission:
         now_ms: int,
         mine: tuple[Slot, int] | None,
         *,
-        has_place: bool,
+        has_permit: bool,
     ) -> bool:
         """Return whether the run may pass the limiter now. If not, queue it there."""
-        free = limiter.lets_through(now_ms, mine, has_place=has_place)
-        if free and (has_place or limiter.is_turn_of(slot, turn)):
+        free = limiter.lets_through(now_ms, mine, has_permit=has_permit)
+        if free and (has_permit or limiter.is_turn_of(slot, turn)):
             limiter.queue.discard(slot)
             return True
         if mine is not None and mine == limiter.probe:
@@ -447,7 +447,7 @@ def _may_extend_batch(limiter: Limiter, begun: int, now_ms: int) -> bool:
     if limiter.breaker.is_open:
         return False
     if not begun:
-        return limiter.lets_through(now_ms, None, has_place=False)
+        return limiter.lets_through(now_ms, None, has_permit=False)
     return limiter.rate is None or limiter.rate.available(now_ms) > begun
 
 

@@ -105,7 +105,7 @@ class Limiter:
     """The limits, wait queue and circuit breaker of one tool or lane."""
 
     name: str
-    places: int
+    concurrency: int
     """Maximum number of undos in flight."""
     grows: bool = False
     """Whether slow start applies. It does for tools whose circuit breaker is enabled."""
@@ -127,7 +127,7 @@ class Limiter:
 
     def bound(self, share: LimitShare) -> None:
         """Set new limits. Tokens are kept, because two versions of a tool may alternate."""
-        self.places = share.places
+        self.concurrency = share.concurrency
         if share.per_s is None:
             self.rate = None
         elif self.rate is None:
@@ -135,20 +135,20 @@ class Limiter:
         else:
             self.rate.per_s = share.per_s
 
-    def lets_through(self, now_ms: int, mine: tuple[Slot, int] | None, *, has_place: bool) -> bool:
+    def lets_through(self, now_ms: int, mine: tuple[Slot, int] | None, *, has_permit: bool) -> bool:
         """Whether an undo may be commanded now.
 
         Args:
             mine: The undo's run and step number, or None for any undo but the trial.
-            has_place: The undo already has a permit, and its command is being repeated.
+            has_permit: The undo already has a permit, and its command is being repeated.
         """
         if self.breaker.is_open:
             if now_ms < self.breaker.retry_at_ms:
                 return False
             return self._has_rate(now_ms) if self.probe is None else self.probe == mine
-        if has_place:
+        if has_permit:
             return True
-        if self.taken >= self.places or (self.grows and self.taken >= SLOW_START_PERMITS + self._grown):
+        if self.taken >= self.concurrency or (self.grows and self.taken >= SLOW_START_PERMITS + self._grown):
             return False
         return self._has_rate(now_ms)
 
@@ -163,7 +163,7 @@ class Limiter:
 
     def calls(self, now_ms: int) -> bool:
         """Whether a waiting run may proceed now."""
-        return self.lets_through(now_ms, self.put_off, has_place=False)
+        return self.lets_through(now_ms, self.put_off, has_permit=False)
 
     def call(self) -> Slot | None:
         """Remove and return the next waiting run. During a trial, only the trial's run is returned."""
@@ -182,9 +182,9 @@ class Limiter:
             if self.probe is None and self.rate is not None and not self._has_rate(now_ms):
                 return max(self.breaker.retry_at_ms, self.rate.next_ms())
             return None if self.probe not in (None, self.put_off) else self.breaker.retry_at_ms
-        if self.lets_through(now_ms, None, has_place=False):
+        if self.lets_through(now_ms, None, has_permit=False):
             return now_ms
-        full = self.taken >= self.places or (self.grows and self.taken >= SLOW_START_PERMITS + self._grown)
+        full = self.taken >= self.concurrency or (self.grows and self.taken >= SLOW_START_PERMITS + self._grown)
         return None if full or self.rate is None else self.rate.next_ms()
 
     def take(self) -> None:

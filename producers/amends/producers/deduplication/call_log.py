@@ -138,8 +138,8 @@ class CallLog:
                     self._own_keys.remember(self._steps[event.step_id])
                 elif event.status is StepStatus.REQUESTED:
                     self._requested.add(event.call_digest)
-                if event.status is STARTED or event.attempt not in self._steps[event.step_id].places:
-                    self.placed(event, offset)  # if STARTED was not seen, this offset is an upper bound for it
+                if event.status is STARTED or event.attempt not in self._steps[event.step_id].positions:
+                    self.record_position(event, offset)  # if STARTED was not seen, this offset is an upper bound for it
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.SAVEPOINT and event.savepoint:
                 written = (event.timestamp_ms, event.attributes.get(BEHIND, ""))
                 self._savepoints.remembered(event.savepoint, LedgerPosition(event.epoch, offset), written)
@@ -205,7 +205,7 @@ class CallLog:
         self._retries.begin(call, step, attempt, retried, again=again)
         step.attempts[attempt] = STARTED
         step.own_attempt = attempt
-        step.places[attempt] = LedgerPosition(epoch, IN_FLIGHT)
+        step.positions[attempt] = LedgerPosition(epoch, IN_FLIGHT)
         after, deciding = call.after and self._step_ids(call.after), self._self_undos.deciding(tool_name)
         return Admitted(step.step_id, step.call_id, attempt, after, step.captured, again, deciding, step.key)
 
@@ -276,7 +276,7 @@ class CallLog:
         step = self._steps.get(admitted.step_id)
         if step is not None:
             step.attempts.pop(admitted.attempt, None)
-            step.places.pop(admitted.attempt, None)
+            step.positions.pop(admitted.attempt, None)
             if not step.attempts and not step.requested:
                 del self._steps[step.step_id]
                 self._newest.pop(step.call_id, None)
@@ -287,15 +287,15 @@ class CallLog:
         if step is not None and event.captured is not None:
             step.images.setdefault(event.attempt, event.captured)
 
-    def placed(self, event: StepEvent, offset: int) -> None:
+    def record_position(self, event: StepEvent, offset: int) -> None:
         """Record the offset of an attempt's STARTED."""
         step = self._steps.get(event.step_id)
         if step is not None:
-            if not step.present or event.attempt in step.places:  # a new attempt of a successful step adds no effect
-                known = step.places.get(event.attempt)
+            if not step.present or event.attempt in step.positions:  # a new attempt of a successful step adds no effect
+                known = step.positions.get(event.attempt)
                 first = offset if known is None else min(known.offset, offset)  # a duplicate may arrive much later
-                step.places[event.attempt] = LedgerPosition(event.epoch, first)
-                if known is not None and known.offset == IN_FLIGHT and len(step.places) > 1:
+                step.positions[event.attempt] = LedgerPosition(event.epoch, first)
+                if known is not None and known.offset == IN_FLIGHT and len(step.positions) > 1:
                     step.ended_before(offset)  # this is our own attempt, sent after those that had ended
             if step.kept or self._self_undos.needs(step):
                 step.uses = event.uses
@@ -304,22 +304,24 @@ class CallLog:
     def name_savepoints(self, status: StatusView) -> dict[str, SavepointRef]:
         """Return the savepoints available for a rollback, by name and oldest first."""
         calls = [step.sent_at() for step in self._steps.values() if step.may_stand() and not step.marked(status)]
-        calls += [place.offset for place in self.children.announced if not is_rolled_back((place,), status.turns)]
+        calls += [
+            position.offset for position in self.children.announced if not is_rolled_back((position,), status.turns)
+        ]
         return self._savepoints.names(status.turns, calls)
 
     def meet_savepoint(self, name: str, status: StatusView) -> bool:
         """Count a savepoint, and return whether an earlier scope already took it at this position."""
         return self._savepoints.meet(name, status.turns, self._counts)
 
-    def keep_savepoint(self, name: str, place: LedgerPosition) -> None:
+    def keep_savepoint(self, name: str, position: LedgerPosition) -> None:
         """Note that a savepoint is in the ledger.
 
         Pending writes are flushed before a savepoint, so every attempt that has ended precedes it, even if its STARTED
         was never acknowledged.
         """
         for step in self._steps.values():
-            step.ended_before(place.offset)
-        self._savepoints.kept(name, place, self._counts)
+            step.ended_before(position.offset)
+        self._savepoints.kept(name, position, self._counts)
 
     def doubt_savepoint(self, name: str) -> None:
         """Note that a savepoint may or may not have been written."""

@@ -51,7 +51,7 @@ class KnownStep(Struct):
     unrecorded: Unrecorded = NOTHING_UNRECORDED
     requested: bool = False  # approval was requested
     attempts: dict[str, StepStatus] = field(default_factory=dict)
-    places: dict[str, LedgerPosition] = field(default_factory=dict)  # position of each attempt's STARTED
+    positions: dict[str, LedgerPosition] = field(default_factory=dict)  # position of each attempt's STARTED
     absent: set[str] = field(default_factory=set)
     present: bool = False
     payload: bytes | None = None
@@ -65,8 +65,8 @@ class KnownStep(Struct):
         return self.images[min(self.images, key=self._began)] if self.images else None
 
     def _began(self, attempt: str) -> int:
-        place = self.places.get(attempt)
-        return IN_FLIGHT if place is None else place.offset
+        position = self.positions.get(attempt)
+        return IN_FLIGHT if position is None else position.offset
 
     def open(self) -> bool:
         return STARTED in self.attempts.values()
@@ -81,18 +81,22 @@ class KnownStep(Struct):
 
     def sent_at(self) -> int:
         """Return the offset of the step's first STARTED."""
-        return min((place.offset for place in self.places.values()), default=IN_FLIGHT)
+        return min((position.offset for position in self.positions.values()), default=IN_FLIGHT)
 
     def statuses_before(self, offset: int, but: str) -> set[StepStatus]:
         """Return the statuses of the attempts started before `offset`, except `but` and those proven absent."""
-        there = (a for a, place in self.places.items() if a != but and place.offset < offset and a not in self.absent)
+        there = (
+            a
+            for a, position in self.positions.items()
+            if a != but and position.offset < offset and a not in self.absent
+        )
         return {self.attempts[a] for a in there if a in self.attempts}
 
     def ended_before(self, offset: int) -> None:
         """Use `offset` as the position of every ended attempt whose STARTED was not acknowledged."""
-        for attempt, place in self.places.items():
-            if place.offset == IN_FLIGHT and self.attempts.get(attempt, STARTED) is not STARTED:
-                self.places[attempt] = LedgerPosition(place.epoch, offset)
+        for attempt, position in self.positions.items():
+            if position.offset == IN_FLIGHT and self.attempts.get(attempt, STARTED) is not STARTED:
+                self.positions[attempt] = LedgerPosition(position.epoch, offset)
 
     def marked(self, status: StatusView) -> bool:
         """Return whether a rollback has marked the step for compensation and the processor has not spared it."""
@@ -100,7 +104,7 @@ class KnownStep(Struct):
             return True
         if not status.turns or self.step_id in status.spared:
             return False
-        return is_rolled_back((p for a, p in self.places.items() if a in self.attempts), status.turns)
+        return is_rolled_back((p for a, p in self.positions.items() if a in self.attempts), status.turns)
 
     def unknown(self) -> bool:
         return any(s is StepStatus.UNKNOWN and a not in self.absent for a, s in self.attempts.items())

@@ -159,11 +159,11 @@ class KafkaLedger:
         try:
             with RecentReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:
                 topic = self._settings.topics.workflows
-                place = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
-                if (status := self._workflows.find_status(reader, workflow_id, place.partition)) is not None:
+                tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
+                if (status := self._workflows.find_status(reader, workflow_id, tp.partition)) is not None:
                     return status
                 # A tombstone only says that the workflow was evicted. The record before it is still true.
-                stored = (r for batch in self._status_batches(reader, place) for r in batch if r.key in keys)
+                stored = (r for batch in self._status_batches(reader, tp) for r in batch if r.key in keys)
                 found = [decode_as(WorkflowEcho, record.value, record) for record in stored if record.value]
         except (KafkaFault, UnreadableRecord) as error:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read ({error}).") from error
@@ -195,13 +195,13 @@ class KafkaLedger:
         self._status_reader.close()
         self._publisher.close(CLOSE_WITHIN_MS)
 
-    def _status_batches(self, reader: RecentReader, place: TopicPartition) -> Iterator[list[Record]]:
+    def _status_batches(self, reader: RecentReader, tp: TopicPartition) -> Iterator[list[Record]]:
         """Yield the end of each shard, then a partition of `amends.workflows`.
 
         In this order, a record that is no longer near the end of its shard has had time to reach that partition.
         """
         yield from self._shard_batches(reader)
-        yield from reader.read({place: HEAD}, reader.ends(place.topic, [place.partition]), idle_max_ms=10_000)
+        yield from reader.read({tp: HEAD}, reader.ends(tp.topic, [tp.partition]), idle_max_ms=10_000)
 
     def _shard_batches(self, reader: RecentReader) -> Iterator[list[Record]]:
         """Yield the end of each shard, if there are any."""

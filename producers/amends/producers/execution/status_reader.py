@@ -188,9 +188,9 @@ class StatusReader:
     def _resume(self, consumer: PartitionConsumer, fault: Exception | None) -> None:
         """Continue where the last consumer stopped, leaving out what `fault` shows to be unreadable."""
         if isinstance(fault, RecordGone):
-            for place, at in self._next.items():
-                first, end = consumer.watermarks(place)
-                self._next[place] = at if first <= at <= end else first
+            for tp, at in self._next.items():
+                first, end = consumer.watermarks(tp)
+                self._next[tp] = at if first <= at <= end else first
         elif isinstance(fault, TopicsWrong | AccessRefused):
             self._drop_shard()
         if fault is not None:
@@ -278,10 +278,10 @@ class StatusReader:
 
     def _observe_ends(self, consumer: PartitionConsumer, deadline_ms: int) -> None:
         self._ends_at = time.monotonic()
-        places = [TopicPartition(self._topic, partition) for partition in range(self._settings.partitions)]
-        unread = [place for place in places if place not in self._next]
+        partitions = [TopicPartition(self._topic, partition) for partition in range(self._settings.partitions)]
+        unread = [tp for tp in partitions if tp not in self._next]
         ends = consumer.observe_ends(unread, deadline_ms) if unread else {}
-        self._ends = tuple(ends[place].offset if place in ends else self._next[place] for place in places)
+        self._ends = tuple(ends[tp].offset if tp in ends else self._next[tp] for tp in partitions)
 
     def _fall_back(self, consumer: PartitionConsumer, now: float) -> None:
         with self._lock:
@@ -293,11 +293,11 @@ class StatusReader:
         if self._read_from and self._reads_all(now):
             starts = {p: end for p, end in enumerate(self._ends) if p not in self._read_from} | starts
             self._needed_at.update(dict.fromkeys(starts, now))
-        places = {TopicPartition(self._topic, partition): start for partition, start in starts.items()}
+        partitions = {TopicPartition(self._topic, partition): start for partition, start in starts.items()}
         self._read_from.update(starts)
-        self._next.update(places)
-        consumer.remove(places)
-        consumer.add(places)
+        self._next.update(partitions)
+        consumer.remove(partitions)
+        consumer.add(partitions)
 
     def _reads_all(self, now: float) -> bool:
         return self._settings.partitions <= ALL_AT_ONCE_MAX and not self._followers.is_routed(now)
@@ -317,12 +317,12 @@ class StatusReader:
         self._needed_at.update(dict.fromkeys(self._read_from if needed and self._reads_all(now) else needed, now))
         horizon = now - (FALLBACK_QUIET_AFTER_S if self._followers.is_routed(now) else QUIET_AFTER_S)
         quiet = [TopicPartition(self._topic, p) for p in self._read_from if self._needed_at[p] < horizon]
-        for place in quiet:
-            del self._read_from[place.partition]
+        for tp in quiet:
+            del self._read_from[tp.partition]
         if not self._is_active and self._shard is not None and self._shard in self._next:
             quiet.append(self._shard)
-        for place in quiet:
-            del self._next[place]
+        for tp in quiet:
+            del self._next[tp]
         if quiet:
             consumer.remove(quiet)
         if self._is_active and now >= self._ends_at + ENDS_EVERY_S:
@@ -350,8 +350,8 @@ class StatusReader:
         if heard:
             self._deliver(heard)
         last = {(record.topic, record.partition): record.offset for record in records}
-        for place, offset in last.items():
-            self._next[TopicPartition(*place)] = offset + 1
+        for tp, offset in last.items():
+            self._next[TopicPartition(*tp)] = offset + 1
 
     def _deliver(self, heard: list[tuple[Record, WorkflowEcho]]) -> None:
         followers = self._followers

@@ -157,7 +157,7 @@ class WorkflowHandle:
         execution = CallExecution(self._scope, call, None)
         execution.run(observed_flow(call, self._scope.terms, status), lambda _: None)
         if execution.started is not None:
-            self._scope.events.place_queued(execution.started)
+            self._scope.events.position_queued(execution.started)
 
     def running_steps(self) -> dict[str, StepEvent]:
         """Return the STARTED event of each attempt that is running, by the attempt's name."""

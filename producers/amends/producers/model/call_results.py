@@ -75,7 +75,7 @@ class _Call:
     call_digest: str
     effect: Effect
     attempts: dict[str, StepStatus] = field(default_factory=dict[str, StepStatus])
-    places: dict[str, LedgerPosition] = field(default_factory=dict[str, LedgerPosition])
+    positions: dict[str, LedgerPosition] = field(default_factory=dict[str, LedgerPosition])
     awaited: set[str] = field(default_factory=set[str])  # attempts that a caller in this scope is waiting for
     answers: set[str] = field(default_factory=set[str])  # attempts whose result a caller received
     unheard: set[str] = field(default_factory=set[str])  # attempts whose caller had stopped waiting
@@ -162,10 +162,10 @@ class CallResults:
         if (call := self._calls.get(step_id)) is not None:
             call.is_met, call.is_dismissed = True, False
 
-    def placed(self, event: StepEvent, offset: int) -> None:
+    def record_position(self, event: StepEvent, offset: int) -> None:
         """Record the offset of an attempt's STARTED."""
         if (call := self._calls.get(event.step_id)) is not None:
-            call.places.setdefault(event.attempt, LedgerPosition(event.epoch, offset))
+            call.positions.setdefault(event.attempt, LedgerPosition(event.epoch, offset))
 
     def remember(self, history: Iterable[tuple[int, Fact]]) -> None:
         """Add the events that others wrote, in ledger order."""
@@ -173,7 +173,7 @@ class CallResults:
             if isinstance(event, StepEvent):
                 self.note(event, here=False)
                 if event.status is StepStatus.STARTED:
-                    self.placed(event, offset)
+                    self.record_position(event, offset)
             elif isinstance(event, Resolution) and (call := self._calls.get(event.step_id or "")) is not None:
                 call.is_present |= event.decision is Decision.PRESENT
                 if event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
@@ -246,7 +246,7 @@ class CallResults:
     def unknown(self, status: StatusView) -> dict[str, int]:
         """Return the steps whose outcome is unknown and that no caller waits for, each with its first offset."""
         return {
-            step_id: min((place.offset for place in call.places.values()), default=status.workflow_offset)
+            step_id: min((position.offset for position in call.positions.values()), default=status.workflow_offset)
             for step_id, call in self._current(status)
             if call.took_effect is None and not (call.is_awaited or call.is_dismissed or call.is_only_interrupted)
         }
@@ -273,7 +273,7 @@ class CallResults:
         """Yield the calls that were sent and are not marked for compensation."""
         for step_id, call in self._calls.items():
             is_sent = any(each is not StepStatus.NOT_EXECUTED for each in call.attempts.values())
-            is_marked = step_id not in status.spared and is_rolled_back(call.places.values(), status.turns)
+            is_marked = step_id not in status.spared and is_rolled_back(call.positions.values(), status.turns)
             if is_sent and not is_marked and step_id not in status.abandoned:
                 yield step_id, call
 

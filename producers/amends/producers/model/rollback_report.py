@@ -78,8 +78,8 @@ def is_rollback_over(status: StatusView | WorkflowEcho) -> bool:
 
 def build_rollback_report(asked: str, status: StatusView) -> Story:
     """Build the report of the last rollback. `asked` is the savepoint that the agent requested."""
-    place = f"savepoint {status.savepoint!r}" if status.savepoint else "the start of the workflow"
-    lines = [f"The workflow was rolled back to {place} and continues from there."]
+    target = f"savepoint {status.savepoint!r}" if status.savepoint else "the start of the workflow"
+    lines = [f"The workflow was rolled back to {target} and continues from there."]
     if status.savepoint != asked:
         lines.append(
             f"The rollback went further back than the requested savepoint {asked!r}: either that was taken while a "

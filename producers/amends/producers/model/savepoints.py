@@ -25,9 +25,9 @@ class LedgerPosition(Record):
     offset: int
 
 
-def is_rolled_back(places: Iterable[LedgerPosition], turns: tuple[EndedEpoch, ...]) -> bool:
+def is_rolled_back(positions: Iterable[LedgerPosition], turns: tuple[EndedEpoch, ...]) -> bool:
     """Return whether a rollback includes any of these positions, which marks them for compensation."""
-    return bool(turns) and any(p.epoch <= t.epoch and p.offset > t.offset for p in places for t in turns)
+    return bool(turns) and any(p.epoch <= t.epoch and p.offset > t.offset for p in positions for t in turns)
 
 
 class SavepointRef(NamedTuple):
@@ -40,7 +40,7 @@ class SavepointRef(NamedTuple):
 @dataclass(slots=True)
 class _Savepoint:
     name: str
-    place: LedgerPosition
+    position: LedgerPosition
     counts: dict[str, int] | None  # call counts at the savepoint; None if an earlier scope took it and it is unmatched
     written: tuple[int, str] = (0, "")  # the event's timestamp and BEHIND attribute, which identify duplicates
     is_matched: bool = False
@@ -66,19 +66,19 @@ class Savepoints:
             if each.counts is not None:
                 passed[each.name] = each
             meant = passed.get(each.name, each)
-            is_other = meant.is_matched and any(meant.place.offset < at < each.place.offset for at in calls)
-            found[each.name] = SavepointRef(each.place.offset, not is_other and each.name not in self._doubted)
+            is_other = meant.is_matched and any(meant.position.offset < at < each.position.offset for at in calls)
+            found[each.name] = SavepointRef(each.position.offset, not is_other and each.name not in self._doubted)
         return found
 
-    def remembered(self, name: str, place: LedgerPosition, written: tuple[int, str]) -> None:
+    def remembered(self, name: str, position: LedgerPosition, written: tuple[int, str]) -> None:
         """Add a savepoint that an earlier scope took.
 
         If its event was written more than once, the first copy counts. The processor does the same, except when nothing
         lies between the copies.
         """
-        known = ((s.name, s.place.epoch, s.written) for s in self._taken)
-        if (name, place.epoch, written) not in known:
-            self._taken.append(_Savepoint(name, place, None, written))
+        known = ((s.name, s.position.epoch, s.written) for s in self._taken)
+        if (name, position.epoch, written) not in known:
+            self._taken.append(_Savepoint(name, position, None, written))
 
     def meet(self, name: str, turns: tuple[EndedEpoch, ...], counts: dict[str, int]) -> bool:
         """Count a savepoint, and return whether an earlier scope already took it at this position."""
@@ -93,17 +93,17 @@ class Savepoints:
     def ahead(self, turns: tuple[EndedEpoch, ...]) -> int:
         """Return the offset of the next savepoint that this scope has yet to reach, or IN_FLIGHT if there is none."""
         remaining = self._remaining(turns)
-        passed = max((s.place.offset for s in remaining if s.counts is not None), default=-1)
-        return min((s.place.offset for s in remaining if s.place.offset > passed), default=IN_FLIGHT)
+        passed = max((s.position.offset for s in remaining if s.counts is not None), default=-1)
+        return min((s.position.offset for s in remaining if s.position.offset > passed), default=IN_FLIGHT)
 
     def doubt(self, name: str) -> None:
         """Note that a savepoint may or may not have been written."""
         self._doubted.add(name)
 
-    def kept(self, name: str, place: LedgerPosition, counts: dict[str, int]) -> None:
+    def kept(self, name: str, position: LedgerPosition, counts: dict[str, int]) -> None:
         """Note that a savepoint was written."""
         self._doubted.discard(name)
-        self._taken.append(_Savepoint(name, place, dict(counts)))
+        self._taken.append(_Savepoint(name, position, dict(counts)))
 
     def undone_to(self, turns: tuple[EndedEpoch, ...], started_offset: int, name: str) -> dict[str, int] | None:
         """Drop the savepoints that were rolled back, and return the call counts at the last rollback's target.
@@ -117,8 +117,10 @@ class Savepoints:
         self._match_counts = Counter(s.name for s in self._taken if s.counts is not None)
         if not turns or turns[-1].offset == started_offset:
             return {}
-        found = next((s for s in reversed(self._taken) if s.name == name or s.place.offset == turns[-1].offset), None)
+        found = next(
+            (s for s in reversed(self._taken) if s.name == name or s.position.offset == turns[-1].offset), None
+        )
         return None if found is None or found.counts is None else dict(found.counts)
 
     def _remaining(self, turns: tuple[EndedEpoch, ...]) -> list[_Savepoint]:
-        return [s for s in self._taken if not is_rolled_back((s.place,), turns)]
+        return [s for s in self._taken if not is_rolled_back((s.position,), turns)]

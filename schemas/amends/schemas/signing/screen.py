@@ -35,7 +35,7 @@ REMEMBERED_MS = 3_600_000
 
 
 class StoredRecord(Protocol):
-    """The place of a record in a ledger partition."""
+    """The position of a record in a ledger partition."""
 
     @property
     def key(self) -> bytes | None: ...
@@ -92,10 +92,10 @@ class Screen:
         return "" if first.offset >= record.offset else f"it is a copy of the decision at offset {first.offset}"
 
     def _why_not_valid_here(self, key: TrustedKey, record: StoredRecord) -> str:
-        place = self._partition, record.offset, record.appended_at_ms
-        if key.valid_from.is_after(*place):
+        position = self._partition, record.offset, record.appended_at_ms
+        if key.valid_from.is_after(*position):
             return f"its key {key.key_id} was not trusted yet"
-        if key.valid_until is not None and not key.valid_until.is_after(*place):
+        if key.valid_until is not None and not key.valid_until.is_after(*position):
             return f"its key {key.key_id} was revoked"
         return ""
 

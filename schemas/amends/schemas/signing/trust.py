@@ -77,8 +77,11 @@ class Trust:
     @property
     def fingerprint(self) -> str:
         """A digest of everything that decides which decisions count."""
-        keys = sorted(repr((k.public_key, k.operator, _place(k.valid_from), _place(k.valid_until))) for k in self.keys)
-        return digest(repr((self.installation, _place(self.required_from), keys)).encode())[:16]
+        keys = sorted(
+            repr((k.public_key, k.operator, _position_key(k.valid_from), _position_key(k.valid_until)))
+            for k in self.keys
+        )
+        return digest(repr((self.installation, _position_key(self.required_from), keys)).encode())[:16]
 
     def find(self, key_id: str) -> TrustedKey | None:
         return next((key for key in self.keys if key.key_id == key_id), None)
@@ -91,7 +94,7 @@ class Trust:
         return replace(self, keys=tuple(replace(k, valid_until=position) if k == revoked else k for k in self.keys))
 
 
-def _place(position: Position | None) -> tuple[int, ...]:
+def _position_key(position: Position | None) -> tuple[int, ...]:
     return () if position is None else (position.at_ms, *position.offsets)
 
 

@@ -321,7 +321,7 @@ def _waits_between_handlers(run: UndoCommand) -> list[int]:
     assert [fact for fact in harness.undo_facts() if fact.endswith("UNDONE")] == ["s1 UNDONE", "s2 UNDONE", "s3 UNDONE"]
     assert sum(isinstance(effect, Settle) for effect in harness.effects) == 3
     kinds = [type(effect) for effect in harness.effects if isinstance(effect, CallUndo | AwaitSent)]
-    return [kinds[:place].count(CallUndo) for place, kind in enumerate(kinds) if kind is AwaitSent]
+    return [kinds[:index].count(CallUndo) for index, kind in enumerate(kinds) if kind is AwaitSent]
 
 
 def test_a_run_started_at_once_waits_for_its_outcomes_once() -> None:

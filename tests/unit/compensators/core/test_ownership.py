@@ -126,9 +126,9 @@ RANK = ["closed", "lost", "released", "owned"]
 
 
 def kind_of(facts: tuple[Fact | None, ...], *, own_offset: int | None = None) -> str:
-    placed = [LedgerEvent(AS_OF + 1 + i, fact) for i, fact in enumerate(facts)]
+    entries = [LedgerEvent(AS_OF + 1 + i, fact) for i, fact in enumerate(facts)]
     at = AS_OF + 1 + len(facts) if own_offset is None else own_offset
-    match check_undo_ownership(COMMAND, OWN, "me", at, placed):
+    match check_undo_ownership(COMMAND, OWN, "me", at, entries):
         case Lost(closed=closed):
             return "closed" if closed else "lost"
         case Released():
@@ -153,14 +153,14 @@ def test_of_several_facts_the_most_careful_reading_wins_in_every_order() -> None
 def test_what_stands_after_ones_own_started_or_at_as_of_says_nothing() -> None:
     for fact in (*CLOSES, *TAKES, *RELEASES):
         assert kind_of((fact,), own_offset=AS_OF + 1) == "owned"
-        placed = [LedgerEvent(AS_OF, fact)]
-        assert isinstance(check_undo_ownership(COMMAND, OWN, "me", AS_OF + 5, placed), Owned)
+        entries = [LedgerEvent(AS_OF, fact)]
+        assert isinstance(check_undo_ownership(COMMAND, OWN, "me", AS_OF + 5, entries), Owned)
 
 
 @pytest.mark.parametrize("fact", TRIGGERS)
 def test_where_all_is_condemned_no_repeated_trigger_releases_an_undo_for_ever(fact: Fact) -> None:
-    placed = [LedgerEvent(AS_OF + 1, fact)]
-    assert isinstance(check_undo_ownership(replace(COMMAND, whole=True), OWN, "me", AS_OF + 2, placed), Owned)
+    entries = [LedgerEvent(AS_OF + 1, fact)]
+    assert isinstance(check_undo_ownership(replace(COMMAND, whole=True), OWN, "me", AS_OF + 2, entries), Owned)
 
 
 def test_ones_own_started_twice_on_the_ledger_is_not_a_stranger() -> None:
@@ -190,9 +190,9 @@ def test_ones_own_started_twice_on_the_ledger_is_not_a_stranger() -> None:
     ],
 )
 def test_a_resend_is_void_once_the_step_moved_on(fact: Fact | None, void: bool) -> None:
-    placed = [LedgerEvent(AS_OF + 1, fact)]
-    assert (find_resend_obstacle(resend(), "mine", AS_OF + 2, placed) is not None) == void
-    assert find_resend_obstacle(resend(), "mine", AS_OF + 1, placed) is None
+    entries = [LedgerEvent(AS_OF + 1, fact)]
+    assert (find_resend_obstacle(resend(), "mine", AS_OF + 2, entries) is not None) == void
+    assert find_resend_obstacle(resend(), "mine", AS_OF + 1, entries) is None
 
 
 @pytest.mark.parametrize(("first", "second"), [("cart", "item"), ("item", "cart")])
@@ -217,8 +217,8 @@ def test_a_run_that_the_fold_took_for_stopped_does_not_go_on_behind_a_late_undon
     following = entry("s2")
 
     def verdict_type(command: UndoCommand, *facts: Fact) -> type:
-        placed = [LedgerEvent(AS_OF + 1 + at, fact) for at, fact in enumerate(facts)]
-        return type(check_undo_ownership(command, following, "me", AS_OF + 9, placed))
+        entries = [LedgerEvent(AS_OF + 1 + at, fact) for at, fact in enumerate(facts)]
+        return type(check_undo_ownership(command, following, "me", AS_OF + 9, entries))
 
     started, undone = undo_event(UndoStatus.STARTED), undo_event(UndoStatus.UNDONE)
     assert verdict_type(run_of(OWN, following), started, end, undone) is Released

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.support.console_events import placed
+from tests.support.console_events import list_entries
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.console.decisions.incidents import IncidentDecision, Refused, build_resolutions
@@ -86,7 +86,7 @@ def decide(ledger: Ledger, incident: Incident, decision: Decision, phase: Phase 
     given = b'{"id": "re_7"}' if decision is Decision.EDIT_ARGS else None
     ruling = IncidentDecision(decision, "ann", "seen at the remote", "pi_1", given)
     for fact in build_resolutions(
-        incident, ruling, phase=phase, placed=placed(ledger), unread=(), now_ms=ledger.now_ms
+        incident, ruling, phase=phase, entries=list_entries(ledger), unread=(), now_ms=ledger.now_ms
     ):
         assert (fact.by, fact.writer, fact.reason) == ("ann", Party.PERSON, "seen at the remote")
         tool = fact.attributes.get(BREAKER_RESET_TOOL)
@@ -151,7 +151,7 @@ def test_evidence_names_every_attempt_and_is_refused_while_one_is_open_or_known_
         decide(ledger, incident, Decision.MARK_ABSENT)
     ledger.ended("x", StepStatus.UNKNOWN, attempt="p2")
     ruling = IncidentDecision(Decision.MARK_ABSENT, "ann", "asked them")
-    (fact,) = build_resolutions(incident, ruling, phase=Phase.TURNED, placed=placed(ledger), unread=(), now_ms=1)
+    (fact,) = build_resolutions(incident, ruling, phase=Phase.TURNED, entries=list_entries(ledger), unread=(), now_ms=1)
     assert fact.attempts == ("p1", "p2")
     ledger.ended("x", StepStatus.SUCCEEDED, attempt="p2")
     with pytest.raises(Refused, match="x is already known to have taken effect"):

@@ -61,8 +61,8 @@ def echo(phase: Phase, epoch: int, offset: int = 0) -> WorkflowEcho:
 def story(
     *facts: Fact | None, status: WorkflowEcho | None = None, incidents: tuple[Incident, ...] = ()
 ) -> WorkflowReport:
-    placed = [LedgerEntry(offset, 1_000 + offset, fact) for offset, fact in enumerate(facts)]
-    return build_workflow_report("order-1", status, placed, incidents)
+    entries = [LedgerEntry(offset, 1_000 + offset, fact) for offset, fact in enumerate(facts)]
+    return build_workflow_report("order-1", status, entries, incidents)
 
 
 STARTED = workflow(WorkflowStatus.STARTED)

@@ -20,7 +20,7 @@ def held(index: PartitionIndex) -> list[int]:
 
 def filled(first: int, end: int) -> PartitionIndex:
     index = PartitionIndex()
-    index.place(first)
+    index.restart_at(first)
     for offset in range(first, end):
         index.add(record(offset), 0)
     return index
@@ -62,7 +62,7 @@ def test_what_is_held_of_long_ago_is_kept_for_who_still_wants_it() -> None:
 
 def test_a_record_that_leaves_one_out_begins_the_index_anew() -> None:
     index = PartitionIndex()
-    index.place(10)
+    index.restart_at(10)
     for offset in (10, 11, 14, 15):
         index.add(record(offset), 0)
     assert (index.begins_at, index.next_offset, held(index)) == (14, 16, [14, 15])
@@ -94,7 +94,7 @@ def test_a_ledger_that_ends_before_what_is_held_is_followed_from_its_end() -> No
 
 def test_what_the_client_had_fetched_before_it_was_sent_elsewhere_is_not_taken_again() -> None:
     index = PartitionIndex()
-    index.place(20)
+    index.restart_at(20)
     for offset in (18, 19, 20, 21, 20, 21, 22):
         index.add(record(offset), 0)
     assert held(index) == [20, 21, 22]

@@ -14,10 +14,10 @@ from amends.local.servers.readiness import wait_for
 
 
 def answers(
-    *offsets: int, topic: str = "ledger", partition: int = 0, places: OffsetValidator | None = None
+    *offsets: int, topic: str = "ledger", partition: int = 0, validator: OffsetValidator | None = None
 ) -> list[int | None]:
     """Return the offset that each report is answered with, None where its place is not known."""
-    asked = places or OffsetValidator()
+    asked = validator or OffsetValidator()
     given = [asked.answer(Message(topic=topic, partition=partition, offset=offset)) for offset in offsets]
     for answer in given:
         assert isinstance(answer, Ack) or (isinstance(answer, MaybeWritten) and answer.code == "NO_OFFSET")
@@ -45,11 +45,11 @@ def test_a_batch_of_one_without_a_place_does_not_cast_doubt_on_the_next_record()
 
 
 def test_partitions_and_topics_are_told_apart() -> None:
-    places = OffsetValidator()
-    assert answers(-1, partition=1, places=places) == [None]
-    assert answers(0, partition=0, places=places) == [0]
-    assert answers(0, topic="undo", partition=1, places=places) == [0]
-    assert answers(0, partition=1, places=places) == [None]
+    validator = OffsetValidator()
+    assert answers(-1, partition=1, validator=validator) == [None]
+    assert answers(0, partition=0, validator=validator) == [0]
+    assert answers(0, topic="undo", partition=1, validator=validator) == [0]
+    assert answers(0, partition=1, validator=validator) == [None]
 
 
 def test_a_client_that_ended_has_no_threads_left_and_takes_no_record() -> None:

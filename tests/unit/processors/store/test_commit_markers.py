@@ -170,8 +170,8 @@ actions = st.lists(
 
 
 def compacted(log: list[Record]) -> list[Record]:
-    last = {record[0]: place for place, record in enumerate(log)}
-    return [record for place, record in enumerate(log) if last[record[0]] == place]
+    last = {record[0]: index for index, record in enumerate(log)}
+    return [record for index, record in enumerate(log) if last[record[0]] == index]
 
 
 @given(actions)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.support.console_events import placed
+from tests.support.console_events import list_entries
 from tests.support.partition_ledger import LEASE_MS, Ledger, contract_of
 
 from amends.console.decisions.approvals import (
@@ -65,10 +65,10 @@ def incident_of(ledger: Ledger) -> Incident:
 def decides(ledger: Ledger, who: str, decision: Decision, arguments: bytes | None = None) -> None:
     """What `amends incidents resolve` does."""
     resolution = IncidentDecision(decision, who, "looked at it", arguments=arguments)
-    found = placed(ledger)
+    found = list_entries(ledger)
     unread = [item.offset for item in found if item.fact is None]
     for fact in build_resolutions(
-        incident_of(ledger), resolution, phase=Phase.TURNED, placed=found, unread=unread, now_ms=1
+        incident_of(ledger), resolution, phase=Phase.TURNED, entries=found, unread=unread, now_ms=1
     ):
         ledger.append(fact)
 

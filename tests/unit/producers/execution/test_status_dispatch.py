@@ -44,7 +44,7 @@ class BusyCluster:
     def partitions_of(self, topic):
         return 1
 
-    def watermarks(self, place):
+    def watermarks(self, tp):
         return 0, 1
 
     def ends(self, topic, partitions):

@@ -63,8 +63,8 @@ def _read(contract: Contract, input: object, output: object) -> Money | None:
     unit = declared.get(AMOUNT_UNIT, MAJOR)
     if amount is None or (unit == MINOR and not is_currency(currency)):
         return None
-    places = minor_digits(currency) if unit == MINOR else 0 if unit == MAJOR else int(unit)
-    return Money(amount.scaleb(-places, _EXACT), currency)
+    decimal_places = minor_digits(currency) if unit == MINOR else 0 if unit == MAJOR else int(unit)
+    return Money(amount.scaleb(-decimal_places, _EXACT), currency)
 
 
 def _number(value: Any) -> Decimal | None:

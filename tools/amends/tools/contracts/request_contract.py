@@ -175,7 +175,7 @@ def _parse_on_replay(where: str, request: Mapping[str, Any], urls: tuple[UrlPatt
         )
     http = {"method": "GET", "url": spec.pop("url"), "query": spec.pop("query", {})}
     parsed = parse_request_spec(where, Role.VERIFY, {HTTP: http, **spec})
-    if KEY_PLACEHOLDER in parsed.places:
+    if KEY_PLACEHOLDER in parsed.placeholders:
         raise ContractError(
             f"{where} cannot use {{{KEY_PLACEHOLDER}}}. Name the object by its id, as in {{output.id}}."
         )

@@ -256,8 +256,8 @@ def inspect_callable(function: AnyCallable, *, handler: bool = False) -> Shape:
 
 def _require_key_last(location: str, key_name: str, parameters: Mapping[str, inspect.Parameter]) -> None:
     """Reject positional parameters after the key. Callers do not see the key, so their values would land in it."""
-    by_place = [n for n, p in parameters.items() if p.kind in (p.POSITIONAL_OR_KEYWORD, p.VAR_POSITIONAL)]
-    if key_name in by_place[:-1]:
+    positional = [n for n, p in parameters.items() if p.kind in (p.POSITIONAL_OR_KEYWORD, p.VAR_POSITIONAL)]
+    if key_name in positional[:-1]:
         raise ContractError(f"{location}: amends passes {key_name!r} by keyword; put it last, after a `*`.")
 
 

@@ -91,8 +91,10 @@ def check_undo(tool: ToolDeclaration, handler: Handler, terms: UndoTerms) -> Non
         if name not in known and not shape.takes_any_keyword:
             raise ContractError(f"{handler.location}: the undo has no parameter {name!r}{_nearest(name, known)}.")
         _check_expression(tool, handler, name, text)
-    by_place = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.VAR_POSITIONAL)
-    positional = [n for n, p in known.items() if p.kind in by_place and (n in terms.arguments or n in shape.required)]
+    positional_kinds = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.VAR_POSITIONAL)
+    positional = [
+        n for n, p in known.items() if p.kind in positional_kinds and (n in terms.arguments or n in shape.required)
+    ]
     if positional:
         raise ContractError(f"{handler.location}: {positional[0]!r} is positional-only, but handlers take keywords.")
     missing = sorted(shape.required - set(terms.arguments))

@@ -90,7 +90,7 @@ def _stub(signature: Signature) -> Any:
 def _with_parameters(inner: Calling, own: Signature, source: _Source) -> Calling:
     """Combine a wrapper's own parameters with those of the inner function that it passes on."""
     theirs, ours = inner.signature.parameters, own.parameters
-    by_place = [each for each in theirs.values() if each.kind in _POSITIONAL]
+    positional = [each for each in theirs.values() if each.kind in _POSITIONAL]
     named = [each for each in ours.values() if each.kind not in _VARIABLE]
     leading = [each for each in named if each.kind in _POSITIONAL]
     rest = {each.kind: each.name for each in ours.values() if each.kind in _VARIABLE}
@@ -100,13 +100,13 @@ def _with_parameters(inner: Calling, own: Signature, source: _Source) -> Calling
     if Parameter.VAR_POSITIONAL in rest:
         if not exact:
             before = [each.name for each in leading]
-        places = dict(zip(before, by_place, strict=False))
-        first = [places.get(each.name, each) for each in leading]
-        skipped = by_place[: len(before)]
+        by_name = dict(zip(before, positional, strict=False))
+        first = [by_name.get(each.name, each) for each in leading]
+        skipped = positional[: len(before)]
     else:
         names = [each.name for each in leading]
-        renamed = len(leading) == len(by_place) and (before == names if exact else not ours.keys() & theirs.keys())
-        first, skipped = by_place if renamed else leading, by_place[: len(before if exact else leading)]
+        renamed = len(leading) == len(positional) and (before == names if exact else not ours.keys() & theirs.keys())
+        first, skipped = positional if renamed else leading, positional[: len(before if exact else leading)]
     found = {each.name: _inherit(each, theirs) for each in (*first, *named[len(leading) :])}
     for each in theirs.values():
         if each.name in found or each.name in keywords or any(each is other for other in skipped):

@@ -132,7 +132,7 @@ def _parse_request(where: str, name: str, given: object, shape: Shape | None) ->
     connection = spec.get(CREDENTIALS, "")
     if CREDENTIALS in spec and not (isinstance(connection, str) and CONNECTION_NAME.fullmatch(connection)):
         raise ContractError(f"{where}.{CREDENTIALS} must be the name of a connection: lowercase letters, digits and _.")
-    for text in request.places:
+    for text in request.placeholders:
         _check_expression(f"{where}.http", text, ("input",), shape)
     options = {option: spec[option] for option in reading if option in spec}
     for option, text in options.items():

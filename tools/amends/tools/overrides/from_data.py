@@ -242,8 +242,8 @@ def _with_undo(where: str, contract: Contract, described: Mapping[str, Any]) -> 
     if _is_request(spec, Role.UNDO) or contract.undo is None:
         request, fields = _requested(where, Role.UNDO, spec, without)
         options = _with_overlap_options(where, contract.undo, request, options)
-        terms = _undo_terms(where, contract.tool_name, options, sends_key=KEY_PLACEHOLDER in request.places)
-        arguments = {text: text for text in request.places if text != KEY_PLACEHOLDER}
+        terms = _undo_terms(where, contract.tool_name, options, sends_key=KEY_PLACEHOLDER in request.placeholders)
+        arguments = {text: text for text in request.placeholders if text != KEY_PLACEHOLDER}
         later = terms.answers_later or "accepted_when" in request.cases
         return replace(without, undo=replace(terms, arguments=arguments, answers_later=later, **fields))
     options.setdefault("lane", contract.undo.lane)
@@ -257,7 +257,7 @@ def _with_overlap_options(where: str, before: UndoTerms | None, request: Request
         raise ContractError(
             f"{where} replaces an undo that covers {', '.join(before.covers)}: set `covers` explicitly, even if to []."
         )
-    if options.get("covers") and len(set(request.places) - {KEY_PLACEHOLDER}) > 1:
+    if options.get("covers") and len(set(request.placeholders) - {KEY_PLACEHOLDER}) > 1:
         raise ContractError(f"{where}.covers needs a request that reads only one id, by which other calls are matched.")
     if before is None:
         return options
@@ -346,7 +346,7 @@ def _check_whole(where: str, contract: Contract, spec: Mapping[str, Any], shape:
         )
     # A lookup by a key that was never sent finds nothing. A probe would then report a call as absent, and a verify
     # would cause a second undo.
-    by_key = {role for role, request in requests.items() if KEY_PLACEHOLDER in request.places}
+    by_key = {role for role, request in requests.items() if KEY_PLACEHOLDER in request.placeholders}
     if Role.PROBE in by_key and shape is not None and shape.key_name is None:
         raise ContractError(f"{where}.probe uses {{key}}, but {shape.location} does not send a key.")
     if Role.VERIFY in by_key and Role.UNDO in requests.keys() - by_key:

@@ -92,7 +92,7 @@ def for_absent_resource(contract: Contract) -> Contract:
     undo = replace(
         contract.undo,
         specification=json.dumps(stored.pop("undo_if_absent")).encode(),
-        arguments={text: text for text in request.places if text != KEY_PLACEHOLDER},
+        arguments={text: text for text in request.placeholders if text != KEY_PLACEHOLDER},
     )
     return replace(contract, undo=undo, attributes={**contract.attributes, ATTRIBUTE: json.dumps(stored)})
 
@@ -117,7 +117,7 @@ def _parse(where: str, given: Mapping[str, Any]) -> McpOptions:
     spec = require_mapping(where, given[_CAPTURE], _CAPTURE_KEYS)
     writes = spec.pop("writes", None)
     capture = parse_request_spec(where, Role.PROBE, {"present_when": {"status": "ok"}, "output": BODY, **spec})
-    for text in capture.places:
+    for text in capture.placeholders:
         if text == KEY_PLACEHOLDER or any(path[0] != "input" for path in paths_read(text)):
             raise ContractError(f"{where} runs before the call, so it can read only `input`, not {{{text}}}.")
     writes = "" if writes is None else checked_expression(f"{where}.writes", writes, ("input", "captured"))

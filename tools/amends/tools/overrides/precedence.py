@@ -75,7 +75,7 @@ def contract_from_meta(connection: str, tool: str, meta: Mapping[str, Any] | Non
             spec[role] = {**require_mapping(f"_meta.{name}.{role}", spec[role], known), CREDENTIALS: connection}
     contract = contract_from(name, spec, source="_meta")
     requests = requests_of(f"_meta.{name}", contract)
-    if Role.PROBE in requests and KEY_PLACEHOLDER in requests[Role.PROBE].places:
+    if Role.PROBE in requests and KEY_PLACEHOLDER in requests[Role.PROBE].placeholders:
         raise ContractError(f"_meta.{name}.probe uses {{key}}, but the call is not known to send a key.")
     for text in (contract.accepted_when, *(text for request in requests.values() for text in request.expressions)):
         if text and not is_cheap(text):

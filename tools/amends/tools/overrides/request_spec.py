@@ -55,8 +55,8 @@ CONNECTION_NAME = re.compile(r"[a-z0-9]+(?:_[a-z0-9]+)*")
 """Restricted so that a connection name can be part of an environment variable's name."""
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
-_PLACE = re.compile(r"\{\{|\}\}|\{([^{}]+)\}|[{}]")
-_PLACE_IN_CONDITION = re.compile(rf"\{{(?:{'|'.join((KEY_PLACEHOLDER, *ROOTS))})(?:\.[^{{}}:]*)?\}}")
+_PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}|[{}]")
+_PLACEHOLDER_IN_CONDITION = re.compile(rf"\{{(?:{'|'.join((KEY_PLACEHOLDER, *ROOTS))})(?:\.[^{{}}:]*)?\}}")
 _PATH = re.compile(r"(?:/[A-Za-z0-9._~!$&'()*+,=:@-]+)*/?")
 _HEADER = re.compile(r"[A-Za-z][A-Za-z0-9-]*")
 _FORBIDDEN_HEADERS = re.compile(
@@ -101,7 +101,7 @@ class RequestSpec(Record):
 
     kind: str
     template: Mapping[str, Any]
-    places: tuple[str, ...]  # the distinct placeholders, except `base`
+    placeholders: tuple[str, ...]  # the distinct placeholders, except `base`
     cases: Mapping[str, tuple[ResponseCase, ...]]  # by meaning
     output: str = ""  # for a probe: a JMESPath expression over `body` that gives the call's result
     written: str = ""  # for a probe: a JMESPath expression over `body` that gives the value that the call wrote
@@ -110,7 +110,7 @@ class RequestSpec(Record):
     def expressions(self) -> tuple[str, ...]:
         """All the JMESPath expressions that the request evaluates on a step or a response."""
         conditions = (case.condition for cases in self.cases.values() for case in cases)
-        texts = (*self.places, *conditions, self.output, self.written)
+        texts = (*self.placeholders, *conditions, self.output, self.written)
         return tuple(text for text in texts if text not in ("", KEY_PLACEHOLDER))
 
 
@@ -127,7 +127,7 @@ def parse_request_spec(where: str, role: Role, given: object) -> RequestSpec:
     kind = HTTP if HTTP in spec else MCP
     template = (_http if kind == HTTP else _mcp)(f"{where}.{kind}", spec[kind])
     filled = {**template, "url": template["url"].removeprefix(BASE)} if kind == HTTP else template
-    placeholders = tuple(dict.fromkeys(_places(f"{where}.{kind}", filled)))
+    placeholders = tuple(dict.fromkeys(_find_placeholders(f"{where}.{kind}", filled)))
     cases = {name: parse_cases(f"{where}.{name}", kind, name, spec[name]) for name in MEANINGS[role] if name in spec}
     if role is not Role.UNDO and not cases:
         raise ContractError(f"{where} does not say what a response means: add {' and '.join(MEANINGS[role][:2])}.")
@@ -175,26 +175,26 @@ def checked_expression(where: str, text: object, roots: Collection[str]) -> str:
 
 def substituted(template: str, text_of: Callable[[str], str]) -> str:
     """Return a template with each placeholder replaced by the string that `text_of` gives for it."""
-    return _PLACE.sub(lambda found: found[0][0] if found[1] is None else text_of(found[1]), template)
+    return _PLACEHOLDER.sub(lambda found: found[0][0] if found[1] is None else text_of(found[1]), template)
 
 
 def sole_placeholder(template: str) -> str | None:
     """Return the placeholder that makes up the whole template, if any. Its value may have any type."""
-    found = _PLACE.fullmatch(template)
+    found = _PLACEHOLDER.fullmatch(template)
     return None if found is None else found[1]
 
 
-def _places(where: str, template: object) -> Iterator[str]:
+def _find_placeholders(where: str, template: object) -> Iterator[str]:
     if isinstance(template, dict):
         for name, part in cast("dict[str, object]", template).items():
             if part is None and name.partition(".")[0] in (*ROOTS, KEY_PLACEHOLDER):
                 raise ContractError(f'{where}: YAML reads {{{name}}} as a mapping; write "{{{name}}}", in quotes.')
-            yield from _places(f"{where}.{name}", part)
+            yield from _find_placeholders(f"{where}.{name}", part)
     elif isinstance(template, list):
         for part in cast("list[object]", template):
-            yield from _places(where, part)
+            yield from _find_placeholders(where, part)
     elif isinstance(template, str):
-        for found in _PLACE.finditer(template):
+        for found in _PLACEHOLDER.finditer(template):
             if len(found[0]) == 1:
                 raise ContractError(f"{where} has an unmatched {found[0]}: double it for a literal brace.")
             if found[1] is not None:
@@ -265,7 +265,7 @@ def _case(where: str, kind: str, meaning: str, given: object) -> ResponseCase:
 
 def _condition(where: str, given: object) -> str:
     text = checked_expression(where, given, (BODY, *ROOTS))
-    if placeholder := _PLACE_IN_CONDITION.search(text):
+    if placeholder := _PLACEHOLDER_IN_CONDITION.search(text):
         raise ContractError(f"{where}: a condition is not a template, so {placeholder[0]} would be compared literally.")
     if all(path[0] != BODY for path in paths_read(text)):
         raise ContractError(f"{where}: {text!r} does not read `{BODY}`, so it does not depend on the response.")

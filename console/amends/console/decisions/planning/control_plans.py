@@ -71,7 +71,7 @@ def _plan_switch(request: ActionRequest, target: operator_actions.Target, contex
 def plan_breaker_reset(decision: IncidentDecision, incident: Incident, context: Context) -> Plan:
     """Plan a decision on an incident without a workflow, of which only a circuit breaker's takes one."""
     _require_open(incident)
-    (event,) = build_resolutions(incident, decision, phase=None, placed=(), unread=(), now_ms=context.now_ms)
+    (event,) = build_resolutions(incident, decision, phase=None, entries=(), unread=(), now_ms=context.now_ms)
     since_ms = max(incident.opened_at_ms, context.now_ms - RESET_COUNTS_FOR_MS)
     return _plan(event, "", lambda other: other.at_ms >= since_ms and _version(other) == incident.version, context)
 

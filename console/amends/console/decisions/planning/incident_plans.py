@@ -79,7 +79,7 @@ def _plan_on_workflow(decided: IncidentDecision, version: int | None, incident: 
         incident,
         decided,
         phase=None if status is None else status.phase,
-        placed=context.state.entries(incident.workflow_id) if incident.kind == "unreadable" else history.entries,
+        entries=context.state.entries(incident.workflow_id) if incident.kind == "unreadable" else history.entries,
         unread=context.state.unread_offsets(incident.workflow_id) if incident.kind == "unreadable" else (),
         now_ms=context.now_ms,
     )

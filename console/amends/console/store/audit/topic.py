@@ -30,7 +30,7 @@ class AuditTopic:
 
     def __init__(self, settings: KafkaSettings, keyring: Keyring | None) -> None:
         self._settings, self._keyring = settings, keyring
-        self._place = TopicPartition(settings.topics.audit, 0)
+        self._topic_partition = TopicPartition(settings.topics.audit, 0)
         self._lister, self._reader = TopicLister(settings), PartitionReader(settings)
         self._publisher = Publisher(settings.model_copy(update={"records_of": None}))  # it connects on the first write
         self._id, self._look_at = "", 0.0
@@ -41,20 +41,20 @@ class AuditTopic:
 
     def read_into(self, trail: Trail) -> bool:
         """Store a batch of the records that the trail lacks, and return whether it now has all."""
-        place, identity = self._place, self._identify()
-        oldest, end = self._reader.watermarks(place, REQUEST_MS)
+        tp, identity = self._topic_partition, self._identify()
+        oldest, end = self._reader.watermarks(tp, REQUEST_MS)
         if identity != trail.notes.topic or trail.notes.next_offset > end:
             trail.start_topic(identity)
         start = max(oldest, trail.notes.next_offset)
         if start < end:
-            for batch in self._reader.read({place: start}, {place: min(end, start + READ_AT_ONCE)}, idle_max_ms=10_000):
+            for batch in self._reader.read({tp: start}, {tp: min(end, start + READ_AT_ONCE)}, idle_max_ms=10_000):
                 trail.absorb(batch)
         return end <= start + READ_AT_ONCE
 
     def _identify(self) -> str:
         """Return a text that changes if the topic is recreated, or if other keys would judge its records."""
         if time.monotonic() >= self._look_at:
-            facts = self._lister.list(self._place.topic.__eq__)[1].get(self._place.topic)
+            facts = self._lister.list(self._topic_partition.topic.__eq__)[1].get(self._topic_partition.topic)
             if facts is None:
                 raise KafkaFault(missing_audit_topic(self._settings))
             self._id, self._look_at = facts.id or self._id, time.monotonic() + LOOK_AGAIN_S
@@ -65,19 +65,19 @@ class AuditTopic:
         """Write entries, and wait until Kafka has acknowledged all. Raises SettingsWrong if they cannot be signed."""
         records = [build_record(entry, self._keyring) for entry in entries]
         answers: queue.SimpleQueue[Ack | WriteError] = queue.SimpleQueue()
-        send = partial(self._publisher.send, self._place.topic, partition=0, on_done=answers.put)
+        send = partial(self._publisher.send, self._topic_partition.topic, partition=0, on_done=answers.put)
         for key, value, headers in records:
             send(key=key, value=value, headers=headers)
         for answer in [answers.get() for _ in records]:  # the publisher answers every write within its deadline
             if isinstance(answer, WriteError):
-                raise KafkaFault(f"cannot write to topic {self._place.topic}: {answer}")
+                raise KafkaFault(f"cannot write to topic {self._topic_partition.topic}: {answer}")
 
     def read_ledger_start(self) -> dict[int, LedgerStart]:
         """Return the oldest offset of each ledger partition, with its time."""
         topic, now_ms = self._settings.topics.ledger, time.time_ns() // 1_000_000
-        places = [TopicPartition(topic, number) for number in range(self._reader.partitions_of(topic))]
-        marks = {place: self._reader.watermarks(place, REQUEST_MS) for place in places}
-        starts = {place: oldest for place, (oldest, end) in marks.items() if oldest < end}
-        batches = self._reader.read(starts, {place: offset + 1 for place, offset in starts.items()}) if starts else ()
+        partitions = [TopicPartition(topic, number) for number in range(self._reader.partitions_of(topic))]
+        marks = {tp: self._reader.watermarks(tp, REQUEST_MS) for tp in partitions}
+        starts = {tp: oldest for tp, (oldest, end) in marks.items() if oldest < end}
+        batches = self._reader.read(starts, {tp: offset + 1 for tp, offset in starts.items()}) if starts else ()
         times = {record.partition: record.appended_at_ms for batch in batches for record in batch}
         return {p.partition: LedgerStart(oldest, times.get(p.partition), now_ms) for p, (oldest, _) in marks.items()}

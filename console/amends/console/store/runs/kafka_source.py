@@ -33,10 +33,12 @@ class KafkaSource:
         self._is_closed = False
 
     def oldest(self, partition: int) -> int:
-        return self._call(lambda reader: reader.watermarks(self._place(partition), REQUEST_MS)[0])
+        return self._call(lambda reader: reader.watermarks(self._topic_partition(partition), REQUEST_MS)[0])
 
     def read(self, partition: int, offsets: Sequence[int]) -> list[Record]:
-        return self._call(lambda reader: reader.read_offsets(self._place(partition), offsets, idle_max_ms=REQUEST_MS))
+        return self._call(
+            lambda reader: reader.read_offsets(self._topic_partition(partition), offsets, idle_max_ms=REQUEST_MS)
+        )
 
     def close(self) -> None:
         with self._lock:
@@ -45,7 +47,7 @@ class KafkaSource:
             thread.submit(self._discard, number)
             thread.shutdown()
 
-    def _place(self, partition: int) -> TopicPartition:
+    def _topic_partition(self, partition: int) -> TopicPartition:
         return TopicPartition(self._settings.topics.ledger, partition)
 
     def _call(self, request: Callable[[OffsetReader], T]) -> T:

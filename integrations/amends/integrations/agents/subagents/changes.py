@@ -153,9 +153,9 @@ class Changes:
         for each in self.find_undoable():
             started, undo, target = each.started, each.contract.undo, each.find_target()
             assert undo is not None
-            place = started.workflow_id, started.workflow_offset, epoch, started.step_id, started.timestamp_ms
+            position = started.workflow_id, started.workflow_offset, epoch, started.step_id, started.timestamp_ms
             digests = sorted(deciding(undo.arguments)), sorted(target.names), sorted(target.hints)
-            steps.append(ChildStep(*place, undo.agent_tool, *digests))
+            steps.append(ChildStep(*position, undo.agent_tool, *digests))
         return steps
 
     def has_tool(self, name: str) -> bool:

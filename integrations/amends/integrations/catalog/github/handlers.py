@@ -194,13 +194,13 @@ def verify_pull(step: Step, number: int) -> Undone | StillThere:
 
 def undo_comment(step: Step) -> InUse | None:
     """Delete the comment that the call added, unless it has been edited or has reactions."""
-    place = ("issues", "comments", recorded_output(step).get("id"))
-    if (found := read_or_none(step, *place)) is None:
+    path = ("issues", "comments", recorded_output(step).get("id"))
+    if (found := read_or_none(step, *path)) is None:
         return None
     work = "it has reactions" if (found.get("reactions") or {}).get("total_count") else _find_edit(step, found)
     if work and not current_step().forced:
         return InUse(f"the comment was kept, because {work}")
-    GITHUB.send_json("DELETE", in_repository(step, *place))
+    GITHUB.send_json("DELETE", in_repository(step, *path))
     return None
 
 

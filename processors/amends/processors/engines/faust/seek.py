@@ -123,13 +123,13 @@ class GapSeeker:
         if not writer.is_dropped:
             await self._seek(writer, TP(self._ledger, partition), wanted)
 
-    async def _seek(self, writer: FaustCheckpointWriter, place: TP, wanted: int) -> None:
+    async def _seek(self, writer: FaustCheckpointWriter, tp: TP, wanted: int) -> None:
         consumer = self._consumer()
-        consumer.pause_partitions({place})
+        consumer.pause_partitions({tp})
         try:
             await asyncio.sleep(BATCH_DRAIN_S)
             if not writer.is_dropped:
-                await consumer.seek_wait({place: wanted})
+                await consumer.seek_wait({tp: wanted})
         finally:
             if not writer.is_dropped:
-                consumer.resume_partitions({place})
+                consumer.resume_partitions({tp})

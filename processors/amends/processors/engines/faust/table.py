@@ -105,9 +105,9 @@ class StateTable(faust.Table[bytes, bytes]):
             force=True,
         )
 
-    def _partitions(self, places: Iterable[TP]) -> frozenset[int]:
+    def _partitions(self, partitions: Iterable[TP]) -> frozenset[int]:
         name = self.changelog_topic.get_topic_name()
-        return frozenset(place.partition for place in places if place.topic == name)
+        return frozenset(tp.partition for tp in partitions if tp.topic == name)
 
 
 def state_table(app: faust.App, name: str, changelog: str, partitions: int, ends: Ends, take: Take) -> StateTable:

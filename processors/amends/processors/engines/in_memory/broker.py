@@ -38,10 +38,10 @@ class Log:
         """Return the first retained record at or after `offset`, or None."""
         if offset >= self.end:
             return None
-        at = self.place_of(offset)
+        at = self.index_of(offset)
         return self.records[at] if at < len(self.records) else None
 
-    def place_of(self, offset: int) -> int:
+    def index_of(self, offset: int) -> int:
         """Return the index in `records` of the first record at or after `offset`."""
         if len(self.records) == self.end - self.start:  # no gaps, so the offset gives the index
             return max(0, offset - self.start)
@@ -93,7 +93,7 @@ class MemoryBroker:
     ) -> list[StoredRecord]:
         """Return the retained records from `from_offset` on, in order."""
         log = self.log(topic, partition)
-        first = log.place_of(from_offset)
+        first = log.index_of(from_offset)
         return log.records[first:] if records_max is None else log.records[first : first + records_max]
 
     def start(self, topic: str, partition: int) -> int:

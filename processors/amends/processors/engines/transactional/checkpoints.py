@@ -41,7 +41,7 @@ class CheckpointWriter:
         faults: Faults,
     ) -> None:
         self.owned = taken.owned
-        self.place = TopicPartition(kafka.topics.ledger, taken.owned.partition)
+        self.topic_partition = TopicPartition(kafka.topics.ledger, taken.owned.partition)
         self.look_again_at_ms = 0
         """The earliest time at which timers and command repeats may be checked again."""
         self.begun = 0
@@ -86,7 +86,9 @@ class CheckpointWriter:
         try:
             commit.result()
         except CheckpointAborted as aborted:
-            logger.warning("checkpoint of ledger partition %d will be retried: %s", self.place.partition, aborted)
+            logger.warning(
+                "checkpoint of ledger partition %d will be retried: %s", self.topic_partition.partition, aborted
+            )
             self.owned.not_kept(cut)
             return False
         except CheckpointFenced as fenced:
@@ -133,9 +135,9 @@ class CheckpointWriter:
 
     def _commit_again(self, offset: int, group_metadata: object) -> bool:
         try:
-            self._checkpointer.commit((), {self.place: offset}, group_metadata)
+            self._checkpointer.commit((), {self.topic_partition: offset}, group_metadata)
         except (CheckpointAborted, CheckpointFenced) as refused:
-            logger.info("ledger partition %d may have had another owner: %s", self.place.partition, refused)
+            logger.info("ledger partition %d may have had another owner: %s", self.topic_partition.partition, refused)
             return False
         return True
 
@@ -162,10 +164,11 @@ class CheckpointWriter:
 
     def _commit_checkpoint(self, cut: PendingCheckpoint, group_metadata: object) -> None:
         records = [
-            OutputRecord(self._changelog, key, value, self.place.partition) for key, value in cut.changes.items()
+            OutputRecord(self._changelog, key, value, self.topic_partition.partition)
+            for key, value in cut.changes.items()
         ]
         self._faults(BEFORE_CHECKPOINT)
         began_at = time.monotonic()
-        self._checkpointer.commit(records, {self.place: cut.next_offset}, group_metadata)
+        self._checkpointer.commit(records, {self.topic_partition: cut.next_offset}, group_metadata)
         self._took_ms = int((time.monotonic() - began_at) * 1000)
         self._faults(AFTER_CHECKPOINT)

@@ -158,7 +158,7 @@ class TransactionalEngine:
                 while not self._stopping.is_set():
                     self._consume(consumer, self._wait_ms(wall_ms()))
                     self._keep_house(consumer, ends_reader)
-                self._on_revoke([writer.place for writer in self._writers.values()])
+                self._on_revoke([writer.topic_partition for writer in self._writers.values()])
             except CheckpointRefusedError:
                 self._check_instance_id(consumer)
                 raise
@@ -227,7 +227,7 @@ class TransactionalEngine:
         if not due:
             return
         try:
-            found = ends_reader.observe_ends([writer.place for writer in due], REQUEST_MS)
+            found = ends_reader.observe_ends([writer.topic_partition for writer in due], REQUEST_MS)
         except ReadTimedOut as late:
             logger.warning("timers are delayed because the ledger's end offsets are unknown: %s", late)
             found = {}
@@ -248,7 +248,7 @@ class TransactionalEngine:
         except CheckpointRefusedError as refused:
             logger.warning(
                 "partition %d was reassigned, so its last checkpoint was rejected; no action is needed: %s",
-                writer.place.partition,
+                writer.topic_partition.partition,
                 refused,
             )
             self._seen.refused += 1
@@ -287,19 +287,19 @@ class TransactionalEngine:
         self._report()
         took_s = time.monotonic() - began_at
         logger.info("took over ledger partitions %s in %.1f s; restored %s", partitions, took_s, moved)
-        return {writer.place: writer.owned.next_offset for writer in self._writers.values()}
+        return {writer.topic_partition: writer.owned.next_offset for writer in self._writers.values()}
 
     def _find_unmoved(self, consumer: GroupConsumer, assigned: list[int]) -> set[int]:
         """Return the assigned partitions that were set aside and whose state is certain to be current."""
         writers = [self._set_aside[p] for p in assigned if p in self._set_aside and p not in self._to_rebuild]
         try:
-            committed = consumer.committed([writer.place for writer in writers], UNMOVED_WITHIN_MS)
+            committed = consumer.committed([writer.topic_partition for writer in writers], UNMOVED_WITHIN_MS)
         except ReadTimedOut:  # for example because another owner has left a transaction open
             return set()
         answers = {
-            writer.place.partition: writer.confirm_ownership(consumer.group_metadata())
+            writer.topic_partition.partition: writer.confirm_ownership(consumer.group_metadata())
             for writer in writers
-            if committed.get(writer.place) == writer.owned.kept_to
+            if committed.get(writer.topic_partition) == writer.owned.kept_to
         }
         wait(answers.values())  # before any error leads to closing their producers
         return {partition for partition, answer in answers.items() if answer.result()}
@@ -315,7 +315,9 @@ class TransactionalEngine:
                     if writer.owned.dirty or writer.is_committing:
                         kept = writer.last(LAST_CHECKPOINT_S, self._consumer.group_metadata)
                         self._count_checkpoint(writer, kept)
-                self._set_aside |= {w.place.partition: self._writers.pop(w.place.partition) for w in writers}
+                self._set_aside |= {
+                    w.topic_partition.partition: self._writers.pop(w.topic_partition.partition) for w in writers
+                }
         except (CheckpointRefusedError, EmissionLostError, KafkaFault, TimeoutError) as fault:
             logger.warning(
                 "the final checkpoint of partitions %s failed: %s", [p.partition for p in topic_partitions], fault
@@ -381,7 +383,7 @@ class TransactionalEngine:
     def _update_lag(self, ends_reader: PartitionReader, now_ms: int) -> None:
         self._lag_at_ms = now_ms + LAG_EVERY_MS
         try:
-            ends = ends_reader.observe_ends([writer.place for writer in self._writers.values()], REQUEST_MS)
+            ends = ends_reader.observe_ends([writer.topic_partition for writer in self._writers.values()], REQUEST_MS)
         except ReadTimedOut:
             self._seen.lag, self._seen.ends = None, {}
             return

@@ -49,7 +49,7 @@ PREFETCH_RECORDS = 10_000
 """With the client's default of 100,000, a long changelog takes 60 MB more to read than a short one."""
 
 
-class StateWithoutPlaceError(EngineError):
+class StateWithoutOffsetError(EngineError):
     """A partition has state but no committed offset, so reading from the start would apply events twice."""
 
     exit_code = 78
@@ -87,7 +87,7 @@ class TransactionalRecovery:
 
         Raises:
             LedgerHoleError: Events that were never applied are missing from the ledger, or it has other offsets.
-            StateWithoutPlaceError: A partition has state but no committed offset.
+            StateWithoutOffsetError: A partition has state but no committed offset.
             RestoreTooSlowError: The changelog was read so slowly that tombstones may have been missed.
             InterruptedTakeoverError: `progressed` returned False.
             KafkaFault: A broker request failed. The recovery can be retried.
@@ -107,7 +107,7 @@ class TransactionalRecovery:
                         state_machine.restored(starts[partition] - 1)
                     self.progressed(0)
             for partition in without_offset & with_state:
-                raise StateWithoutPlaceError(self._no_offset_message(partition))
+                raise StateWithoutOffsetError(self._no_offset_message(partition))
             return [
                 RecoveredPartition(OwnedPartition(p, state_machines[p], starts[p], drop=leftovers[p]), checkpointers[p])
                 for p in partitions

@@ -302,10 +302,10 @@ class EventTracker:
                 self.outbox = Outbox(self._send, self._status.changed.announce)
         self.outbox.put(event)
 
-    def place_queued(self, started: StepEvent) -> None:
+    def position_queued(self, started: StepEvent) -> None:
         """Order a queued STARTED after every acknowledged event. Later calls wait for it, so they come after it."""
         with self._lock:
-            self.call_log.placed(started, self.acknowledged_to + 1)
+            self.call_log.record_position(started, self.acknowledged_to + 1)
 
     def withdraw(self, ended: StepEvent) -> None:
         """Queue the NOT_EXECUTED event of a running attempt. It also replaces the outcome that its flow writes."""
@@ -381,9 +381,9 @@ class EventTracker:
                     self._withdrawn.pop(event.attempt, None)
                     self.call_log.release(event)
                     return write
-                self.call_log.placed(event, write.offset)
+                self.call_log.record_position(event, write.offset)
                 if self._results is not None:
-                    self._results.placed(event, write.offset)
+                    self._results.record_position(event, write.offset)
         elif event.status is WorkflowStatus.STARTED:
             self._mark_started(write.offset)
         return write

@@ -21,34 +21,34 @@ class Group:
 
 async def test_who_finds_another_under_its_name_has_lost_its_place() -> None:
     group = Group("processor-1-a")
-    place = InstanceIdGuard("processor-1", group.holder)
-    await place.came()
+    guard = InstanceIdGuard("processor-1", group.holder)
+    await guard.came()
     group.member_id = "processor-1-b"
     with pytest.raises(InstanceIdTaken, match="another process is using the instance id 'processor-1'"):
-        await place.require()
+        await guard.require()
 
 
 @pytest.mark.parametrize("then", ["processor-1-a", None], ids=["a rebalance", "its session ended, or nobody tells"])
 async def test_who_finds_itself_or_nobody_may_join_again(then: str | None) -> None:
     group = Group("processor-1-a")
-    place = InstanceIdGuard("processor-1", group.holder)
-    await place.came()
+    guard = InstanceIdGuard("processor-1", group.holder)
+    await guard.came()
     group.member_id = then
-    await place.require()
+    await guard.require()
 
 
 async def test_who_was_not_told_what_the_broker_calls_it_accuses_nobody() -> None:
     group = Group(None)
-    place = InstanceIdGuard("processor-1", group.holder)
-    await place.came()
+    guard = InstanceIdGuard("processor-1", group.holder)
+    await guard.came()
     group.member_id = "processor-1-a"
-    await place.require()
+    await guard.require()
 
 
 async def test_without_a_name_nobody_is_asked() -> None:
     async def holder(_instance_id: str) -> str | None:
         raise AssertionError("asked")
 
-    place = InstanceIdGuard(None, holder)
-    await place.came()
-    await place.require()
+    guard = InstanceIdGuard(None, holder)
+    await guard.came()
+    await guard.require()

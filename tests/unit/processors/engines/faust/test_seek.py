@@ -27,7 +27,7 @@ from amends.processors.settings import ProcessorSettings
 from amends.schemas.topics import Topics
 
 TOPICS = Topics()
-PLACE = TP(TOPICS.ledger, 0)
+LEDGER_TP = TP(TOPICS.ledger, 0)
 FACTS = 30
 BATCH = 10
 DEADLINE_S = 20.0
@@ -53,32 +53,32 @@ class LedgerConsumer(Consumer):
         self.loses = set(loses)
         self.deaf = deaf
         self.seeks: list[int] = []
-        self._set_active_tps({PLACE})
+        self._set_active_tps({LEDGER_TP})
 
     async def _getmany(self, active_partitions: set[TP] | None, timeout: float) -> dict[TP, list[int]]:
         await asyncio.sleep(0)
-        if PLACE not in (active_partitions or ()):
+        if LEDGER_TP not in (active_partitions or ()):
             return {}
         batch = [offset for offset in range(self.at, min(self.at + BATCH, FACTS)) if offset not in self.loses]
         self.loses -= set(range(self.at, self.at + BATCH))
         self.at = min(self.at + BATCH, FACTS)
-        return {PLACE: batch}
+        return {LEDGER_TP: batch}
 
     def _to_message(self, tp: TP, record: int) -> ConsumerMessage:
         return ConsumerMessage(tp.topic, tp.partition, record, 1.0, 1, [], b"key", b"fact %d" % record, None, tp=tp)
 
     async def seek_wait(self, partitions: Mapping[TP, int]) -> None:
-        self.seeks.append(partitions[PLACE])
+        self.seeks.append(partitions[LEDGER_TP])
         if len(self.seeks) <= self.deaf:
             return
-        self.at = partitions[PLACE]
+        self.at = partitions[LEDGER_TP]
         if self.at > 0:
-            self._read_offset[PLACE] = self.at
+            self._read_offset[LEDGER_TP] = self.at
         else:
-            self._read_offset.pop(PLACE, None)
+            self._read_offset.pop(LEDGER_TP, None)
 
     def assignment(self) -> set[TP]:
-        return {PLACE}
+        return {LEDGER_TP}
 
     def highwater(self, tp: TP) -> int:
         return FACTS
@@ -168,7 +168,7 @@ async def test_what_must_come_next_and_still_does_not_is_asked_for_once_more(app
             await ledger.take((await ledger.consumer.inbox.get()).offset)
             if ledger.consumer.at == FACTS and ledger.consumer.inbox.empty():
                 ledger.consumer.at -= BATCH  # facts go on coming
-                ledger.consumer._read_offset[PLACE] = ledger.consumer.at
+                ledger.consumer._read_offset[LEDGER_TP] = ledger.consumer.at
         await ledger.fold()
     assert set(ledger.consumer.seeks) == {3}
 
@@ -233,7 +233,7 @@ async def test_a_partition_that_is_taken_away_meanwhile_is_left_where_its_next_o
     ledger = Ledger()
     ledger.consumer = consumer_of(app)
     going = asyncio.create_task(ledger.take(5))
-    while PLACE not in ledger.consumer._paused_partitions:  # noqa: ASYNC110  # Faust tells nobody
+    while LEDGER_TP not in ledger.consumer._paused_partitions:  # noqa: ASYNC110  # Faust tells nobody
         await asyncio.sleep(0)
     ledger.writer.drop()
     ledger.rewinds.drop()

@@ -51,7 +51,9 @@ class BenchEnvironment:
 
 
 @contextlib.contextmanager
-def place(purpose: str, partitions: int, engine: str = TRANSACTIONS, **kafka: Any) -> Iterator[BenchEnvironment]:
+def bench_environment(
+    purpose: str, partitions: int, engine: str = TRANSACTIONS, **kafka: Any
+) -> Iterator[BenchEnvironment]:
     """Provide an environment for processors of `engine`, and remove it afterwards. `kafka` holds further settings.
 
     If the block raises SystemExit, the last output of every component is printed.
