@@ -40,7 +40,7 @@ class Case:
     facts: Sequence[tuple[int, Fact]]
     echo: WorkflowEcho | None
     incidents: Sequence[Incident]
-    said: str | None
+    agent_report: str | None
     open_incidents: Sequence[Incident] = field(default=())
     parent: Case | None = None  # of the workflow that had this one done, as a child of its own
 
@@ -49,7 +49,7 @@ def judge(case: Case) -> list[str]:
     """Return what is wrong."""
     if case.echo is None:
         return _unknown_to_the_fold(case)
-    wrong = [*_left_or_twice(case), *_told_lies(case), *_needless(case), *_out_of_order(case), *_of_family(case)]
+    wrong = [*_left_or_twice(case), *_told_lies(case), *_needless(case), *_out_of_order(case), *_of_tree(case)]
     if case.echo.phase is Phase.SUCCEEDED:
         wrong += _missing_of_a_success(case)
     return wrong
@@ -95,10 +95,10 @@ def _is_condemned(case: Case, kind: str) -> bool:
     return _is_behind_a_turn(case, calls)
 
 
-def _is_behind_a_turn(case: Case, places: Iterable[tuple[int, int]]) -> bool:
+def _is_behind_a_turn(case: Case, positions: Iterable[tuple[int, int]]) -> bool:
     """Whether one of these (epoch, offset) is behind a savepoint that the workflow was undone to."""
     assert case.echo is not None
-    return any(epoch <= turn.epoch and offset > turn.offset for epoch, offset in places for turn in case.echo.turns)
+    return any(epoch <= turn.epoch and offset > turn.offset for epoch, offset in positions for turn in case.echo.turns)
 
 
 def _undone_by_parent(case: Case) -> bool:
@@ -116,7 +116,7 @@ def _undone_by_parent(case: Case) -> bool:
     return bool(begun) and (not _may_stand(parent) or _is_behind_a_turn(parent, begun))
 
 
-def _of_family(case: Case) -> Iterable[str]:
+def _of_tree(case: Case) -> Iterable[str]:
     """What a parent undoes has no child that succeeds; and where all of a child was done before its parent went on,
     all of it is undone before what the parent did earlier."""
     assert case.echo is not None
@@ -125,7 +125,7 @@ def _of_family(case: Case) -> Iterable[str]:
     assert case.parent is not None
     if case.echo.phase is Phase.SUCCEEDED:
         yield f"1: it succeeded, and its parent {case.parent.name} undoes what it did"
-    if case.said != "Succeeded" or case.incidents or case.parent.incidents:
+    if case.agent_report != "Succeeded" or case.incidents or case.parent.incidents:
         return
     for mine in case.effects:
         for earlier in case.parent.effects:
@@ -144,7 +144,7 @@ def _missing_of_a_success(case: Case) -> Iterable[str]:
     for effect in kept:
         if not effect.stands:
             yield f"4: {effect.identity} was undone, and the workflow succeeded"
-    if case.said is None or case.said != "Succeeded":
+    if case.agent_report is None or case.agent_report != "Succeeded":
         return
     kinds = [effect.kind for effect in kept]
     for kind in set(kinds):
@@ -154,14 +154,14 @@ def _missing_of_a_success(case: Case) -> Iterable[str]:
 
 def _told_lies(case: Case) -> Iterable[str]:
     assert case.echo is not None
-    phase, said = case.echo.phase, case.said or ""
-    if said == "Succeeded" and phase is not Phase.SUCCEEDED and not _undone_by_parent(case):
+    phase, agent_report = case.echo.phase, case.agent_report or ""
+    if agent_report == "Succeeded" and phase is not Phase.SUCCEEDED and not _undone_by_parent(case):
         yield f"7: the agent was told of a success, and it is {phase}"
-    if said.startswith("failed") and phase is Phase.SUCCEEDED:
-        yield f"7: the agent failed ({said}), and it is {phase}"
-    if "WorkflowTurned" in said and phase is Phase.SUCCEEDED:
+    if agent_report.startswith("failed") and phase is Phase.SUCCEEDED:
+        yield f"7: the agent failed ({agent_report}), and it is {phase}"
+    if "WorkflowTurned" in agent_report and phase is Phase.SUCCEEDED:
         yield f"7: the agent was told that it turned, and it is {phase}"
-    if "AlreadyRunning" in said:
+    if "AlreadyRunning" in agent_report:
         yield "7: the agent was told that its id is in use, and nobody else used it"
 
 
@@ -184,15 +184,15 @@ def _out_of_order(case: Case) -> Iterable[str]:
     A call that was sent again, to learn what became of it, stands in the order where it was first made.
     """
     made = sorted(case.effects, key=lambda effect: effect.made_serial)
-    for place, first in enumerate(made):
+    for index, first in enumerate(made):
         if first.stands:
             continue
         began = _undo_began(case, first.kind)
-        for later in made[place + 1 :]:
+        for later in made[index + 1 :]:
             waits = later.stands or later.undone_serials[0] > first.undone_serials[0]
             if _called_at(case, later.kind) < _called_at(case, first.kind):
                 continue
-            if waits and _was_owed(case, later.kind, began):
+            if waits and _was_outstanding(case, later.kind, began):
                 yield f"3: {first.identity} was undone before {later.identity}, which was made after it"
 
 
@@ -215,7 +215,7 @@ def _undo_began(case: Case, kind: str) -> int:
     return max(starts, default=-1)
 
 
-def _was_owed(case: Case, kind: str, before: int) -> bool:
+def _was_outstanding(case: Case, kind: str, before: int) -> bool:
     """Whether the ledger knew, before an offset, of a call of this kind, and neither that it was absent nor that a
     person must decide."""
     tool = f"chaos.{kind}"

@@ -54,14 +54,14 @@ class World:
         found = Incident(kind, why, IncidentState.OPEN, 1, "?", "", NAME, 0, kind, f"chaos.{kind}")
         self.incidents.append(found)
 
-    def judged(self, phase: Phase | None, said: str = "", undone_to: int | None = None) -> list[str]:
+    def judged(self, phase: Phase | None, agent_report: str = "", undone_to: int | None = None) -> list[str]:
         """Return the numbers of the promises that were broken."""
-        return sorted(problem[0] for problem in judge(self.case(phase, said, undone_to)))
+        return sorted(problem[0] for problem in judge(self.case(phase, agent_report, undone_to)))
 
-    def case(self, phase: Phase | None, said: str = "", undone_to: int | None = None, name: str = NAME) -> Case:
+    def case(self, phase: Phase | None, agent_report: str = "", undone_to: int | None = None, name: str = NAME) -> Case:
         turns = () if undone_to is None else (EndedEpoch(0, undone_to),)
         echo = None if phase is None else WorkflowEcho(name, 0, 1, phase, 99, turns=turns)
-        return Case(name, self.effects, self.facts, echo, self.incidents, said, self.incidents, self.parent)
+        return Case(name, self.effects, self.facts, echo, self.incidents, agent_report, self.incidents, self.parent)
 
     def announce_child(self) -> None:
         status = WorkflowStatus.CHILD_STARTED
@@ -206,7 +206,7 @@ def test_an_agent_that_is_told_what_is_not_so_breaks_the_seventh_promise() -> No
     assert World().judged(Phase.SUCCEEDED, "told WorkflowTurned") == ["7"]
 
 
-def _family() -> tuple[World, World]:
+def _parent_and_child() -> tuple[World, World]:
     """A parent that made something and then began a child, which did so too."""
     above = World()
     above.make("keyed")
@@ -217,7 +217,7 @@ def _family() -> tuple[World, World]:
 
 
 def test_what_a_child_did_and_said_may_be_taken_back_by_its_parent() -> None:
-    above, child = _family()
+    above, child = _parent_and_child()
     child.undo(child.effects[0])
     child.parent = above.case(Phase.COMPENSATED, name="above")
     above.effects[0].undone_serials.append(30)
@@ -227,7 +227,7 @@ def test_what_a_child_did_and_said_may_be_taken_back_by_its_parent() -> None:
 
 
 def test_a_child_that_stands_below_a_parent_that_is_undone_breaks_the_first_promise() -> None:
-    above, child = _family()
+    above, child = _parent_and_child()
     child.parent = above.case(Phase.TURNED, name="above")
     assert child.judged(Phase.SUCCEEDED, "Succeeded") == ["1"]
     child.parent = above.case(Phase.SUCCEEDED, undone_to=1, name="above")
@@ -237,7 +237,7 @@ def test_a_child_that_stands_below_a_parent_that_is_undone_breaks_the_first_prom
 
 
 def test_what_a_parent_made_before_a_child_and_undid_before_it_breaks_the_third_promise() -> None:
-    above, child = _family()
+    above, child = _parent_and_child()
     above.effects[0].undone_serials.append(11)
     child.parent = above.case(Phase.COMPENSATED, name="above")
     child.undo(child.effects[0])

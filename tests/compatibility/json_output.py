@@ -224,8 +224,8 @@ class _MemoryTopics:
     def offset_at(self, *_: object) -> int:
         return 0
 
-    def beginnings(self, places: Iterable[TopicPartition], *_: int) -> dict[TopicPartition, int]:
-        return dict.fromkeys(places, 0)
+    def beginnings(self, partitions: Iterable[TopicPartition], *_: int) -> dict[TopicPartition, int]:
+        return dict.fromkeys(partitions, 0)
 
     def ends(self, topic: str, partitions: Iterable[int], *_: int) -> dict[TopicPartition, int]:
         return {TopicPartition(topic, 0): len(self._topics[topic])}
@@ -282,7 +282,7 @@ def _events_of_a_failed_undo(offset: int) -> list[Any]:
     ledger = Ledger(workflow_id=IN_BACKOFF, entries=[Entry(number, 0, None, None) for number in range(offset)])
     ledger.start()
     ledger.did("step", contract_of(TEXT))
-    ledger.said(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
+    ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
     ledger.undo("step", UndoStatus.STARTED)
     ledger.undo("step", UndoStatus.FAILED)
     return [entry.value for entry in ledger.entries[offset:]]

@@ -46,9 +46,9 @@ class ManualProcessor:
 
     def read(self, topic: str, start: int = 0) -> list[Record]:
         with PartitionReader(self.settings) as reader:
-            place = TopicPartition(topic, 0)
+            tp = TopicPartition(topic, 0)
             ends = reader.ends(topic, [0])
-            return [record for batch in reader.read({place: start}, ends) for record in batch] if ends[place] else []
+            return [record for batch in reader.read({tp: start}, ends) for record in batch] if ends[tp] else []
 
     def turn(self, wait_ms: int = 0) -> None:
         """Fold what is new and write what follows; then let `wait_ms` pass, and fold the Timeouts due by then."""
@@ -101,8 +101,8 @@ def amends(capsys: pytest.CaptureFixture[str]) -> Amends:
     def call(*arguments: str) -> tuple[int, str, str]:
         capsys.readouterr()
         code = run(arguments)
-        said = capsys.readouterr()
-        return code, said.out, said.err
+        output = capsys.readouterr()
+        return code, output.out, output.err
 
     return call
 

@@ -101,12 +101,12 @@ def request_rollback(runtime):
 def used_shards(settings):
     with PartitionReader(settings) as reader:
         ends = reader.ends(settings.topics.status, range(settings.wanted_shards))
-    return {place.partition for place, end in ends.items() if end}
+    return {tp.partition for tp, end in ends.items() if end}
 
 
 def phase_of(wf):
-    standing = wf._session.scope.standing
-    return standing and standing.phase
+    status = wf._session.scope.latest_status
+    return status and status.phase
 
 
 @pytest.mark.usefixtures("only_shards")

@@ -105,34 +105,34 @@ class AgentExit(StrEnum):
     KILLED = "killed"
 
 
-STANDING: Mapping[Kind, ExpectedState] = dict.fromkeys(SEQUENCE, "standing")
+ALL_IN_EFFECT: Mapping[Kind, ExpectedState] = dict.fromkeys(SEQUENCE, "standing")
 CLEARED: Mapping[Kind, ExpectedState] = dict.fromkeys(SEQUENCE, "undone or never done")
 
 
-def allowed(plan: Plan, said: AgentExit) -> list[Mapping[Kind, ExpectedState]]:
+def allowed(plan: Plan, agent_exit: AgentExit) -> list[Mapping[Kind, ExpectedState]]:
     """Return what may have become of the order: one of these, whole."""
-    match said:
+    match agent_exit:
         case AgentExit.SUCCEEDED:
-            return [STANDING]
+            return [ALL_IN_EFFECT]
         case AgentExit.UNCERTAIN:
-            return [STANDING, CLEARED]
+            return [ALL_IN_EFFECT, CLEARED]
         case AgentExit.FAILED:  # woken in a turned workflow, or the ledger did not answer it in time
             return [CLEARED]
         case AgentExit.REFUSED:
             return [_undone(len(SEQUENCE) - 1)]
         case AgentExit.KILLED:
             return _after_a_kill(plan)
-    assert_never(said)
+    assert_never(agent_exit)
 
 
 def _after_a_kill(plan: Plan) -> list[Mapping[Kind, ExpectedState]]:
     at = next(strike for strike in plan.strikes if strike.act is Act.KILL_CALLER and not strike.call.undoes)
-    place = SEQUENCE.index(at.call.kind)
+    index = SEQUENCE.index(at.call.kind)
     # A call that was cut before its effect may be made, and undone, when it is sent again with its key.
-    undone = _undone(place if at.moment is Moment.BEFORE else place + 1)
+    undone = _undone(index if at.moment is Moment.BEFORE else index + 1)
     # In the moment between an answer and death, even the rest of the calls may be made and success be claimed.
     claimed = at.moment is Moment.ANSWERED
-    return [undone, STANDING] if claimed else [undone]
+    return [undone, ALL_IN_EFFECT] if claimed else [undone]
 
 
 def _undone(made: int) -> Mapping[Kind, ExpectedState]:

@@ -151,7 +151,7 @@ def agents_have_no_fence(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(tool_call, "fenced", open_fence)
 
 
-def claims_do_not_wait_for_what_is_owed(patch: pytest.MonkeyPatch) -> None:
+def claims_do_not_wait_for_pending_writes(patch: pytest.MonkeyPatch) -> None:
     real = Scope._looked_for
 
     def looked_for(self: Any, effect: Any) -> Any:
@@ -163,8 +163,8 @@ def claims_do_not_wait_for_what_is_owed(patch: pytest.MonkeyPatch) -> None:
 
 def success_by_self_report(patch: pytest.MonkeyPatch) -> None:
     def claim(terms: Any, **options: Any) -> Any:
-        standing = yield effects.AwaitStatus()
-        yield effects.WriteEvent(intent.workflow_event(terms, standing, WorkflowStatus.SUCCEEDED, 0))
+        status = yield effects.AwaitStatus()
+        yield effects.WriteEvent(intent.workflow_event(terms, status, WorkflowStatus.SUCCEEDED, 0))
         return lifecycle.Succeeded()
 
     patch.setattr("tests.simulation.agent_behaviour.succeed_flow", claim)
@@ -206,14 +206,14 @@ def losers_release_and_their_word_counts(patch: pytest.MonkeyPatch) -> None:
     owners_of_ends_are_not_checked(patch)
     real = execute_command._check_ownership
 
-    def standing(*given: Any) -> Any:
+    def mutated(*given: Any) -> Any:
         found = real(*given)
         return Released("lost") if isinstance(found, Lost) else found
 
-    patch.setattr(execute_command, "_check_ownership", standing)
+    patch.setattr(execute_command, "_check_ownership", mutated)
 
 
-def silences_extend_nothing(patch: pytest.MonkeyPatch) -> None:
+def idle_gaps_extend_nothing(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(IdleGaps, "heartbeat_due_ms", lambda self, armed_at_ms, lease_ms, *rest: armed_at_ms + lease_ms)
 
 
@@ -422,8 +422,8 @@ def calls_planned_again_are_new(patch: pytest.MonkeyPatch) -> None:
 
 
 def who_stands_alone_is_a_child(patch: pytest.MonkeyPatch) -> None:
-    family_of, announced = child_side.parent_link_from, parent_side.announced
-    patch.setattr(child_side, "parent_link_from", lambda fact: family_of(replace(fact, detached=False)))
+    real_parent_link, announced = child_side.parent_link_from, parent_side.announced
+    patch.setattr(child_side, "parent_link_from", lambda fact: real_parent_link(replace(fact, detached=False)))
     patch.setattr(
         parent_side,
         "announced",
@@ -467,9 +467,9 @@ def one_order_is_not_kept(patch: pytest.MonkeyPatch) -> None:
     _in_the_order_of_undoing(patch, parallel_undos=True)
 
 
-def _in_the_order_of_undoing(patch: pytest.MonkeyPatch, **said: Any) -> None:
+def _in_the_order_of_undoing(patch: pytest.MonkeyPatch, **changes: Any) -> None:
     real = policy.policy_of
-    patch.setattr("amends.processors.aggregate.workflow.policy_of", lambda header: replace(real(header), **said))
+    patch.setattr("amends.processors.aggregate.workflow.policy_of", lambda header: replace(real(header), **changes))
 
 
 # --- undone otherwise than by an undo of their own ------------------------------------------------------------------
@@ -517,7 +517,7 @@ def a_stale_command_is_obeyed(patch: pytest.MonkeyPatch) -> None:
     """What stands between a command's `as_of` and one's own STARTED is not looked at."""
     real = ownership.check_undo_ownership
 
-    def standing(command: Any, *rest: Any) -> Any:
+    def mutated(command: Any, *rest: Any) -> Any:
         return real(replace(command, as_of=1 << 60), *rest)
 
-    patch.setattr(execute_command, "check_undo_ownership", standing)
+    patch.setattr(execute_command, "check_undo_ownership", mutated)

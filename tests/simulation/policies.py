@@ -37,8 +37,8 @@ def of_policies(case: Case, workflow_ids: Iterable[str]) -> list[Broken]:
 
 def _goes_on(before: Header, fact: Fact) -> bool:
     """Whether an agent makes calls, takes savepoints or claims success in the epoch that a workflow is in."""
-    said = (WorkflowStatus.SAVEPOINT, WorkflowStatus.SUCCEEDED, WorkflowStatus.CHILD_STARTED)
-    if isinstance(fact, WorkflowEvent) and fact.status not in said:
+    statuses = (WorkflowStatus.SAVEPOINT, WorkflowStatus.SUCCEEDED, WorkflowStatus.CHILD_STARTED)
+    if isinstance(fact, WorkflowEvent) and fact.status not in statuses:
         return False
     return isinstance(fact, (StepEvent, WorkflowEvent)) and fact.writer is Party.AGENT and fact.epoch == before.epoch
 
@@ -103,7 +103,7 @@ class _Account:
         if fact.status is WorkflowStatus.STARTED:
             resumes = before.phase is Phase.RUNNING and fact.attributes.get("on_existing") == "resume"
             if fact.parent_workflow_id is not None and not fact.detached:
-                resumes = resumes and (before.family or ())[:2] == (
+                resumes = resumes and (before.parent_link or ())[:2] == (
                     fact.parent_workflow_id,
                     fact.parent_workflow_offset,
                 )

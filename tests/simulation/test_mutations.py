@@ -94,7 +94,7 @@ MUTATIONS = (
     Mutation("a new step does not release", 3, "H11", m.new_steps_do_not_release, "usurped", 123),
     Mutation("zombies may checkpoint", 4, "H7", m.zombies_may_checkpoint, "usurped", 46, BACK),
     Mutation("compensators ignore the clock", 2, "H3", m.compensators_ignore_the_clock, "hammered", 120),
-    Mutation("silences extend nothing", 4, "H21", m.silences_extend_nothing, "drawn", 31),
+    Mutation("silences extend nothing", 4, "H21", m.idle_gaps_extend_nothing, "drawn", 31),
     Mutation("agents have no fence", 5, "H15", m.agents_have_no_fence, "haunted", 34),
     Mutation("success by self-report", 7, "H12", m.success_by_self_report, "haunted", 30),
     Mutation("outputs only when a change is seen", 6, "H8", m.outputs_only_when_a_change_is_seen, "usurped", 48),
@@ -207,7 +207,7 @@ MUTATIONS = (
 )
 
 
-def calls_are_made_while_an_outcome_is_owed() -> None:
+def calls_are_made_while_an_outcome_is_pending() -> None:
     WORLD.clear()
     with memory_runtime() as memory:
         test_scope.test_an_outcome_that_cannot_be_written_is_owed_and_holds_up_further_calls(memory.ledger)
@@ -235,7 +235,7 @@ BY_FACTS: dict[m.Break, Callable[[], None]] = {
     m.rulings_name_no_version: test_reducer.test_a_ruling_on_a_state_that_has_passed_does_nothing,
     m.evidence_speaks_for_every_attempt: test_reducer.test_evidence_speaks_only_for_the_attempts_it_names,
     m.open_attempts_do_not_block_the_undo: test_reducer.test_nothing_is_undone_while_an_attempt_of_its_call_is_open,
-    m.claims_do_not_wait_for_what_is_owed: calls_are_made_while_an_outcome_is_owed,
+    m.claims_do_not_wait_for_pending_writes: calls_are_made_while_an_outcome_is_pending,
 }
 
 

@@ -65,10 +65,10 @@ def call(idempotency: Idempotency = Idempotency.KEY, *, call_id: str | None = No
 class FlowDriver:
     """Answers I/O requests. `writes` are the results of successive writes; the last one repeats."""
 
-    standing: StatusView | None = RUNNING
+    latest_status: StatusView | None = RUNNING
     echo: StatusView | None = RUNNING
     end: StatusView | None = None
-    owed: bool = True
+    are_writes_done: bool = True
     writes: list[Write] = field(default_factory=lambda: [Acknowledged(8)])
     body: Result = field(default_factory=lambda: Returned({"id": "ch_1"}))
     clock_ms: list[int] = field(default_factory=lambda: [0])
@@ -94,9 +94,9 @@ class FlowDriver:
     def answer(self, effect: Effect) -> Any:
         match effect:
             case AwaitStatus():
-                return self.standing
+                return self.latest_status
             case AwaitPendingWrites():
-                return self.owed
+                return self.are_writes_done
             case AwaitEnd():
                 return self.end
             case ReadStatus():

@@ -44,7 +44,7 @@ from amends.schemas.contract import lane_of
 from amends.schemas.facts import Carry, Resolution, Timeout
 from amends.schemas.keys import archive_key, digest, incident_id
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
-from amends.schemas.rules.incident_decisions import OWED
+from amends.schemas.rules.incident_decisions import OUTSTANDING_UNDO
 from amends.schemas.rules.operator_actions import (
     ACKNOWLEDGED_BY,
     DECIDED_BY,
@@ -65,7 +65,7 @@ class IncidentSignature(NamedTuple):
     version: int
     named: int  # the version that a decision must name; 0 once closed
     waits_from: int  # the offset of a decision that awaits confirmation
-    is_owed: bool  # it is open and concerns an unknown call that is marked for compensation
+    is_outstanding: bool  # it is open and concerns an unknown call that is marked for compensation
     acknowledged_by: str = ""
 
 
@@ -107,9 +107,9 @@ class Outbox:
     def as_sent(self, workflow: Workflow) -> SentRecords:
         """Return what a restored workflow has certainly sent: the output, except commands, of checkpointed events."""
         sent = SentRecords(echo=status_signature(workflow))
-        family = workflow.header.family
-        if family is not None:
-            sent.asks = {ask.announced: ask for ask in family.asks}
+        parent_link = workflow.header.parent_link
+        if parent_link is not None:
+            sent.asks = {ask.announced: ask for ask in parent_link.asks}
         for step, incident in _all_incidents(workflow):
             sent.incidents[incident.kind, _subject(step)] = _signature(workflow, step, incident)
             if step is not None and incident.kind in ABANDONED_KINDS and step.undo is not None:
@@ -128,8 +128,8 @@ class Outbox:
         self._publish_status(workflow, sent, now_ms)
         if workflow.with_incidents or workflow.header.incidents:
             self._incidents(workflow, sent, now_ms)
-        if workflow.header.family is not None:
-            self._answers(workflow, workflow.header.family, sent, now_ms)
+        if workflow.header.parent_link is not None:
+            self._answers(workflow, workflow.header.parent_link, sent, now_ms)
         wake_ms = None if made is None else self._commands(workflow, sent, made, now_ms)
         if workflow.header.phase in CLOSED_PHASES and (made is None or not made.commands):
             sent.commands.clear()
@@ -154,10 +154,10 @@ class Outbox:
 
     def _publish_status(self, workflow: Workflow, sent: SentRecords, now_ms: int) -> None:
         header = workflow.header
-        said = status_signature(workflow)
-        if said == sent.echo or header.phase is Phase.NONE or header.superseded:
+        signature = status_signature(workflow)
+        if signature == sent.echo or header.phase is Phase.NONE or header.superseded:
             return  # only the newest run of an id publishes its status
-        sent.echo = said
+        sent.echo = signature
         status, retention_ms = build_status_record(workflow, now_ms), self.config.reported_retention_ms
         if retention_ms is not None and not workflow.is_rolled_back and header.phase not in CLOSED_PHASES:
             status = replace(status, attributes={**status.attributes, RETENTION: str(retention_ms)})
@@ -188,8 +188,8 @@ class Outbox:
         signature = _signature(workflow, step, incident)
         detail = summaries.incident_detail(workflow, step, incident, name)
         asked = approvals.attributes_of(step) if step is not None and incident.kind == APPROVAL_INCIDENT else {}
-        if signature.is_owed:
-            asked = {OWED: "true"}
+        if signature.is_outstanding:
+            asked = {OUTSTANDING_UNDO: "true"}
         if signature.acknowledged_by:
             asked = {**asked, ACKNOWLEDGED_BY: signature.acknowledged_by}
         if by and incident.closed_at_ms is not None:
@@ -339,13 +339,13 @@ class Outbox:
         sent.destroyers[child.step_id] = request.destroyed_by
         self._send(self.config.topics.ledger, request, request.workflow_id, now_ms, None)
 
-    def _answers(self, workflow: Workflow, family: ParentLink, sent: SentRecords, now_ms: int) -> None:
+    def _answers(self, workflow: Workflow, parent_link: ParentLink, sent: SentRecords, now_ms: int) -> None:
         """Answer the parent once for each repeat of its request, and whenever the answer changes."""
-        for ask in family.asks:
+        for ask in parent_link.asks:
             if ask.answer and sent.asks.get(ask.announced) != ask:
                 sent.asks[ask.announced] = ask
-                answer = child_side.build_answer(workflow, family, ask, now_ms)
-                self._send(self.config.topics.ledger, answer, family.parent_id, now_ms, None)
+                answer = child_side.build_answer(workflow, parent_link, ask, now_ms)
+                self._send(self.config.topics.ledger, answer, parent_link.parent_id, now_ms, None)
 
     def _lane_missing(self, workflow: Workflow, lane: str, state: IncidentState, now_ms: int) -> None:
         """Open or close a `lane_missing` incident, unless it is already in that state."""
@@ -514,11 +514,16 @@ def _signature(workflow: Workflow, step: Step | None, incident: StoredIncident) 
     waiting = two_person_rule.waiting_on(workflow, step, incident)
     waits_from = NOWHERE if waiting is None else waiting.offset
     if incident.closed_at_ms is not None:
-        return IncidentSignature(IncidentState.CLOSED, incident.version, 0, waits_from, is_owed=False)
+        return IncidentSignature(IncidentState.CLOSED, incident.version, 0, waits_from, is_outstanding=False)
     is_marked_step = step is not None and step.number in workflow.marked and not workflow.header.observe
-    is_owed = is_marked_step and incident.kind == "unknown"
+    is_outstanding = is_marked_step and incident.kind == "unknown"
     return IncidentSignature(
-        IncidentState.OPEN, incident.version, incident_version(step, incident), waits_from, is_owed, incident.closed_by
+        IncidentState.OPEN,
+        incident.version,
+        incident_version(step, incident),
+        waits_from,
+        is_outstanding,
+        incident.closed_by,
     )
 
 

@@ -196,9 +196,9 @@ def is_live(data: bytes) -> bool:
     return data.startswith(_LIVE)
 
 
-def encode_partition(silences: IdleGaps, lanes_missing: set[tuple[str, str]], layout: int = LAYOUT) -> bytes:
+def encode_partition(idle_gaps: IdleGaps, lanes_missing: set[tuple[str, str]], layout: int = LAYOUT) -> bytes:
     """Encode the partition record: idle gaps, missing lanes and the layout number."""
-    return _encode([silences.last_at_ms, silences.gaps, sorted(lanes_missing), layout])
+    return _encode([idle_gaps.last_at_ms, idle_gaps.gaps, sorted(lanes_missing), layout])
 
 
 def decode_layout(data: bytes) -> int:
@@ -273,7 +273,7 @@ def _pairs(rows: list[list[Any]]) -> tuple[object, ...]:
     return tuple(map(tuple, rows)) if rows else ()
 
 
-def _family(row: list[Any]) -> ParentLink:
+def _parent_link(row: list[Any]) -> ParentLink:
     parent_id, parent_offset, announced, asks, unborn = row
     return ParentLink(parent_id, parent_offset, tuple(announced), tuple(starmap(ParentRequest, asks)), unborn)
 
@@ -294,7 +294,7 @@ _read_header = _row_reader(
     rollbacks=_rows(StoredRollback),
     savepoints=_rows(Savepoint),
     failed_calls=_pairs,
-    family=_family,
+    parent_link=_parent_link,
     sharing=lambda row: Sharing(tuple(row[0]), *row[1:]),
     unconfirmed=_rows(UnconfirmedDecision),
     resumptions=_pairs,

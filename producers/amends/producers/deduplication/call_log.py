@@ -138,8 +138,8 @@ class CallLog:
                     self._own_keys.remember(self._steps[event.step_id])
                 elif event.status is StepStatus.REQUESTED:
                     self._requested.add(event.call_digest)
-                if event.status is STARTED or event.attempt not in self._steps[event.step_id].places:
-                    self.placed(event, offset)  # if STARTED was not seen, this offset is an upper bound for it
+                if event.status is STARTED or event.attempt not in self._steps[event.step_id].positions:
+                    self.record_position(event, offset)  # if STARTED was not seen, this offset is an upper bound for it
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.SAVEPOINT and event.savepoint:
                 written = (event.timestamp_ms, event.attributes.get(BEHIND, ""))
                 self._savepoints.remembered(event.savepoint, LedgerPosition(event.epoch, offset), written)
@@ -178,9 +178,9 @@ class CallLog:
             elif isinstance(known, Pending) and retried is None and not step.present:
                 self._retries.expect(call, step)
             return known
-        if call.standing.phase is not Phase.RUNNING:
+        if call.status.phase is not Phase.RUNNING:
             return Closed()
-        epoch = call.standing.epoch
+        epoch = call.status.epoch
         continues = continues_step(call, step)
         if retried is not None and retried.may_double(call, step if continues else resent):
             attempt = retry_attempt(attempt, retried.first_step_id)
@@ -188,9 +188,9 @@ class CallLog:
         past = step is not None and call.contract.captures and not (step.open() or step.unknown())
         if step is None or ((not keyed or past) and not continues and not _is_first(step, call.contract)):
             own = attempt if call.repeatable or not keyed else None
-            named = step_id(self._workflow_id, call.standing.workflow_offset, identity, epoch, own, self.salt)
+            named = step_id(self._workflow_id, call.status.workflow_offset, identity, epoch, own, self.salt)
             while call.contract.captures and named in self._steps:  # each before-image needs its own step
-                named = step_id(self._workflow_id, call.standing.workflow_offset, identity, epoch, named, self.salt)
+                named = step_id(self._workflow_id, call.status.workflow_offset, identity, epoch, named, self.salt)
             kept = call.call_id is not None or call.tool_call_id is not None
             step = KnownStep(named, identity, epoch, wall_ms, True, kept, tool_name, call.call_digest)
             self._steps[named] = step
@@ -205,7 +205,7 @@ class CallLog:
         self._retries.begin(call, step, attempt, retried, again=again)
         step.attempts[attempt] = STARTED
         step.own_attempt = attempt
-        step.places[attempt] = LedgerPosition(epoch, IN_FLIGHT)
+        step.positions[attempt] = LedgerPosition(epoch, IN_FLIGHT)
         after, deciding = call.after and self._step_ids(call.after), self._self_undos.deciding(tool_name)
         return Admitted(step.step_id, step.call_id, attempt, after, step.captured, again, deciding, step.key)
 
@@ -251,7 +251,7 @@ class CallLog:
         keyed = terms.idempotency is not Idempotency.NEITHER
         for step in self._steps.values():
             same = step.call_id == admitted.call_id or (by_what_it_asks and _asks_the_same(step, call))
-            if not same or step.marked(call.standing) or self._self_undos.has_reverted(step, call):
+            if not same or step.marked(call.status) or self._self_undos.has_reverted(step, call):
                 continue
             own = step.step_id == admitted.step_id
             statuses = step.statuses_before(again.offset, admitted.attempt) - WITHOUT_EFFECT
@@ -276,7 +276,7 @@ class CallLog:
         step = self._steps.get(admitted.step_id)
         if step is not None:
             step.attempts.pop(admitted.attempt, None)
-            step.places.pop(admitted.attempt, None)
+            step.positions.pop(admitted.attempt, None)
             if not step.attempts and not step.requested:
                 del self._steps[step.step_id]
                 self._newest.pop(step.call_id, None)
@@ -287,15 +287,15 @@ class CallLog:
         if step is not None and event.captured is not None:
             step.images.setdefault(event.attempt, event.captured)
 
-    def placed(self, event: StepEvent, offset: int) -> None:
+    def record_position(self, event: StepEvent, offset: int) -> None:
         """Record the offset of an attempt's STARTED."""
         step = self._steps.get(event.step_id)
         if step is not None:
-            if not step.present or event.attempt in step.places:  # a new attempt of a successful step adds no effect
-                known = step.places.get(event.attempt)
+            if not step.present or event.attempt in step.positions:  # a new attempt of a successful step adds no effect
+                known = step.positions.get(event.attempt)
                 first = offset if known is None else min(known.offset, offset)  # a duplicate may arrive much later
-                step.places[event.attempt] = LedgerPosition(event.epoch, first)
-                if known is not None and known.offset == IN_FLIGHT and len(step.places) > 1:
+                step.positions[event.attempt] = LedgerPosition(event.epoch, first)
+                if known is not None and known.offset == IN_FLIGHT and len(step.positions) > 1:
                     step.ended_before(offset)  # this is our own attempt, sent after those that had ended
             if step.kept or self._self_undos.needs(step):
                 step.uses = event.uses
@@ -304,22 +304,24 @@ class CallLog:
     def name_savepoints(self, status: StatusView) -> dict[str, SavepointRef]:
         """Return the savepoints available for a rollback, by name and oldest first."""
         calls = [step.sent_at() for step in self._steps.values() if step.may_stand() and not step.marked(status)]
-        calls += [place.offset for place in self.children.announced if not is_rolled_back((place,), status.turns)]
+        calls += [
+            position.offset for position in self.children.announced if not is_rolled_back((position,), status.turns)
+        ]
         return self._savepoints.names(status.turns, calls)
 
     def meet_savepoint(self, name: str, status: StatusView) -> bool:
         """Count a savepoint, and return whether an earlier scope already took it at this position."""
         return self._savepoints.meet(name, status.turns, self._counts)
 
-    def keep_savepoint(self, name: str, place: LedgerPosition) -> None:
+    def keep_savepoint(self, name: str, position: LedgerPosition) -> None:
         """Note that a savepoint is in the ledger.
 
         Pending writes are flushed before a savepoint, so every attempt that has ended precedes it, even if its STARTED
         was never acknowledged.
         """
         for step in self._steps.values():
-            step.ended_before(place.offset)
-        self._savepoints.kept(name, place, self._counts)
+            step.ended_before(position.offset)
+        self._savepoints.kept(name, position, self._counts)
 
     def doubt_savepoint(self, name: str) -> None:
         """Note that a savepoint may or may not have been written."""
@@ -369,9 +371,9 @@ class CallLog:
 
         Counting continues from that try. A try made after the earlier scope's next savepoint is a different call.
         """
-        first, ahead = self._counts.get(call.canonical, 0), self._savepoints.ahead(call.standing.turns)
+        first, ahead = self._counts.get(call.canonical, 0), self._savepoints.ahead(call.status.turns)
         for number in range(first, first + TRIES_MAX):
-            step = self._find_step(self._prefix + _count_id(call.canonical, number), call.standing)
+            step = self._find_step(self._prefix + _count_id(call.canonical, number), call.status)
             if step is not None and step.may_stand():
                 if step.here or step.sent_at() > ahead:
                     return None
@@ -399,11 +401,11 @@ class CallLog:
         """Return a call's id, and the existing step that it matches, if any. A retry names its step in `resent`."""
         asked = self._find_unsent_request(call) if call.approval else None
         if (same_key := self._own_keys.find(call)) is not None:
-            identity, step = same_key, self._find_step(same_key, call.standing)
+            identity, step = same_key, self._find_step(same_key, call.status)
             if self._own_keys.take_inherited(call) and can_be_retry(call):
                 self._counts[call.canonical] = self._counts.get(call.canonical, 0) + 1
         elif call.call_id is not None:
-            identity, step = call.call_id, self._find_step(call.call_id, call.standing)
+            identity, step = call.call_id, self._find_step(call.call_id, call.status)
         elif call.tool_call_id is not None:
             identity, step = self._match_model_call(call, call.tool_call_id, asked)
         elif resent is not None:
@@ -412,7 +414,7 @@ class CallLog:
             identity, step = asked.call_id, asked
         else:
             identity = self._next_counted_id(call.canonical)
-            step = self._find_step(identity, call.standing)
+            step = self._find_step(identity, call.status)
             is_met_before = call.call_digest in self._remembered and not call.repeatable
             if is_met_before and not (step and step.may_stand()) and (later := self._find_later_try(call)):
                 identity, step = later.call_id, later
@@ -446,11 +448,11 @@ class CallLog:
         return self._self_undos.has_reverted(step, call) or self._self_undos.may_have_reverted(step, call)
 
     def _identify_in_plan(self, call: Admit, tool_call_id: str, plans_before: int) -> tuple[str, KnownStep | None]:
-        step = self._find_step(tool_call_id, call.standing)
+        step = self._find_step(tool_call_id, call.status)
         if not plans_before and (step is None or step.call_digest == call.call_digest):
             return tool_call_id, step
         identity = f"{tool_call_id}/{call.call_digest}" + (f"/{plans_before}" if plans_before else "")
-        return identity, self._find_step(identity, call.standing)
+        return identity, self._find_step(identity, call.status)
 
     def _equal(self, call: Admit) -> KnownStep | None:
         """Return the newest equal call whose effect remains, or failing that, the newest that may have an effect.
@@ -462,7 +464,7 @@ class CallLog:
             return None
         maybe: KnownStep | None = None
         for step in reversed(self._steps.values()):
-            if not _asks_the_same(step, call) or step.marked(call.standing):
+            if not _asks_the_same(step, call) or step.marked(call.status):
                 continue
             if not step.kept and not self._retries.needs(step):
                 continue
@@ -476,7 +478,7 @@ class CallLog:
     def _find_unsent_request(self, call: Admit) -> KnownStep | None:
         """Return an equal call that requested approval in this epoch and has not been sent."""
         for step in self._steps.values() if call.call_digest in self._digests else ():
-            if step.call_digest == call.call_digest and step.unsent() and step.epoch == call.standing.epoch:
+            if step.call_digest == call.call_digest and step.unsent() and step.epoch == call.status.epoch:
                 return step
         return None
 

@@ -5,7 +5,7 @@ reverts (`covers`). This module only affects duplicate detection. The processor 
 (`processors/aggregate/agent_undo.py`).
 
 If the agent has reverted a call with the `agent_tool`, a rollback undoes neither the original call nor the
-cancellation. If the two calls are in different workflows of one family, such as a parent and its child or sub-agent,
+cancellation. If the two calls are in different workflows of one tree, such as a parent and its child or sub-agent,
 the rollback also skips the undo, but it treats the cancellation like any other call.
 
 - The agent's call must carry all of the undo's `arguments`, under the same parameter names unless there is only one id.
@@ -69,14 +69,12 @@ class SelfUndoTracker:
         since redone what it undid.
         """
         undoes = self._undone_with.get(step.tool_name, {})
-        redone = (
-            _target(s, undoes[s.tool_name]) for s in self._calls_after(step, undoes) if not s.marked(call.standing)
-        )
+        redone = (_target(s, undoes[s.tool_name]) for s in self._calls_after(step, undoes) if not s.marked(call.status))
         if any(target.is_named_by(step.uses) for target in redone):
             return True
         for meant, undo in self._reverted_with(step, call):
             calls = (c for c in self._calls_after(step, {undo.agent_tool}) if c.present)
-            status = (c for c in calls if c.is_irreversible or not c.marked(call.standing))
+            status = (c for c in calls if c.is_irreversible or not c.marked(call.status))
             if any(_target(meant, undo).is_named_by(c.uses) for c in status):
                 return True
         return False

@@ -126,9 +126,9 @@ RANK = ["closed", "lost", "released", "owned"]
 
 
 def kind_of(facts: tuple[Fact | None, ...], *, own_offset: int | None = None) -> str:
-    placed = [LedgerEvent(AS_OF + 1 + i, fact) for i, fact in enumerate(facts)]
+    entries = [LedgerEvent(AS_OF + 1 + i, fact) for i, fact in enumerate(facts)]
     at = AS_OF + 1 + len(facts) if own_offset is None else own_offset
-    match check_undo_ownership(COMMAND, OWN, "me", at, placed):
+    match check_undo_ownership(COMMAND, OWN, "me", at, entries):
         case Lost(closed=closed):
             return "closed" if closed else "lost"
         case Released():
@@ -153,14 +153,14 @@ def test_of_several_facts_the_most_careful_reading_wins_in_every_order() -> None
 def test_what_stands_after_ones_own_started_or_at_as_of_says_nothing() -> None:
     for fact in (*CLOSES, *TAKES, *RELEASES):
         assert kind_of((fact,), own_offset=AS_OF + 1) == "owned"
-        placed = [LedgerEvent(AS_OF, fact)]
-        assert isinstance(check_undo_ownership(COMMAND, OWN, "me", AS_OF + 5, placed), Owned)
+        entries = [LedgerEvent(AS_OF, fact)]
+        assert isinstance(check_undo_ownership(COMMAND, OWN, "me", AS_OF + 5, entries), Owned)
 
 
 @pytest.mark.parametrize("fact", TRIGGERS)
 def test_where_all_is_condemned_no_repeated_trigger_releases_an_undo_for_ever(fact: Fact) -> None:
-    placed = [LedgerEvent(AS_OF + 1, fact)]
-    assert isinstance(check_undo_ownership(replace(COMMAND, whole=True), OWN, "me", AS_OF + 2, placed), Owned)
+    entries = [LedgerEvent(AS_OF + 1, fact)]
+    assert isinstance(check_undo_ownership(replace(COMMAND, whole=True), OWN, "me", AS_OF + 2, entries), Owned)
 
 
 def test_ones_own_started_twice_on_the_ledger_is_not_a_stranger() -> None:
@@ -190,9 +190,9 @@ def test_ones_own_started_twice_on_the_ledger_is_not_a_stranger() -> None:
     ],
 )
 def test_a_resend_is_void_once_the_step_moved_on(fact: Fact | None, void: bool) -> None:
-    placed = [LedgerEvent(AS_OF + 1, fact)]
-    assert (find_resend_obstacle(resend(), "mine", AS_OF + 2, placed) is not None) == void
-    assert find_resend_obstacle(resend(), "mine", AS_OF + 1, placed) is None
+    entries = [LedgerEvent(AS_OF + 1, fact)]
+    assert (find_resend_obstacle(resend(), "mine", AS_OF + 2, entries) is not None) == void
+    assert find_resend_obstacle(resend(), "mine", AS_OF + 1, entries) is None
 
 
 @pytest.mark.parametrize(("first", "second"), [("cart", "item"), ("item", "cart")])
@@ -203,12 +203,12 @@ def test_of_an_undo_and_one_that_may_cover_it_the_first_runs_unless_they_are_one
         "else": entry("else"),
     }
 
-    def standing_behind(name: str, owner: str) -> type:
+    def verdict_type_after(name: str, owner: str) -> type:
         started = ClaimedAttempt(COMMAND, entries[name], owner, 1).event(UndoStatus.STARTED)
         return type(check_undo_ownership(COMMAND, entries[second], "me", AS_OF + 2, [LedgerEvent(AS_OF + 1, started)]))
 
-    assert standing_behind(first, "other") is Released
-    assert standing_behind(first, "me") is standing_behind("else", "other") is Owned
+    assert verdict_type_after(first, "other") is Released
+    assert verdict_type_after(first, "me") is verdict_type_after("else", "other") is Owned
 
 
 @pytest.mark.parametrize("end", [undo_timeout(2), undo_event(UndoStatus.UNKNOWN)])
@@ -216,16 +216,16 @@ def test_a_run_that_the_fold_took_for_stopped_does_not_go_on_behind_a_late_undon
     """Seen by the simulation (seed 113201990): its place had been given to another workflow."""
     following = entry("s2")
 
-    def standing(command: UndoCommand, *facts: Fact) -> type:
-        placed = [LedgerEvent(AS_OF + 1 + at, fact) for at, fact in enumerate(facts)]
-        return type(check_undo_ownership(command, following, "me", AS_OF + 9, placed))
+    def verdict_type(command: UndoCommand, *facts: Fact) -> type:
+        entries = [LedgerEvent(AS_OF + 1 + at, fact) for at, fact in enumerate(facts)]
+        return type(check_undo_ownership(command, following, "me", AS_OF + 9, entries))
 
     started, undone = undo_event(UndoStatus.STARTED), undo_event(UndoStatus.UNDONE)
-    assert standing(run_of(OWN, following), started, end, undone) is Released
-    assert standing(run_of(OWN, following), started, undone) is Owned
-    assert standing(run_of(OWN, following), started, undone, end) is Owned
-    assert standing(run_of(replace(OWN, attempt=3), following), end, undone) is Owned
-    assert standing(run_of(following, OWN), started, end) is Owned
+    assert verdict_type(run_of(OWN, following), started, end, undone) is Released
+    assert verdict_type(run_of(OWN, following), started, undone) is Owned
+    assert verdict_type(run_of(OWN, following), started, undone, end) is Owned
+    assert verdict_type(run_of(replace(OWN, attempt=3), following), end, undone) is Owned
+    assert verdict_type(run_of(following, OWN), started, end) is Owned
 
 
 def test_an_undo_that_a_pause_withdraws_names_the_pause() -> None:

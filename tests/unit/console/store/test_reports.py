@@ -9,10 +9,10 @@ from decimal import Decimal
 import pytest
 from msgspec.structs import replace
 from tests.support.action_bench import ActionBench
-from tests.support.families import Families
 from tests.support.partition_ledger import contract_of
 from tests.support.reports import decide, in_sqlite, totals
 from tests.support.sandbox_console import read_page
+from tests.support.workflow_trees import WorkflowTrees
 
 from amends.console.decisions.model import Action, ActionRequest, Outcome, Target
 from amends.console.store.audit.coverage import Coverage
@@ -28,7 +28,7 @@ from amends.tools import KEY, compensable
 
 
 def test_the_report_agrees_with_the_bank_after_retries_lost_answers_and_children(pipeline, open_store):
-    bench, ledger, store = ActionBench(pipeline), Families(pipeline), open_store()
+    bench, ledger, store = ActionBench(pipeline), WorkflowTrees(pipeline), open_store()
     bank, charged = bench.bank, {"retried": 70, "dropped": 300, "child": 4_000, "parent": 5}
     charge = bank.tool("bank.charge", keyed=True)
 
@@ -90,7 +90,7 @@ def test_the_items_of_a_cancelled_order_are_not_added_to_its_total(pipeline, ope
         add(order, 60)
         add(order, 40)
     pipeline.work(10)
-    (store := open_store()).ingest(Families(pipeline).records())
+    (store := open_store()).ingest(WorkflowTrees(pipeline).records())
     assert totals(store, pipeline.now_ms) == expected
 
 
@@ -112,7 +112,7 @@ def test_the_undo_of_a_call_that_may_not_have_happened_is_unconfirmed(ledger, re
     ledger.start()
     ledger.started("s", contract_of("pay", undo=Idempotency.NATURAL), attributes={"amount": "9", "currency": "EUR"})
     ledger.ended("s", StepStatus.UNKNOWN)
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     ledger.wait(60_000, until=ledger.commanded)
     ledger.undone("s")
     assert totals(read()) == {"unconfirmed EUR": 9}
@@ -141,11 +141,11 @@ def test_a_refund_that_bounces_is_at_risk_until_an_operator_decides(ledger, read
 @in_sqlite
 def test_failed_work_that_an_operator_keeps_is_lost_until_it_is_rolled_back(ledger, read):
     ledger.order("w", "50000", end="SUCCEEDED")
-    ledger.said(WorkflowStatus.FAILED)
+    ledger.report(WorkflowStatus.FAILED)
     assert totals(read()) == {"at_risk EUR": 50_000}
     decide(ledger, Decision.ACCEPT_LOSS, "failed_after_success", None)
     assert totals(read()) == {"lost EUR": 50_000}
-    ledger.said(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
+    ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
     assert totals(read()) == {"at_risk EUR": 50_000}
     ledger.undone("s")
     assert totals(read()) == {"recovered EUR": 50_000}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.support.parent_child_builders import GRACE_MS, TERMS, family, time_passes
+from tests.support.parent_child_builders import GRACE_MS, TERMS, parent_with_child, time_passes
 from tests.support.parent_child_cluster import BOOK, PAY, SHIP, TOPICS, ParentChildCluster
 
 from amends.processors.engines.in_memory.engine import StoredRecord
@@ -51,7 +51,7 @@ def shipped(made: ParentChildCluster) -> int:
 
 def test_a_repeated_start_of_a_forgotten_child_does_not_hide_it_from_its_parent() -> None:
     """Seen by the simulation (seed 301332): the repeat began an instance without steps, and that answered."""
-    made, _ = family()
+    made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     assert made.held("d") is None
     made.add(made.facts("d")[0])
@@ -106,9 +106,9 @@ def test_a_child_resumed_long_after_that_was_announced_is_turned() -> None:
     made.child("p", "d")
     made.did("d", "ship", SHIP)
     begun = made.starts["d"]
-    made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
+    made.report("p", WorkflowStatus.SAVEPOINT, savepoint="s")
     second = made.announce("p", "d")
-    made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
+    made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
     made.settle()
     time_passes(made, GRACE_MS + 1)
     assert made.phase("d") == "RUNNING"
@@ -128,10 +128,10 @@ def test_a_resume_that_is_redriven_behind_a_later_one_turns_nothing(is_asked: bo
     begun = made.starts["d"]
     made.did("d", "ship", SHIP)
     made.settle()
-    made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
+    made.report("p", WorkflowStatus.SAVEPOINT, savepoint="s")
     unread = made.announce("p", "d")
     if is_asked:
-        made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
+        made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
         made.settle()
     else:
         time_passes(made, GRACE_MS // 2 + 1)
@@ -151,7 +151,7 @@ def test_a_resume_that_is_redriven_behind_a_later_one_turns_nothing(is_asked: bo
     held = made.held("d")
     assert held is not None
     assert held.header.started_offset == begun
-    made.said("p", WorkflowStatus.FAILED, epoch=int(is_asked))
+    made.report("p", WorkflowStatus.FAILED, epoch=int(is_asked))
     made.settle()
     assert (made.phase("p"), made.phase("d"), made.undone) == ("COMPENSATED", "COMPENSATED", ["ship"])
 
@@ -169,9 +169,9 @@ def test_a_repeat_of_a_resume_that_is_remembered_no_more_turns_nothing() -> None
     made.settle()
     held = made.held("d")
     assert held is not None
-    assert held.header.family is not None
+    assert held.header.parent_link is not None
     assert made.phase("d") == "RUNNING"
-    assert list(held.header.family.announced) == sorted(held.header.family.announced)
+    assert list(held.header.parent_link.announced) == sorted(held.header.parent_link.announced)
 
 
 def test_a_repeat_of_the_start_of_a_child_that_lives_long_turns_nothing() -> None:
@@ -187,7 +187,7 @@ def test_a_repeat_of_the_start_of_a_child_that_lives_long_turns_nothing() -> Non
 
 def test_a_repeated_start_of_a_forgotten_child_does_not_name_the_next_one() -> None:
     """Seen by the simulation (seed 154): the second child of the id answered for both."""
-    made, _ = family()
+    made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     second = made.announce("p", "d")
     made.start("d", parent="p", announced=second)
@@ -227,7 +227,7 @@ def test_a_new_life_of_a_parent_wakes_no_child_of_the_one_before() -> None:
 def test_a_forgotten_child_that_is_asked_again_answers_as_it_was_closed() -> None:
     """Seen by the simulation (seed 402398): asked again by a zombie, it was taken for one that never began, and its
     parent, closed with a loss, was told that all was undone."""
-    made, _ = family()
+    made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
     made.settle()
@@ -259,7 +259,7 @@ def test_a_start_that_was_refused_hides_no_child_that_began_soon_after_it() -> N
     begun = shipped(made)
     time_passes(made, GRACE_MS + 1)
     assert made.held("d") is None
-    made.said("d", WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", reason="wrong")
+    made.report("d", WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", reason="wrong")
     made.settle()
     assert (made.undone, made.phase("d")) == (["ship"], "COMPENSATED")
     held = made.held("d")
@@ -305,7 +305,7 @@ def test_forgotten_children_are_folded_again_together() -> None:
     made.settle()
     time_passes(made, GRACE_MS + 1)
     for child in children:
-        made.said(child, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", reason="wrong")
+        made.report(child, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", reason="wrong")
     ledger = made.broker.read(TOPICS.ledger, 1)
     partition = Partition(1, TERMS)
     for record in ledger:
@@ -395,8 +395,8 @@ def test_a_start_that_comes_again_asks_nothing_twice() -> None:
         made.settle()
     held = made.held("d")
     assert held is not None
-    assert held.header.family is not None
-    assert [ask.announced for ask in held.header.family.asks] == [announced]
+    assert held.header.parent_link is not None
+    assert [ask.announced for ask in held.header.parent_link.asks] == [announced]
 
 
 @pytest.mark.parametrize("second_life", [False, True])
@@ -438,8 +438,8 @@ def test_a_request_that_waits_is_not_overtaken_by_its_resumption(resumed: tuple[
     made.child("p", "d")
     made.did("d", "ship", SHIP)
     begun = made.starts["d"]
-    made.said("p", WorkflowStatus.SAVEPOINT, savepoint="s")
-    made.said("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
+    made.report("p", WorkflowStatus.SAVEPOINT, savepoint="s")
+    made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
     later: list[int] = []
     for _ in range(4):  # in the epoch that is over; under some nobody ever comes
         later.append(made.announce("p", "d"))
@@ -465,6 +465,6 @@ def test_a_request_that_waits_is_not_overtaken_by_its_resumption(resumed: tuple[
 
 def whenever_asked(header: Header) -> Header:
     """A repeated request is heard by what stands in for the child under that announcement, if that is held."""
-    assert header.family is not None
-    asks = tuple(ask._replace(offset=NOWHERE) for ask in header.family.asks)
-    return replace(header, family=header.family._replace(asks=asks), folded_to=NOWHERE)
+    assert header.parent_link is not None
+    asks = tuple(ask._replace(offset=NOWHERE) for ask in header.parent_link.asks)
+    return replace(header, parent_link=header.parent_link._replace(asks=asks), folded_to=NOWHERE)

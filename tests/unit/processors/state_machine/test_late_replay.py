@@ -136,14 +136,18 @@ def test_a_child_that_was_refused_stays_so_when_a_waiting_start_supersedes_who_r
     first = ledger.start(lease_ms=100 * GRACE_MS)
     ledger.now_ms += 2 * GRACE_MS
     at_ms = ledger.now_ms
-    family: dict[str, Any] = {"parent_workflow_id": "p", "parent_workflow_offset": 7, "child_started_at_ms": at_ms}
+    link_fields: dict[str, Any] = {"parent_workflow_id": "p", "parent_workflow_offset": 7, "child_started_at_ms": at_ms}
     told = {CHILD_STARTED_OFFSET: "9"}
-    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, attributes=told, **family))  # refused: the id is in use
+    ledger.append(
+        WorkflowEvent("w", 0, WorkflowStatus.STARTED, attributes=told, **link_fields)
+    )  # refused: the id is in use
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, workflow_offset=first))
     ledger.now_ms += GRACE_MS
     passes.hold(ledger)
     asks = WorkflowStatus.ROLLBACK_REQUESTED
-    ledger.append(WorkflowEvent("w", 0, asks, writer=Party.PARENT, attributes={**told, SINCE_MS: str(at_ms)}, **family))
+    ledger.append(
+        WorkflowEvent("w", 0, asks, writer=Party.PARENT, attributes={**told, SINCE_MS: str(at_ms)}, **link_fields)
+    )
     ledger.now_ms += 1
     second = ledger.start()
     passes.read(ledger)
@@ -175,7 +179,7 @@ def test_what_names_no_start_and_was_folded_is_no_stray_afterwards(passes: Passe
     succeeded(ledger)
     passes.hold(ledger)
     ledger.append(late(0))
-    ledger.said(WorkflowStatus.HEARTBEAT)
+    ledger.report(WorkflowStatus.HEARTBEAT)
     ledger.now_ms += GRACE_MS + 1
     ledger.start()
     passes.read(ledger)
@@ -198,7 +202,7 @@ def test_a_stray_is_told_of_though_the_pass_has_opened_its_workflow_again_behind
     ledger = forgotten()
     passes.hold(ledger)
     ledger.append(late(0))
-    ledger.said(WorkflowStatus.HEARTBEAT)
+    ledger.report(WorkflowStatus.HEARTBEAT)
     ledger.append(rolled_back(0))
     passes.read(ledger)
     assert ledger.incidents() == {"stray": "OPEN"}
@@ -251,7 +255,7 @@ def _lives_of_one_id(chance: Random) -> Ledger:
             case "undone" if named:
                 ledger.undo(f"pay{named}", UndoStatus.UNDONE, workflow_offset=named)
             case "stray":
-                ledger.said(WorkflowStatus.HEARTBEAT)
+                ledger.report(WorkflowStatus.HEARTBEAT)
             case "time":
                 ledger.now_ms += chance.choice((GRACE_MS // 2, GRACE_MS + 1))
             case _:
@@ -287,7 +291,11 @@ def _outcome(ledger: Ledger) -> tuple[object, ...]:
     state = {w.header.started_offset: (w.header, w.steps) for w in held if not is_past_grace(w, at_ms, GRACE_MS)}
     echo = echo_of(ledger)
     incidents = {incident.incident_id: incident.state.value for incident in ledger.of(Incident)}
-    return state, echo if echo and echo[0] in state else None, {id for id, said in incidents.items() if said == "OPEN"}
+    return (
+        state,
+        echo if echo and echo[0] in state else None,
+        {id for id, record in incidents.items() if record == "OPEN"},
+    )
 
 
 def test_what_is_held_follows_from_the_ledger_whenever_passes_are_read(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,8 +17,8 @@ CONTRACT = Contract("shop.charge", Effect.COMPENSABLE, call=CallTerms(Idempotenc
 RUNNING = StatusView(0, 0, Phase.RUNNING)
 
 
-def admitted(book: CallLog, standing: StatusView, attempt: str) -> Admitted:
-    found = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, standing), attempt, 0)
+def admitted(book: CallLog, status: StatusView, attempt: str) -> Admitted:
+    found = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, status), attempt, 0)
     assert isinstance(found, Admitted)
     return found
 
@@ -35,7 +35,7 @@ def test_what_ended_before_a_savepoint_is_not_condemned_by_a_turn_to_it() -> Non
     noted(book, admitted(book, RUNNING, "a/1"), StepStatus.NOT_EXECUTED)  # no acknowledgement came
     again = admitted(book, RUNNING, "a/2")
     started = noted(book, again, StepStatus.STARTED)
-    book.placed(started, 7)
+    book.record_position(started, 7)
     noted(book, again, StepStatus.SUCCEEDED)
     book.keep_savepoint("paid", LedgerPosition(0, 9))
     turned = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 9),))
@@ -61,7 +61,7 @@ def test_a_call_that_another_process_gave_up_is_met_by_what_this_one_did() -> No
     book = CallLog("w")
     mine = book.admit(asked, "a/1", 0)
     assert isinstance(mine, Admitted)
-    book.placed(noted(book, mine, StepStatus.STARTED), 7)
+    book.record_position(noted(book, mine, StepStatus.STARTED), 7)
     noted(book, mine, StepStatus.SUCCEEDED)
     theirs = StepEvent("w", "theirs", "b/1", 0, StepStatus.STARTED, "shop.charge", call_id="the charge")
     gave_up = replace(theirs, status=StepStatus.NOT_EXECUTED)
@@ -75,7 +75,7 @@ def test_a_call_that_stands_is_met_though_another_process_made_it_anew_and_that_
     """Seen by the simulation (seed 1284807): it was done once more, beside what stood before the savepoint."""
     book = CallLog("w")
     mine = admitted(book, RUNNING, "a/1")
-    book.placed(noted(book, mine, StepStatus.STARTED), 7)
+    book.record_position(noted(book, mine, StepStatus.STARTED), 7)
     noted(book, mine, StepStatus.SUCCEEDED)
     theirs = StepEvent("w", "theirs", "b/1", 1, StepStatus.STARTED, "shop.charge", call_id="the charge")
     book.remember(((12, theirs), (13, replace(theirs, status=StepStatus.SUCCEEDED))))
@@ -96,7 +96,7 @@ def test_a_key_that_another_process_used_so_long_ago_that_it_is_forgotten_is_not
     book = CallLog("w")
     mine = book.admit(asked, "b/1", 5_000 + after_ms)
     assert isinstance(mine, Admitted)
-    book.placed(noted(book, mine, StepStatus.STARTED), 20)
+    book.record_position(noted(book, mine, StepStatus.STARTED), 20)
     theirs = StepEvent("w", mine.step_id, "a/1", 0, StepStatus.STARTED, "shop.charge", call_id="charge 1")
     theirs = replace(theirs, timestamp_ms=5_000)
     book.remember(((9, theirs), (10, replace(theirs, status=StepStatus.UNKNOWN))))
@@ -109,16 +109,16 @@ def test_a_call_that_only_looks_condemned_is_met_as_the_fold_has_it() -> None:
     which added nothing, and was made anew after a turn to there: two effects of one call, and one was the agent's."""
     book = CallLog("w")
     first = admitted(book, RUNNING, "a/1")
-    book.placed(noted(book, first, StepStatus.STARTED), 7)
+    book.record_position(noted(book, first, StepStatus.STARTED), 7)
     noted(book, first, StepStatus.UNKNOWN)  # its remote did it, as the ledger has heard by now
     book.keep_savepoint("paid", LedgerPosition(0, 9))
     again = admitted(book, RUNNING, "a/2")
     assert again.step_id == first.step_id
-    book.placed(noted(book, again, StepStatus.STARTED), 12)
+    book.record_position(noted(book, again, StepStatus.STARTED), 12)
     noted(book, again, StepStatus.SUCCEEDED)
     turned = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 9),))
     asked = Admit(CONTRACT, "charge 1", "the charge", False, turned)
-    spared = book.admit(replace(asked, standing=replace(turned, spared=frozenset({first.step_id}))), "a/3", 0)
+    spared = book.admit(replace(asked, status=replace(turned, spared=frozenset({first.step_id}))), "a/3", 0)
     assert isinstance(spared, Recorded)
     assert spared.step_id == first.step_id
     anew = book.admit(asked, "a/3", 0)
@@ -150,7 +150,7 @@ def test_a_call_that_may_have_read_the_effect_of_anothers_is_not_made(read: byte
     assert isinstance(mine, Admitted)
     started = replace(noted(book, mine, StepStatus.STARTED), captured=read)
     book.started(started)
-    book.placed(started, 20)
+    book.record_position(started, 20)
     theirs = StepEvent("w", mine.step_id, "a/1", 0, StepStatus.STARTED, "shop.charge", call_id="the row")
     book.remember(((9, replace(theirs, captured=b"before")), (10, replace(theirs, status=StepStatus.UNKNOWN))))
     found = book.admit_again(AdmitAgain(asked, mine, 20, 0))

@@ -234,7 +234,7 @@ def inspect_callable(function: AnyCallable, *, handler: bool = False) -> Shape:
     if any(n in marked or is_secret(_hint(p.annotation, target)) for n, p in gone.items()):
         marked |= recorded.keys() - innermost.parameters.keys()  # a wrapper may take the secret under another name
     marked &= set(recorded)
-    said = {name: injection_of(hints[name], getattr(target, "__globals__", {})) for name in recorded}
+    injections = {name: injection_of(hints[name], getattr(target, "__globals__", {})) for name in recorded}
     return Shape(
         function=function,
         location=location,
@@ -249,15 +249,15 @@ def inspect_callable(function: AnyCallable, *, handler: bool = False) -> Shape:
         signature=signature,
         returns=_unwrap_awaitable(returns),
         calling=calling,
-        injected={name: how for name, how in said.items() if how is not None and how is not Injection.RECORDED},
-        may_be_context=tuple(name for name, how in said.items() if how is None and hints[name] not in _SCALARS),
+        injected={name: how for name, how in injections.items() if how is not None and how is not Injection.RECORDED},
+        may_be_context=tuple(name for name, how in injections.items() if how is None and hints[name] not in _SCALARS),
     )
 
 
 def _require_key_last(location: str, key_name: str, parameters: Mapping[str, inspect.Parameter]) -> None:
     """Reject positional parameters after the key. Callers do not see the key, so their values would land in it."""
-    by_place = [n for n, p in parameters.items() if p.kind in (p.POSITIONAL_OR_KEYWORD, p.VAR_POSITIONAL)]
-    if key_name in by_place[:-1]:
+    positional = [n for n, p in parameters.items() if p.kind in (p.POSITIONAL_OR_KEYWORD, p.VAR_POSITIONAL)]
+    if key_name in positional[:-1]:
         raise ContractError(f"{location}: amends passes {key_name!r} by keyword; put it last, after a `*`.")
 
 
