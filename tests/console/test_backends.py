@@ -249,3 +249,6 @@ def test_an_incident_prints_the_arguments_of_its_call_without_secrets(deployment
     for options in ((), ("--json",)):
         out = deployment.cli("incidents", "show", incident.incident_id, *options, api=True)[1]
         assert ("customer@example.com" in out, "message-7" in out, "hunter2" in out) == (True, True, False)
+    for api in (False, True):  # `mail` has no topics, because its only tool has no undo
+        assert incident.incident_id[:8] in deployment.cli("incidents", "list", "--lane", "mail", api=api)[1]
+        assert deployment.cli("dead-letters", "list", api=api)[2] == ""

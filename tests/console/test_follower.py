@@ -198,7 +198,7 @@ def test_consoles_divide_the_partitions_take_over_and_rebuild_together(kafka, ca
     start(settings, *names[:10])
     with following(settings, url) as (first, _):
         with following(settings, url) as (second, follower):
-            eventually(lambda: sorted(shares().values()) == [[0, 1], [2, 3]], DEADLINE_S)
+            eventually(lambda: sorted(shares().values()) == ["0-1", "2-3"], DEADLINE_S)
             start(settings, *names[10:20])
             write(settings, settings.topics.workflows, ("x", b"junk"), **{"transactional.id": settings.topic_prefix})
             assert current_ids(first) == current_ids(second) == names[:20]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import shlex
 import unicodedata
+from collections.abc import Iterable
+from itertools import groupby
 
 _JOINERS = "\u200c\u200d"  # needed to spell Persian, Indic scripts and many emoji
 
@@ -51,3 +53,9 @@ def shell_command(command: str, subject: str, *options: str) -> str:
 def format_count(count: int, noun: str, plural: str = "") -> str:
     """Format a count with its noun, such as "1 incident" or "1,200 incidents"."""
     return f"{count:,} {noun if count == 1 else plural or noun + 's'}"
+
+
+def format_ranges(numbers: Iterable[int]) -> str:
+    """Return numbers in order with consecutive ones joined, as in "0-3, 7", or "(none)"."""
+    runs = ([number for _, number in run] for _, run in groupby(enumerate(sorted(numbers)), lambda at: at[1] - at[0]))
+    return ", ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs) or "(none)"

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from amends.schemas.text import escape_line, shell_command
+from amends.schemas.text import escape_line, format_ranges, shell_command
 
 IDS = [
     *("order-1", "order 7; touch x", "$(touch x)", "`touch x`", 'it\'s "so"', "a\\", "*", "~", "#1", "a!b", "Zoë"),
@@ -59,3 +59,10 @@ def test_a_logged_traceback_keeps_its_lines_but_its_message_adds_none():
         lines = logged("amends.x", "failed", exc_info=error).splitlines()
     assert lines[1] == "Traceback (most recent call last):"
     assert lines[-1] == r"ValueError: no\nERROR forged\x1b[2J"
+
+
+@pytest.mark.parametrize(
+    ("numbers", "text"), [([], "(none)"), ([4], "4"), (range(64), "0-63"), ({7, 0, 2, 1, 9, 10}, "0-2, 7, 9-10")]
+)
+def test_consecutive_numbers_are_shown_as_ranges(numbers, text):
+    assert format_ranges(numbers) == text

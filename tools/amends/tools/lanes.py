@@ -57,7 +57,8 @@ def describe_unserved_lane(lane: str, tools: Collection[str]) -> str:
     """Say that no compensator serves a lane, which may not exist either."""
     return (
         f"no compensator serves the lane {lane!r} now, so a rollback of {_name_some(tools)} would wait. Check the "
-        f"lane's name, and start `amends compensator MODULE --lane {lane}`, or `amends up MODULE` in development."
+        f"lane's name, and start `amends compensator MODULE --lane {lane}`, or `amends up MODULE` in development. "
+        "If `amends up` is running, its output says whether it is reloading or waiting for a fix."
     )
 
 

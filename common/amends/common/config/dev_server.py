@@ -79,4 +79,4 @@ def _is_own(path: Path) -> bool:
 @functools.lru_cache(maxsize=8)
 def announce(project: Path, broker: str) -> None:
     """Log once that the server is used. Python shows a warning even if the program has not configured logging."""
-    log.warning("No broker is configured, so amends uses the `amends up` of %s (%s)", escape_line(project), broker)
+    log.warning("amends uses the `amends up` of %s (%s), as no other broker is set", escape_line(project), broker)

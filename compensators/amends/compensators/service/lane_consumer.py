@@ -33,6 +33,7 @@ from amends.kafka.settings import KafkaSettings
 from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand
 from amends.schemas.keys import record_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode
+from amends.schemas.text import format_ranges
 
 log = logging.getLogger(__name__)
 
@@ -274,7 +275,7 @@ class LaneThread:
         log.info(
             "lane %s: partitions %s assigned",
             self.lane,
-            sorted(topic_partition.partition for topic_partition in topic_partitions),
+            format_ranges(topic_partition.partition for topic_partition in topic_partitions),
         )
         self._events.on_assigned()
 
@@ -288,7 +289,7 @@ class LaneThread:
             for assignment in ended:
                 assignment.held = False
         if ended:  # the client may report the same revocation twice
-            log.info("lane %s: partitions %s revoked", self.lane, sorted(assignment.partition for assignment in ended))
+            log.info("lane %s: partitions %s revoked", self.lane, format_ranges(each.partition for each in ended))
 
 
 def lane_consumer_group(kafka: KafkaSettings, lane: str) -> str:

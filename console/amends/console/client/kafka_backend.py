@@ -175,7 +175,8 @@ class KafkaBackend(Backend):
     def _read_dead_letters(self, lane: str | None) -> list[DeadLetterRow]:
         """Read the dead letters of one lane or of all, and name on standard error each lane that cannot be read."""
         settings, existing = self._settings, {LEDGER, *self.dead_letter_lanes()}
-        used = {incident.lane for incident in self._incidents} - {""}
+        without_undo = ("irreversible", "unclassified", "no_undo")  # such a tool has a lane only in name
+        used = {incident.lane for incident in self._incidents if incident.kind not in without_undo} - {""}
         expected = used | set(settings.lanes if "lanes" in settings.model_fields_set else ())
         rows: list[DeadLetterRow] = []
         for name in sorted(existing | expected) if lane is None else [lane]:

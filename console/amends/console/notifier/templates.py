@@ -24,6 +24,7 @@ DETAIL_CHARACTERS_MAX = 3_000
 _AMOUNTS_CHARACTERS_MAX = 100
 _NAME_CHARACTERS_MAX = 200
 
+TEST_KIND = "test"
 _TYPABLE = re.compile(r"\w[\w .,:/@=+#-]{0,199}")
 """The ids that a page puts in a command. Chat and mail clients rewrite quotes and markup, which would undo quoting.
 
@@ -54,8 +55,9 @@ def page_text(page: Page, console_url: str = "") -> str:
     lines = [
         *_overview(page, console_url),
         shorten_middle(DETAIL_CHARACTERS_MAX, escape_lines(incident.detail)),
-        f"Current status: {show}",
     ]
+    if incident.kind != TEST_KIND:
+        lines.append(f"Current status: {show}")
     if _TYPABLE.fullmatch(incident.workflow_id):
         lines.append(f"Full timeline: {shell_command('amends workflows show', incident.workflow_id)}")
     return "\n".join(lines)
@@ -119,8 +121,8 @@ def page_time(page: Page) -> str:
 def build_test_incident(name: str, now_ms: int) -> Incident:
     """Return a made-up incident for a test page."""
     detail = "This page was sent by `amends notifier test`. Nothing is wrong, and the incident does not exist.\n"
-    detail += "To do: resolve this page manually."
-    return Incident(name, "test", IncidentState.OPEN, 1, "amends test page", detail, opened_at_ms=now_ms)
+    detail += "To do: if this opened an alert in your pager, close it there."
+    return Incident(name, TEST_KIND, IncidentState.OPEN, 1, "amends test page", detail, opened_at_ms=now_ms)
 
 
 def _why_resolved(incident: Incident) -> str:

@@ -24,6 +24,7 @@ from amends.kafka.consume.partition_reader import PartitionConsumer, PartitionRe
 from amends.kafka.errors import KafkaFault, LedgerReplaced, ReadTimedOut, TopicsWrong
 from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
+from amends.schemas.text import format_ranges
 
 logger = logging.getLogger(__name__)
 
@@ -228,7 +229,7 @@ class Follower:
         if gained := mine - reading.reached.keys():
             reading.reached |= reading.consumer.add(self._find_starts(reading.offsets, gained), REQUEST_MS)
         if (lost or gained) and self._membership is not None and not self._membership.is_refused:
-            logger.info("this console reads the partitions %s", sorted(self._membership.partitions))
+            logger.info("this console reads the partitions %s", format_ranges(self._membership.partitions))
 
     def _discover(self, reading: _Reading) -> None:
         """Check that the database still belongs to these topics, and list their partitions."""

@@ -177,6 +177,12 @@ def list_lanes(db: Reader, cluster: ClusterView) -> tuple[LaneRow, ...]:
     return tuple(rows)
 
 
+def list_lane_names(db: Reader, cluster: ClusterView) -> list[str]:
+    """Return the lanes that a filter can match. An incident may name the lane of a tool that has no undo."""
+    of_incidents = (lane for (lane,) in db.each("SELECT DISTINCT lane FROM incidents WHERE lane != ''"))
+    return sorted({*(row.lane for row in list_lanes(db, cluster)), *of_incidents})
+
+
 def _build_cause_row(db: Reader, cause: Cause, count: int, oldest_at_ms: int) -> CauseRow:
     where, parameters = "t.is_open AND t.kind = ?1 AND t.tool = ?2 AND t.lane = ?3", astuple(cause)
     if cause == WAITING_PARENTS:

@@ -371,9 +371,9 @@ class Store:
 
     def names(self, of: str) -> list[str]:
         """Return the known names of an "agent", "tool", "tenant", "release" or "lane"."""
-        if of == "lane":
-            return [row.lane for row in self.lanes()]
         with self.database.reading() as db:
+            if of == "lane":
+                return overview_queries.list_lane_names(db, self.cluster)
             return workflow_queries.list_names(db, of)
 
     def currencies(self) -> list[str]:

@@ -55,7 +55,9 @@ def _tools_of(source: str) -> list[FrameworkTool]:
     functions = [each for each in public if inspect.isfunction(each) and each.__module__ == module.__name__]
     objects = [each for each in public if not isinstance(each, type | ModuleType | list | tuple | dict | set)]
     wrapped = [tool for each in objects if not inspect.isroutine(each) for tool in find_tools(each)]
-    taken = [tool.function for tool in wrapped]
+    declared = filter(None, map(decorated_tool, [*functions, *(tool.function for tool in wrapped)]))
+    handlers = filter(None, (h for t in declared for h in (t.undo, t.probe, t.verify, t.capture, t.preflight)))
+    taken = [*(tool.function for tool in wrapped), *(each.shape.function for each in handlers)]
     return [*find_tools([each for each in functions if each not in taken]), *wrapped]
 
 

@@ -281,5 +281,6 @@ def request_with_retries(request: Callable[[float], Answer], what: str, deadline
             if cause.code() in ACL_ERRORS:
                 raise missing_acl_error(what, cause) from error
             if left_s <= 0 or not (cause.code() in TRANSIENT_ERRORS or cause.retriable()):
-                raise ReadTimedOut(f"{what}: {cause.str()}") from error
+                late = f". Kafka gave no answer within {deadline_ms / 1000:g} s" if left_s <= 0 else ""
+                raise ReadTimedOut(f"{what}: {cause.str()}{late}") from error
             time.sleep(min(ASK_AGAIN_MS / 1000, max(0.0, left_s)))

@@ -175,6 +175,8 @@ class Checkpointer:
             if ending:
                 message += "; the outcome of the commit is unknown"
         self._fenced = True
+        if cause.code() in _FENCED:
+            message += "; another processor has taken over, or the transaction timed out while the broker was slow"
         return CheckpointFenced(message)
 
 

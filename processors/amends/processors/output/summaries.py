@@ -32,6 +32,7 @@ _RETRY_KEEPS_KEY = (
     "An attempt may have taken effect, so a retry keeps this key. If the service shows that none did or still can, "
     "retry with --no-effect to take a new key."
 )
+_SAFE_TO_REPEAT = "An attempt may have taken effect, but a retry is safe, because the undo is naturally idempotent."
 _NO_KEY_TO_FIND = (
     "An attempt may have taken effect. Look for it at the service by the undo's arguments and time, because there is "
     "no key to look up. A retry that could undo the call twice needs --accept-risk."
@@ -212,13 +213,16 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
         if step.undo is not None and step.undo.started:
             last = "" if step.undo.last_error in incident.reason else f"; last error: {step.undo.last_error}"
             parts.append(f"Undo attempts used: {step.undo.spent}{last}.")
-            if key := find_sent_key(step, workflow.contract_of(step)):
+            contract = workflow.contract_of(step)
+            if key := find_sent_key(step, contract):
                 parts.append(f"The undo's idempotency key: {key}.")
             if incident.closed_at_ms is None and Decision.RETRY in decisions_for(incident.kind):
                 if key:
                     parts.append(_RETRY_KEEPS_KEY if step.undo.doubt else _RETRY_CHANGES_KEY)
                 elif step.undo.doubt:
-                    parts.append(_NO_KEY_TO_FIND)
+                    terms = None if contract is None else contract.undo
+                    is_natural = terms is not None and terms.idempotency is Idempotency.NATURAL
+                    parts.append(_SAFE_TO_REPEAT if is_natural else _NO_KEY_TO_FIND)
     if header.phase is not Phase.NONE:
         when = "opened" if incident.closed_at_ms is None else "closed"
         parts.append(f"Agent {header.agent_id or '(unnamed)'}, ledger offset {header.started_offset}.")

@@ -11,7 +11,7 @@ from tests.support.partition_ledger import Ledger, contract_of
 from amends.console.decisions.incidents import IncidentDecision, Refused, build_resolutions
 from amends.processors.model.config import BreakerConfig, PartitionConfig
 from amends.schemas.commands import Incident, IncidentState, Phase
-from amends.schemas.contract import DECLARED, Contract, Effect
+from amends.schemas.contract import DECLARED, Contract, Effect, Idempotency
 from amends.schemas.facts import (
     CHANGED_SINCE,
     Decision,
@@ -196,6 +196,23 @@ def test_the_incident_names_the_command_that_decides_it_and_says_nothing_of_an_u
         assert "The undo's idempotency key" not in detail
         assert "Undo attempts used" not in detail
         assert "When this was opened:\nbeing undone" in detail
+
+
+@pytest.mark.parametrize(
+    ("idempotency", "advice"), [(Idempotency.NATURAL, "a retry is safe"), (Idempotency.NEITHER, "needs --accept-risk")]
+)
+def test_the_advice_after_a_failed_undo_depends_on_its_idempotency(idempotency, advice):
+    contract = contract_of("x")
+    ledger = Ledger()
+    ledger.start()
+    ledger.started(
+        "x", replace(contract, undo=replace(contract.undo, idempotency=idempotency, key_ttl_ms=None, attempts_max=1))
+    )
+    ledger.ended("x", StepStatus.SUCCEEDED)
+    ledger.report(WorkflowStatus.FAILED)
+    ledger.undo("x", UndoStatus.STARTED)
+    ledger.undo("x", UndoStatus.UNKNOWN)
+    assert advice in incident_of(ledger, "undo_failed").detail
 
 
 def test_arguments_that_could_not_be_resolved_are_told_from_an_output_that_was_never_seen() -> None:

@@ -93,6 +93,18 @@ def test_each_tool_has_a_proposal_or_a_reason():
     assert list(report["without_proposal"]) == ["hire_car", "give_back", "update_profile"]
 
 
+def test_the_handlers_of_a_declared_tool_are_not_tools(tmp_path):
+    (tmp_path / "declared_shop.py").write_text(
+        "from amends.tools import compensable\n"
+        "@compensable('shop.order')\ndef order(item: str) -> dict: ...\n"
+        "@order.undo(arguments={'item': 'input.item'})\ndef send_cancellation(item: str) -> None: ...\n"
+        "def send_email(to: str) -> None: ...\n"
+    )
+    sys.path.append(str(tmp_path))
+    proposed, report = found("python", "declared_shop")
+    assert (list(proposed), list(report["without_proposal"])) == (["send_email"], ["order"])
+
+
 def test_langchain_tools(tmp_path, proposals, contracts):
     (tmp_path / "decorated_shop.py").write_text(
         "from langchain_core.tools import tool\nCARTS = set()\n"

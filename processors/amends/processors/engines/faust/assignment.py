@@ -22,6 +22,7 @@ from amends.processors.runtime.interfaces import Faults
 from amends.processors.runtime.partition_driver import PartitionDriver, wall_ms
 from amends.processors.runtime.restore import InterruptedTakeoverError
 from amends.processors.store.commit_markers import StateVersion
+from amends.schemas.text import format_ranges
 
 Read = Callable[[frozenset[int], frozenset[int]], Awaitable[Sequence[FaustRecoveredPartition]]]
 
@@ -95,7 +96,7 @@ class PartitionAssignment:
         self._wakefulness.is_member()
         number, began_at = self._assignment, time.monotonic()
         self.taking = tuple(sorted(partitions))
-        logger.info("taking over ledger partitions %s", list(self.taking))
+        logger.info("taking over ledger partitions %s", format_ranges(self.taking))
 
         def is_wanted() -> bool:
             return goes_on() and number == self._assignment
@@ -107,7 +108,7 @@ class PartitionAssignment:
         self.taking = ()
         for each in taken:
             self.hold(each)
-        logger.info("took over ledger partitions %s in %.1f s", sorted(partitions), time.monotonic() - began_at)
+        logger.info("took over ledger partitions %s in %.1f s", format_ranges(partitions), time.monotonic() - began_at)
 
     async def _recover_with_retries(
         self, partitions: frozenset[int], is_wanted: Callable[[], bool]
@@ -118,7 +119,9 @@ class PartitionAssignment:
             except InterruptedTakeoverError:
                 return None
             except KafkaFault as fault:
-                logger.warning("recovery of ledger partitions %s failed; retrying: %s", sorted(partitions), fault)
+                logger.warning(
+                    "recovery of ledger partitions %s failed; retrying: %s", format_ranges(partitions), fault
+                )
                 await asyncio.sleep(TAKE_AGAIN_S)
         return None
 

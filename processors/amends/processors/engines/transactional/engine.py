@@ -51,6 +51,7 @@ from amends.processors.runtime.restore import InterruptedTakeoverError
 from amends.processors.runtime.watchdog import Progress
 from amends.processors.settings import ProcessorSettings
 from amends.processors.store.run_storage import StorageLostError
+from amends.schemas.text import format_ranges
 
 logger = logging.getLogger(__name__)
 
@@ -268,7 +269,7 @@ class TransactionalEngine:
     def _on_assign(self, topic_partitions: list[TopicPartition]) -> dict[TopicPartition, int]:
         assert self._consumer is not None
         partitions = [topic_partition.partition for topic_partition in topic_partitions]
-        logger.info("taking over ledger partitions %s", partitions)
+        logger.info("taking over ledger partitions %s", format_ranges(partitions))
         began_at = time.monotonic()
         self._report(taking=tuple(partitions))
         unmoved = self._find_unmoved(self._consumer, partitions)
@@ -286,7 +287,7 @@ class TransactionalEngine:
             self._driver.hold(writer.owned)
         self._report()
         took_s = time.monotonic() - began_at
-        logger.info("took over ledger partitions %s in %.1f s; restored %s", partitions, took_s, moved)
+        logger.info("took over ledger partitions %s in %.1f s; restored %s", format_ranges(partitions), took_s, moved)
         return {writer.topic_partition: writer.owned.next_offset for writer in self._writers.values()}
 
     def _find_unmoved(self, consumer: GroupConsumer, assigned: list[int]) -> set[int]:
@@ -320,14 +321,17 @@ class TransactionalEngine:
                 }
         except (CheckpointRefusedError, EmissionLostError, KafkaFault, TimeoutError) as fault:
             logger.warning(
-                "the final checkpoint of partitions %s failed: %s", [p.partition for p in topic_partitions], fault
+                "the final checkpoint of partitions %s failed: %s",
+                format_ranges(p.partition for p in topic_partitions),
+                fault,
             )
         finally:
             self._drop([p.partition for p in topic_partitions if p.partition in self._writers])
 
     def _lost(self, topic_partitions: list[TopicPartition]) -> None:
         logger.warning(
-            "lost ledger partitions %s: another owner may have them", [p.partition for p in topic_partitions]
+            "lost ledger partitions %s: another owner may have them",
+            format_ranges(p.partition for p in topic_partitions),
         )
         self._drop([p.partition for p in topic_partitions])
 
