@@ -34,6 +34,7 @@ def running_demo(directory, *options):
         try:
             yield lambda pattern: eventually(lambda: search(pattern), 240)
         finally:
+            print(log.read_text())  # pytest shows it if the test fails
             demo.send_signal(signal.SIGINT)
     assert demo.returncode == 0, log.read_text()
 
@@ -92,6 +93,8 @@ def test_a_rewind_takes_back_exactly_the_bad_release_although_the_console_is_kil
         # The service makes the next refund but withholds its answer, so the console dies with work in flight.
         call("POST", f"{payments}/faults", {"call": "POST /v1/refunds", "fault": "hang_after_effect", "times": 1_000})
         page.get_by_role("button", name="Continue").click()
+        expect(page.locator("#heading .badge")).to_have_text("Running")
+        page.wait_for_load_state()  # a page whose console dies before it has sent the scripts is never updated
         eventually(lambda: call("GET", f"{payments}/held"), 120)
         os.kill(int(printed(r"started the console \(pid (\d+)\)")[1]), signal.SIGKILL)
         printed("the console was killed")
