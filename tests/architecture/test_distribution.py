@@ -108,7 +108,7 @@ def whole(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return environment(tmp_path_factory.mktemp("whole"), wheel, "[all]")
 
 
-def test_the_wheel_holds_every_part_its_types_and_schemas(wheel: Path) -> None:
+def test_the_wheel_holds_every_package_with_its_types_and_schemas(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
     assert "amends/__init__.py" not in names
     assert {f"amends/{part}/py.typed" for part in PARTS} <= names
@@ -192,7 +192,7 @@ def test_a_command_names_its_extra_and_the_wheel_that_amends_came_from(cli_only,
     assert f"pip install '{wheel}[{extra}]'" in run([str(cli_only / "amends"), command], tmp_path, status=1)
 
 
-def test_every_command_of_the_whole_installation_helps(whole: Path, tmp_path: Path) -> None:
+def test_every_command_of_the_full_installation_prints_its_help(whole: Path, tmp_path: Path) -> None:
     output = run([str(whole / "amends"), "--help"], tmp_path)
     assert "requires amends[" not in output, output
     assert "Failed to load" not in output, output

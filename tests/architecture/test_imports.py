@@ -28,7 +28,7 @@ def pure_modules(graph: grimp.ImportGraph) -> list[str]:
     return [module for module in sorted(graph.modules) if any(f"{module}.".startswith(f"{name}.") for name in PURE)]
 
 
-def test_pure_modules_reach_no_clock_chance_or_socket(graph: grimp.ImportGraph) -> None:
+def test_pure_modules_import_no_clock_randomness_or_socket(graph: grimp.ImportGraph) -> None:
     broken = []
     for module in pure_modules(graph):
         for outside in sorted(IMPURE & graph.modules):
@@ -38,7 +38,7 @@ def test_pure_modules_reach_no_clock_chance_or_socket(graph: grimp.ImportGraph) 
     assert broken == []
 
 
-def test_every_module_that_is_called_pure_is_there(graph: grimp.ImportGraph) -> None:
+def test_every_module_listed_as_pure_exists(graph: grimp.ImportGraph) -> None:
     assert [name for name in PURE if name not in graph.modules] == []
 
 
@@ -48,7 +48,7 @@ def test_the_contracts_of_import_linter_hold() -> None:
     assert run.returncode == 0, run.stdout + run.stderr
 
 
-def test_the_parts_that_agents_pay_for_need_no_extra() -> None:
+def test_the_packages_that_agents_import_need_no_extra() -> None:
     modules = [
         f"amends.{'.'.join(path.relative_to(portion(part).parent).with_suffix('').parts)}".removesuffix(".__init__")
         for part in BASE

@@ -11,18 +11,18 @@ MODULES_MAX = 15
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_no_part_hides_the_others(part: str) -> None:
+def test_no_package_shadows_the_shared_namespace(part: str) -> None:
     assert not (ROOT / part / "amends" / "__init__.py").exists(), "amends is a namespace: its __init__.py hides parts"
     assert {path.name for path in (ROOT / part / "amends").iterdir() if path.name != "__pycache__"} == {part}
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_each_part_is_a_typed_package(part: str) -> None:
+def test_each_package_is_typed(part: str) -> None:
     assert (portion(part) / "py.typed").is_file()
     assert (portion(part) / "__init__.py").is_file()
 
 
-def test_every_part_is_built_checked_and_installed() -> None:
+def test_every_package_is_built_checked_and_installed() -> None:
     tools = PROJECT["tool"]
     assert set(tools["hatch"]["build"]["dev-mode-dirs"]) == set(PARTS)
     assert set(tools["hatch"]["build"]["targets"]["wheel"]["packages"]) == {f"{part}/amends" for part in PARTS}
@@ -31,7 +31,7 @@ def test_every_part_is_built_checked_and_installed() -> None:
     assert set(tools["importlinter"]["root_packages"]) == {f"amends.{part}" for part in PARTS}
 
 
-def test_every_source_root_is_a_part() -> None:
+def test_every_source_root_is_a_listed_package() -> None:
     roots = {path.parent.name for path in ROOT.glob("*/amends") if not path.parent.name.startswith(".")}
     assert roots == set(PARTS)
 

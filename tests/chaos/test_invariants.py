@@ -75,7 +75,7 @@ class World:
         self.facts.append((len(self.facts), fact))
 
 
-def test_what_is_undone_last_in_first_out_is_right() -> None:
+def test_undoing_in_lifo_order_breaks_no_promise() -> None:
     world = World()
     first, second = world.make("keyed"), world.make("plain")
     world.undo(second)
@@ -83,7 +83,7 @@ def test_what_is_undone_last_in_first_out_is_right() -> None:
     assert world.judged(Phase.COMPENSATED, "failed Refused") == []
 
 
-def test_an_effect_that_is_left_and_that_no_person_was_asked_about_breaks_the_first_promise() -> None:
+def test_a_remaining_effect_without_an_incident_breaks_the_first_promise() -> None:
     world = World()
     world.make("blind")
     assert world.judged(Phase.COMPENSATED) == ["1"]
@@ -91,7 +91,7 @@ def test_an_effect_that_is_left_and_that_no_person_was_asked_about_breaks_the_fi
     assert world.judged(Phase.TURNED) == []
 
 
-def test_what_was_made_may_stand_while_a_person_is_asked_how_an_unknown_call_of_a_claimed_success_ended() -> None:
+def test_effects_may_remain_while_an_unknown_call_of_a_reported_success_has_an_incident() -> None:
     world = World()
     world.make("keyed")
     assert world.judged(Phase.FINISHING, "Unconfirmed") == ["1"]
@@ -100,7 +100,7 @@ def test_what_was_made_may_stand_while_a_person_is_asked_how_an_unknown_call_of_
     assert world.judged(Phase.TURNED, "Unconfirmed") == ["1"]
 
 
-def test_behind_the_savepoint_that_was_gone_back_to_all_is_undone_and_before_it_all_stands() -> None:
+def test_a_rollback_to_a_savepoint_must_undo_later_effects_and_keep_earlier_ones() -> None:
     world = World()
     first, savepoint = world.make("keyed"), len(world.facts) - 1
     second = world.make("plain")
@@ -111,7 +111,7 @@ def test_behind_the_savepoint_that_was_gone_back_to_all_is_undone_and_before_it_
     assert world.judged(Phase.SUCCEEDED, "Succeeded", savepoint) == ["4"]
 
 
-def test_what_was_made_may_stand_while_a_person_sees_to_an_undo_behind_a_savepoint() -> None:
+def test_effects_may_remain_while_an_undo_after_a_savepoint_has_an_incident() -> None:
     world = World()
     world.make("keyed")
     savepoint = len(world.facts) - 1
@@ -120,7 +120,7 @@ def test_what_was_made_may_stand_while_a_person_sees_to_an_undo_behind_a_savepoi
     assert world.judged(Phase.FINISHING, "Unconfirmed", savepoint) == []
 
 
-def test_a_second_start_of_an_undo_that_has_ended_says_nothing_about_its_order() -> None:
+def test_a_second_start_of_a_finished_undo_does_not_count_for_the_order() -> None:
     world = World()
     first = world.make("keyed")
     world.undo(first)
@@ -129,7 +129,7 @@ def test_a_second_start_of_an_undo_that_has_ended_says_nothing_about_its_order()
     assert world.judged(Phase.TURNED) == ["1"], "what is left is the later one, in no wrong order"
 
 
-def test_what_nothing_takes_back_may_stand_where_a_person_is_asked_about_it() -> None:
+def test_an_irreversible_effect_may_remain_if_it_has_an_incident() -> None:
     world = World()
     first = world.make("keyed")
     world.make("final")
@@ -139,7 +139,7 @@ def test_what_nothing_takes_back_may_stand_where_a_person_is_asked_about_it() ->
     assert world.judged(Phase.TURNED, "failed Refused") == []
 
 
-def test_an_effect_that_the_ledger_never_knew_breaks_the_first_promise() -> None:
+def test_an_effect_that_is_missing_from_the_ledger_breaks_the_first_promise() -> None:
     world = World()
     world.make("plain")
     world.facts.clear()
@@ -154,7 +154,7 @@ def test_an_effect_that_is_undone_twice_breaks_the_second_promise() -> None:
     assert world.judged(Phase.COMPENSATED) == ["2"]
 
 
-def test_an_effect_that_is_undone_before_what_was_made_after_it_breaks_the_third_promise() -> None:
+def test_an_effect_that_is_undone_before_a_later_one_breaks_the_third_promise() -> None:
     world = World()
     first, second = world.make("keyed"), world.make("plain")
     world.undo(first)
@@ -162,7 +162,7 @@ def test_an_effect_that_is_undone_before_what_was_made_after_it_breaks_the_third
     assert world.judged(Phase.COMPENSATED) == ["3"]
 
 
-def test_an_effect_that_came_to_light_after_the_undo_had_started_breaks_no_order() -> None:
+def test_an_effect_discovered_after_the_undo_started_breaks_no_order() -> None:
     world = World()
     first = world.make("keyed")
     world.undo(first)
@@ -193,14 +193,14 @@ def test_an_effect_that_is_made_twice_in_a_success_breaks_the_fifth_promise() ->
     assert world.judged(Phase.SUCCEEDED, "Succeeded") == ["5"]
 
 
-def test_an_incident_about_what_the_remote_could_be_asked_breaks_the_sixth_promise() -> None:
+def test_an_incident_about_a_call_that_could_be_probed_breaks_the_sixth_promise() -> None:
     world = World()
     world.make("plain")
     world.ask_a_person("plain")
     assert world.judged(Phase.TURNED) == ["6"]
 
 
-def test_an_agent_that_is_told_what_is_not_so_breaks_the_seventh_promise() -> None:
+def test_a_wrong_outcome_reported_to_an_agent_breaks_the_seventh_promise() -> None:
     assert World().judged(Phase.COMPENSATED, "Succeeded") == ["7"]
     assert World().judged(Phase.SUCCEEDED, "failed Broken") == ["7"]
     assert World().judged(Phase.SUCCEEDED, "told WorkflowTurned") == ["7"]
@@ -216,7 +216,7 @@ def _parent_and_child() -> tuple[World, World]:
     return above, child
 
 
-def test_what_a_child_did_and_said_may_be_taken_back_by_its_parent() -> None:
+def test_a_successful_child_may_be_rolled_back_by_its_parent() -> None:
     above, child = _parent_and_child()
     child.undo(child.effects[0])
     child.parent = above.case(Phase.COMPENSATED, name="above")
@@ -226,7 +226,7 @@ def test_what_a_child_did_and_said_may_be_taken_back_by_its_parent() -> None:
     assert child.judged(Phase.COMPENSATED, "Succeeded") == ["7"]
 
 
-def test_a_child_that_stands_below_a_parent_that_is_undone_breaks_the_first_promise() -> None:
+def test_a_child_that_stays_in_effect_after_its_parents_rollback_breaks_the_first_promise() -> None:
     above, child = _parent_and_child()
     child.parent = above.case(Phase.TURNED, name="above")
     assert child.judged(Phase.SUCCEEDED, "Succeeded") == ["1"]
@@ -236,7 +236,7 @@ def test_a_child_that_stands_below_a_parent_that_is_undone_breaks_the_first_prom
     assert child.judged(Phase.SUCCEEDED, "Succeeded") == []
 
 
-def test_what_a_parent_made_before_a_child_and_undid_before_it_breaks_the_third_promise() -> None:
+def test_undoing_a_parents_earlier_effect_before_its_child_breaks_the_third_promise() -> None:
     above, child = _parent_and_child()
     above.effects[0].undone_serials.append(11)
     child.parent = above.case(Phase.COMPENSATED, name="above")
@@ -244,7 +244,7 @@ def test_what_a_parent_made_before_a_child_and_undid_before_it_breaks_the_third_
     assert child.judged(Phase.COMPENSATED, "Succeeded") == ["3"]
 
 
-def test_a_child_that_was_never_begun_needs_no_answer() -> None:
+def test_a_child_that_never_started_needs_no_status() -> None:
     world = World()
     status = WorkflowStatus.ROLLBACK_REQUESTED
     world.facts.append((0, WorkflowEvent(NAME, 0, status, writer=Party.PARENT)))

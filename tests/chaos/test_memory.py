@@ -19,27 +19,27 @@ def held(mb: Callable[[float], float], *, since_s: float = 0, until_s: float = R
     return memory
 
 
-def test_a_part_that_grows_steadily_is_seen_to() -> None:
+def test_steady_memory_growth_is_detected() -> None:
     assert held(lambda at_s: 80 + at_s / 10).growth(RUN_S)["part"] == pytest.approx(6)
 
 
-def test_what_a_part_takes_until_it_is_warm_does_not_count() -> None:
+def test_growth_during_warm_up_does_not_count() -> None:
     assert held(lambda at_s: min(at_s, RUN_S / 2)).growth(RUN_S)["part"] == 0
     late = held(lambda at_s: min(at_s, 400 + WARM_AFTER_S), since_s=400)
     assert late.growth(RUN_S)["part"] == 0
 
 
-def test_one_step_and_what_is_given_back_are_no_growth() -> None:
+def test_a_single_jump_and_released_memory_are_not_growth() -> None:
     assert held(lambda at_s: 90 if at_s > 350 else 80).growth(RUN_S)["part"] == 0
     assert abs(held(lambda at_s: 80 + at_s % 60 / 10).growth(RUN_S)["part"]) < 1
 
 
-def test_a_part_that_was_replaced_too_soon_is_not_judged() -> None:
+def test_a_process_that_was_replaced_too_soon_is_not_evaluated() -> None:
     assert held(lambda at_s: at_s, since_s=450).growth(RUN_S) == {}
     assert held(lambda at_s: at_s, until_s=330).growth(RUN_S) == {}
 
 
-def test_more_workflows_may_leave_more() -> None:
+def test_the_growth_limit_rises_with_the_number_of_workflows() -> None:
     assert growth_max(0, 300) < growth_max(1_000, 300) < growth_max(1_000, 150)
 
 
@@ -54,7 +54,7 @@ def test_more_workflows_may_leave_more() -> None:
         ("processor-1", 3, False, True),
     ],
 )
-def test_only_where_partitions_move_a_step_in_two_minutes_is_no_leak(
+def test_a_jump_within_two_minutes_is_tolerated_only_if_partitions_move(
     name: str, mb_a_minute: float, *, disturbed: bool, fails: bool
 ) -> None:
     samples = held(lambda at_s: at_s * mb_a_minute / 60, until_s=RUN_S / 2 + 120).samples["part"]

@@ -17,13 +17,13 @@ TIMEOUT_S = 10.0
 A_MOMENT_S = 0.3
 
 
-def test_a_seed_is_a_schedule() -> None:
+def test_the_seed_determines_the_schedule() -> None:
     assert schedule(7, 300) == schedule(7, 300)
     assert schedule(7, 300) != schedule(8, 300)
 
 
 @pytest.mark.failure_case("C41")
-def test_ten_minutes_meet_every_kind_of_fault() -> None:
+def test_a_ten_minute_schedule_has_every_kind_of_fault() -> None:
     assert {fault.kind for fault in schedule(1, 600)} == set(Kind)
 
 
@@ -78,7 +78,7 @@ def answered(connection: socket.socket, text: bytes = b"hello") -> bool:
     return found == text
 
 
-def test_a_link_passes_on_what_it_gets_in_both_directions(link: Link) -> None:
+def test_a_link_forwards_data_in_both_directions(link: Link) -> None:
     with call(link) as connection:
         assert answered(connection, b"x" * 30_000)
 
@@ -95,7 +95,7 @@ def test_a_stalled_connection_delivers_late_and_loses_nothing(link: Link) -> Non
         assert connection.recv(100) == b"late"
 
 
-def test_a_refusing_link_resets_what_is_open_and_nobody_listens_until_it_opens_again(link: Link) -> None:
+def test_a_refusing_link_resets_open_connections_and_refuses_new_ones_until_it_reopens(link: Link) -> None:
     with call(link) as connection:
         assert answered(connection)
         link.treat_all(Mode.REFUSED)
@@ -107,7 +107,7 @@ def test_a_refusing_link_resets_what_is_open_and_nobody_listens_until_it_opens_a
         assert answered(connection)
 
 
-def test_only_those_who_are_isolated_are_cut_off(link: Link) -> None:
+def test_only_isolated_connections_are_cut_off(link: Link) -> None:
     with call(link) as isolated, call(link) as other:
         assert answered(isolated)
         assert answered(other)
@@ -124,7 +124,7 @@ def _served(connection: socket.socket) -> bool:
         return False
 
 
-def test_a_link_that_two_faults_give_back_at_once_is_opened_once(link: Link) -> None:
+def test_a_link_that_two_faults_release_at_once_is_opened_once(link: Link) -> None:
     async def both() -> None:
         await asyncio.gather(link._apply(), link._apply())
 

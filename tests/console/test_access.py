@@ -97,7 +97,7 @@ def approve(deployment, incident_id, headers, **more):
     return deployment.http.post("/api/v1/actions", json=body, headers=headers)
 
 
-def test_every_route_refuses_strangers_and_every_write_refuses_viewers(deployment):
+def test_every_route_rejects_anonymous_users_and_every_write_rejects_viewers(deployment):
     # The console does not start while a route has no rule. This checks that the rules are enforced.
     viewer = person("vic", "viewer")
     paths = deployment.http.get("/api/v1/openapi.json", headers=viewer).json()["paths"]
@@ -122,7 +122,7 @@ def test_only_an_approver_other_than_the_requester_releases_a_transfer(deploymen
     eventually(lambda: deployment.shop.wires(wire) == 1, DEADLINE_S)
 
 
-def test_a_token_is_not_one_of_two_people(deployment):
+def test_a_token_does_not_count_for_the_two_person_rule(deployment):
     def agent():
         policy = Policy(second_person=frozenset({Decision.APPROVE}))
         with contextlib.suppress(Exception), workflow("wire-two", policy=policy, runtime=deployment.runtime):

@@ -19,7 +19,7 @@ def deployment_env():
     }
 
 
-def test_the_undos_behind_every_partitions_breaker_follow(headless_deployment):
+def test_undos_held_by_the_circuit_breaker_of_every_partition_resume(headless_deployment):
     d = headless_deployment
     left, right = ([f"o{n}" for n in range(40) if partition_for(f"o{n}".encode(), 2) == p][:5] for p in (0, 1))
     d.shop.fail_refunds()

@@ -41,7 +41,7 @@ class Keyboard(io.StringIO):
 
 
 @both_backends
-def test_a_prefix_undoes_a_workflow_only_after_a_person_has_seen_its_id(deployment, monkeypatch, api):
+def test_a_prefix_undoes_a_workflow_only_after_the_operator_has_seen_its_id(deployment, monkeypatch, api):
     stem = uuid.uuid4().hex[:8]
     twelve, twenty, longer = (deployment.order(f"{stem}-{number}") for number in (12, 20, 200))
     delete_status(deployment, twelve)

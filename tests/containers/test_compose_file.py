@@ -50,7 +50,7 @@ def parts(word: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", OURS)
-def test_every_variable_of_a_service_is_one_that_somebody_reads(name: str) -> None:
+def test_every_variable_of_a_service_is_a_known_setting(name: str) -> None:
     given = environment(name)
     unknown = {variable for variable in given if not variable.startswith("AMENDS_")} - STORY
     assert not unknown
@@ -59,7 +59,7 @@ def test_every_variable_of_a_service_is_one_that_somebody_reads(name: str) -> No
 
 
 @pytest.mark.parametrize("name", OURS)
-def test_every_service_of_ours_that_speaks_to_kafka_names_it(name: str) -> None:
+def test_every_amends_service_that_uses_kafka_names_the_broker(name: str) -> None:
     if command(name)[0] != "amends":
         return
     settings = load_settings(KafkaSettings, "kafka", environment(name))
@@ -83,7 +83,7 @@ def test_there_are_two_processors_and_two_compensators_each_with_a_name_of_its_o
 
 
 @pytest.mark.parametrize("name", parts("compensator"))
-def test_a_compensator_s_modules_are_there_and_its_lanes_are_theirs(name: str) -> None:
+def test_a_compensators_modules_exist_and_match_its_lanes(name: str) -> None:
     settings = load_settings(CompensatorSettings, "compensator", environment(name))
     kafka = load_settings(KafkaSettings, "kafka", environment(name))
     tools = HandlerRegistry()
@@ -102,7 +102,7 @@ def test_the_console_starts_by_default_with_a_login_on_the_published_port() -> N
     assert f":{settings.port}/healthz" in services()[name]["healthcheck"]["test"][-1]
 
 
-def test_the_engine_for_faust_folds_topics_of_its_own_under_an_id_of_its_own() -> None:
+def test_the_faust_engine_has_its_own_topics_and_application_id() -> None:
     faust = [name for name in parts("processor") if services()[name].get("profiles") == ["faust"]]
     others = [name for name in parts("processor") if name not in faust]
     assert len(faust) == 2
@@ -118,14 +118,14 @@ def test_the_engine_for_faust_folds_topics_of_its_own_under_an_id_of_its_own() -
 
 
 @pytest.mark.parametrize("name", parts("processor") + parts("compensator"))
-def test_the_health_check_asks_the_port_where_health_is_told(name: str) -> None:
+def test_the_health_check_uses_the_health_port(name: str) -> None:
     section: Any = ProcessorSettings if name in parts("processor") else CompensatorSettings
     settings = load_settings(section, command(name)[1], environment(name))
     assert f"http://127.0.0.1:{settings.health_port}/healthz" in services()[name]["healthcheck"]["test"][-1]
 
 
 @pytest.mark.parametrize("name", LONG)
-def test_what_runs_on_has_a_health_check_and_is_started_again(name: str) -> None:
+def test_long_running_services_have_a_health_check_and_are_restarted(name: str) -> None:
     check = services()[name]["healthcheck"]
     assert check["test"][0] in {"CMD", "CMD-SHELL"}
     assert {"interval", "timeout", "retries", "start_period"} <= set(check)
@@ -155,7 +155,7 @@ def test_an_open_port_without_a_broker_is_not_healthy_nor_is_a_closed_one() -> N
 
 
 @pytest.mark.parametrize("name", SERVICES)
-def test_what_does_not_run_on_is_a_job_or_a_person_s(name: str) -> None:
+def test_every_other_service_is_a_job_or_an_operator_tool(name: str) -> None:
     service = services()[name]
     assert service["restart"] in {"unless-stopped", "on-failure", "no"}
     if service["restart"] == "on-failure":
@@ -172,7 +172,7 @@ def test_a_port_is_open_to_this_machine_only(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", SERVICES)
-def test_nobody_is_root_or_may_become_it(name: str) -> None:
+def test_no_service_runs_as_root_or_can_gain_privileges(name: str) -> None:
     service = services()[name]
     assert service["cap_drop"] == ["ALL"]
     assert service["security_opt"] == ["no-new-privileges:true"]
@@ -185,7 +185,7 @@ def test_nobody_is_root_or_may_become_it(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", SERVICES)
-def test_only_the_broker_and_the_redis_keep_anything_and_nobody_mounts_this_machine(name: str) -> None:
+def test_only_kafka_and_redis_have_volumes_and_none_is_a_host_mount(name: str) -> None:
     kept = services()[name].get("volumes", [])
     assert all(re.fullmatch(r"[a-z]+:/[a-z/]+", volume) for volume in kept)
     assert bool(kept) == (name in {"kafka", "redis"})
@@ -203,7 +203,7 @@ def test_images_of_others_are_pinned_and_ours_are_built() -> None:
     assert set(re.findall(r"^FROM (\S+)", DOCKERFILE, re.MULTILINE)) == {"${PYTHON}", "amends"}
 
 
-def test_there_is_no_secret_in_it() -> None:
+def test_the_file_contains_no_secret() -> None:
     for name, service in services().items():
         for variable, value in service.get("environment", {}).items():
             is_switch = (variable, value) == ("AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN", "true")
@@ -213,7 +213,7 @@ def test_there_is_no_secret_in_it() -> None:
     assert "secrets" not in compose()
 
 
-def test_whoever_is_waited_for_is_there_and_can_tell_that_it_is_ready() -> None:
+def test_every_dependency_exists_and_has_a_health_check_or_is_a_job() -> None:
     for name, service in services().items():
         for other, how in service.get("depends_on", {}).items():
             job = how["condition"] == "service_completed_successfully"
@@ -223,21 +223,21 @@ def test_whoever_is_waited_for_is_there_and_can_tell_that_it_is_ready() -> None:
             assert allowed == service.get("profiles"), f"{name} waits for {other}, which its profile does not start"
 
 
-def test_the_redis_keeps_what_it_is_told_and_never_evicts() -> None:
+def test_redis_is_persistent_and_never_evicts() -> None:
     told = " ".join(services()["redis"]["command"])
     assert "--appendonly yes" in told
     assert "--maxmemory-policy noeviction" in told
     assert "--protected-mode no" in told, "or it refuses the other containers"
 
 
-def test_a_service_of_the_story_is_a_module_that_is_there() -> None:
+def test_each_service_of_the_example_app_is_an_existing_module() -> None:
     for name in OURS:
         words = command(name)
         if words[:2] == ["python", "-m"]:
             importlib.import_module(words[2])
 
 
-def test_the_image_runs_as_nobody_special_and_its_part_is_process_1() -> None:
+def test_the_image_runs_amends_as_process_1_under_an_unprivileged_user() -> None:
     assert re.findall(r"^USER (.*)$", DOCKERFILE, re.MULTILINE)[0] == "10001:10001"
     assert re.findall(r"^USER (.*)$", DOCKERFILE, re.MULTILINE)[-1] == "10001:10001"
     assert re.findall(r"^ENTRYPOINT (.*)$", DOCKERFILE, re.MULTILINE) == ['["amends"]']
@@ -251,7 +251,7 @@ def test_the_image_has_every_extra_that_a_compensator_may_ask_for() -> None:
     assert {"aws", "compensators", "encryption", "mcp", "web"} <= set(extras.split(","))
 
 
-def test_nothing_enters_the_build_but_what_is_built() -> None:
+def test_the_build_context_holds_only_what_the_build_needs() -> None:
     lines = [line for line in (ROOT / ".dockerignore").read_text("utf-8").splitlines() if line[:1] not in {"#", ""}]
     assert lines[0] == "*"
     taken = {line[1:] for line in lines if line.startswith("!")}
@@ -259,7 +259,7 @@ def test_nothing_enters_the_build_but_what_is_built() -> None:
     assert taken == roots | {"LICENSE", "README.md", "constraints.txt", "pyproject.toml"}
 
 
-def test_the_words_at_the_top_name_services_and_profiles_that_are_there() -> None:
+def test_the_header_comment_names_existing_services_and_profiles() -> None:
     top = FILE.read_text("utf-8").partition("\nx-")[0]
     assert set(re.findall(r"run --rm (\w+)", top)) <= set(SERVICES)
     assert set(re.findall(r"--profile (\w+)", top)) <= {p for s in services().values() for p in s.get("profiles", [])}

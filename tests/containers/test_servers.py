@@ -65,14 +65,12 @@ def without_registry() -> Iterator[str]:
     server.server_close()
 
 
-def test_where_no_docker_runs_there_is_no_container(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_no_container_is_available_without_docker(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/docker.sock")
     assert look("kafka") == "no Docker runs here"
 
 
-def test_a_docker_that_does_not_answer_is_waited_for_a_moment_only(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_an_unresponsive_docker_times_out_quickly(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     with contextlib.closing(socket.socket(socket.AF_UNIX)) as silent:
         silent.bind(f"{tmp_path}/docker.sock")
         silent.listen()
@@ -80,7 +78,7 @@ def test_a_docker_that_does_not_answer_is_waited_for_a_moment_only(
         assert str(look("redis")).startswith("no Docker answers: ")
 
 
-def test_a_docker_that_neither_has_nor_gets_an_image_is_a_reason_and_no_failure(
+def test_an_image_that_docker_cannot_fetch_gives_a_reason_and_not_an_error(
     monkeypatch: pytest.MonkeyPatch, without_registry: str
 ) -> None:
     monkeypatch.setenv("DOCKER_HOST", without_registry)

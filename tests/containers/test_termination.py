@@ -26,7 +26,7 @@ WITHIN_S = 60
 
 
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
-def test_what_was_started_is_taken_down_when_it_is_told_to_end(tmp_path: Path, ending: signal.Signals) -> None:
+def test_containers_are_removed_on_a_termination_signal(tmp_path: Path, ending: signal.Signals) -> None:
     did, mark = tmp_path / "did", new_mark()
     did.touch()
     for name in ("docker", "docker-compose"):

@@ -36,14 +36,14 @@ def world(request: pytest.FixtureRequest, topic_prefix: str, tmp_path: Path) -> 
     made.close()
 
 
-def test_every_fact_is_folded_once_and_in_order(world: World) -> None:
+def test_every_event_is_applied_once_and_in_order(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(200))
     assert world.state() == ledger.expected
 
 
-def test_what_is_emitted_follows_the_ledgers_order(world: World) -> None:
+def test_output_records_follow_the_ledgers_order(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(200))
@@ -53,7 +53,7 @@ def test_what_is_emitted_follows_the_ledgers_order(world: World) -> None:
         assert counts[-1] == ledger.expected[key].count
 
 
-def test_a_clean_stop_leaves_nothing_to_fold_again(world: World) -> None:
+def test_a_clean_stop_leaves_nothing_to_replay(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(50))
@@ -64,7 +64,7 @@ def test_a_clean_stop_leaves_nothing_to_fold_again(world: World) -> None:
     assert world.state() == ledger.expected
 
 
-def test_a_crash_between_emission_and_checkpoint_emits_again_and_skips_nothing(world: World) -> None:
+def test_a_crash_between_output_and_checkpoint_repeats_the_output_and_skips_nothing(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a", fault="kill", at=BEFORE_CHECKPOINT)
     ledger.write(20)
@@ -77,7 +77,7 @@ def test_a_crash_between_emission_and_checkpoint_emits_again_and_skips_nothing(w
     assert world.state() == ledger.expected
 
 
-def test_a_crash_right_after_a_checkpoint_folds_nothing_twice(world: World) -> None:
+def test_a_crash_right_after_a_checkpoint_applies_nothing_twice(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a", fault="kill", at=AFTER_CHECKPOINT)
     ledger.write(20)
@@ -104,7 +104,7 @@ def test_two_processes_share_the_partitions_and_a_killed_one_is_taken_over(world
 
 
 @pytest.mark.failure_case("C40")
-def test_a_frozen_process_that_wakes_after_a_takeover_is_refused(world: World) -> None:
+def test_a_frozen_process_that_wakes_after_a_failover_is_fenced(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a", fault="freeze", at=BEFORE_CHECKPOINT)
     ledger.write(20)
@@ -118,7 +118,7 @@ def test_a_frozen_process_that_wakes_after_a_takeover_is_refused(world: World) -
     assert world.state() == ledger.expected
 
 
-def test_facts_that_retention_took_unread_stop_the_engine_with_words(world: World) -> None:
+def test_unread_events_lost_to_retention_stop_the_engine_with_a_message(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(40))
@@ -129,14 +129,14 @@ def test_facts_that_retention_took_unread_stop_the_engine_with_words(world: Worl
     assert "expected offset" in world.why_it_ended("b")
 
 
-def test_a_timer_rings_on_a_partition_where_nothing_else_happens(world: World) -> None:
+def test_a_timer_fires_on_an_idle_partition(world: World) -> None:
     world.start("a")
     world.append(KEYS[0], b"arm 300")
     world.await_folded(2)
     assert world.state()[KEYS[0]].due_at_ms is None
 
 
-def test_a_key_that_was_dropped_is_read_again_from_its_start_while_others_are_folded(world: World) -> None:
+def test_an_evicted_key_is_replayed_from_its_start_while_other_keys_are_processed(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(40))
@@ -149,7 +149,7 @@ def test_a_key_that_was_dropped_is_read_again_from_its_start_while_others_are_fo
     assert (KEYS[0], 12) in [(key, count.count) for key, count in world.emitted()]
 
 
-def test_a_new_owner_reads_again_what_the_one_before_had_not_read_to_its_end(world: World) -> None:
+def test_a_new_owner_repeats_a_replay_that_the_previous_owner_did_not_finish(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(40))
@@ -166,7 +166,7 @@ def test_a_new_owner_reads_again_what_the_one_before_had_not_read_to_its_end(wor
     world.await_state(ledger.expected)
 
 
-def test_what_the_ledger_carries_of_before_its_beginning_is_told_to_a_fold_that_begins_there(world: World) -> None:
+def test_a_snapshot_restores_state_from_before_the_start_of_the_ledger(world: World) -> None:
     count = Count()
     for number in range(6):
         value = b"%d" % number
@@ -184,7 +184,7 @@ def test_what_the_ledger_carries_of_before_its_beginning_is_told_to_a_fold_that_
     world.await_state({KEYS[0]: count})
 
 
-def test_a_start_that_retention_took_is_told_to_the_fold(world: World) -> None:
+def test_a_start_lost_to_retention_is_reported_to_the_state_machine(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(40))

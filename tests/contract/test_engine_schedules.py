@@ -64,7 +64,7 @@ class Schedule:
 
 
 @given(actions)
-def test_the_durable_state_is_always_a_state_the_ledger_had(done: list[Action]) -> None:
+def test_the_durable_state_always_matches_a_prefix_of_the_ledger(done: list[Action]) -> None:
     schedule = Schedule()
     for action in done:
         schedule.act(action)
@@ -88,7 +88,7 @@ def test_what_a_checkpoint_covers_was_emitted_before_it(done: list[Action]) -> N
 
 @pytest.mark.failure_case("C40")
 @given(actions)
-def test_whoever_owns_the_partition_last_ends_in_the_ledgers_state(done: list[Action]) -> None:
+def test_the_last_owner_of_the_partition_ends_in_the_ledgers_state(done: list[Action]) -> None:
     schedule = Schedule()
     for action in done:
         schedule.act(action)

@@ -19,21 +19,21 @@ def fact(offset: int, key: bytes = b"a") -> StoredRecord:
     return StoredRecord(Topics().ledger, 0, offset, 1_000 + offset, key, b"fact")
 
 
-def test_a_fact_that_was_folded_is_skipped() -> None:
+def test_an_event_that_was_already_applied_is_skipped() -> None:
     owned = tenure()
     assert owned.take(fact(0))
     assert not owned.take(fact(0))
     assert owned.next_offset == 1
 
 
-def test_a_hole_is_refused_and_says_which_facts_are_gone() -> None:
+def test_an_offset_gap_is_an_error_that_names_the_missing_events() -> None:
     owned = tenure(5)
     with pytest.raises(LedgerHoleError, match="expected offset 5 but found 7"):
         owned.take(fact(7))
     assert owned.state_machine.folded_to == -1
 
 
-def test_a_checkpoint_waits_for_what_was_emitted_before_it() -> None:
+def test_a_checkpoint_waits_for_earlier_output() -> None:
     owned = tenure()
     owned.take(fact(0))
     [(first, _)] = owned.emissions(0, timers=False)
@@ -43,7 +43,7 @@ def test_a_checkpoint_waits_for_what_was_emitted_before_it() -> None:
     assert owned.may_keep(cut)
 
 
-def test_a_checkpoint_does_not_wait_for_what_was_emitted_after_it() -> None:
+def test_a_checkpoint_does_not_wait_for_later_output() -> None:
     owned = tenure()
     owned.take(fact(0))
     [(first, _)] = owned.emissions(0, timers=False)
@@ -55,7 +55,7 @@ def test_a_checkpoint_does_not_wait_for_what_was_emitted_after_it() -> None:
     assert cut.next_offset == 1
 
 
-def test_what_an_aborted_checkpoint_held_is_in_the_next_one() -> None:
+def test_the_changes_of_an_aborted_checkpoint_are_in_the_next_one() -> None:
     owned = tenure()
     owned.take(fact(0, b"a"))
     owned.take(fact(1, b"b"))

@@ -97,17 +97,17 @@ async def rig(request: pytest.FixtureRequest) -> AsyncIterator[RegistryRig]:
     assert lasting == [], "no key without a TTL survives a test"
 
 
-async def test_the_first_claim_goes_and_another_delivery_is_told_busy(rig: RegistryRig) -> None:
+async def test_the_first_claim_is_granted_and_another_delivery_gets_busy(rig: RegistryRig) -> None:
     await rig.go("k", 1, "a")
     assert await rig.claim("k", 1, "b") == Busy()
 
 
-async def test_a_lost_reply_may_be_asked_for_again(rig: RegistryRig) -> None:
+async def test_a_claim_can_be_repeated_after_a_lost_reply(rig: RegistryRig) -> None:
     fence = await rig.go("k", 1, "a")
     assert await rig.claim("k", 1, "a") == ClaimGranted(fence)
 
 
-async def test_a_claim_whose_lease_ran_out_is_taken_anew(rig: RegistryRig) -> None:
+async def test_a_claim_whose_lease_expired_is_granted_again(rig: RegistryRig) -> None:
     first = await rig.go("k", 1, "a", lease_ms=0)
     second = await rig.go("k", 1, "b")
     assert second > first
@@ -115,7 +115,7 @@ async def test_a_claim_whose_lease_ran_out_is_taken_anew(rig: RegistryRig) -> No
     assert await rig.settle("k", 1, second, State.DONE)
 
 
-async def test_a_higher_attempt_goes_because_only_the_fold_grants_one(rig: RegistryRig) -> None:
+async def test_a_higher_attempt_is_granted_and_supersedes_the_lower_one(rig: RegistryRig) -> None:
     first = await rig.go("k", 1, "a")
     second = await rig.go("k", 2, "b")
     assert second > first
@@ -123,7 +123,7 @@ async def test_a_higher_attempt_goes_because_only_the_fold_grants_one(rig: Regis
 
 
 @pytest.mark.parametrize("state", [State.FAILED, State.IN_DOUBT])
-async def test_an_attempt_that_ended_is_over_and_the_next_goes(rig: RegistryRig, state: State) -> None:
+async def test_an_ended_attempt_cannot_be_claimed_and_the_next_one_can(rig: RegistryRig, state: State) -> None:
     fence = await rig.go("k", 1, "a")
     assert await rig.settle("k", 1, fence, state)
     assert await rig.claim("k", 1, "a") == Ended()
@@ -132,13 +132,13 @@ async def test_an_attempt_that_ended_is_over_and_the_next_goes(rig: RegistryRig,
 
 
 @pytest.mark.parametrize("attempt", [0, 1, 2])
-async def test_what_is_done_answers_every_attempt_with_the_outcome(rig: RegistryRig, attempt: int) -> None:
+async def test_a_finished_undo_answers_every_attempt_with_the_outcome(rig: RegistryRig, attempt: int) -> None:
     fence = await rig.go("k", 1, "a")
     assert await rig.settle("k", 1, fence, State.DONE)
     assert await rig.claim("k", attempt, "z") == Done(closing_of(1))
 
 
-async def test_nobody_settles_with_a_fence_or_an_attempt_not_his_own(rig: RegistryRig) -> None:
+async def test_settling_needs_the_claims_own_fence_and_attempt(rig: RegistryRig) -> None:
     fence = await rig.go("k", 1, "a")
     assert not await rig.settle("k", 1, fence - 1, State.DONE)
     assert not await rig.settle("k", 2, fence, State.DONE)
@@ -147,14 +147,14 @@ async def test_nobody_settles_with_a_fence_or_an_attempt_not_his_own(rig: Regist
     assert await rig.claim("k", 1, "b") == Busy()
 
 
-async def test_an_end_is_not_settled_twice(rig: RegistryRig) -> None:
+async def test_an_attempt_is_not_settled_twice(rig: RegistryRig) -> None:
     fence = await rig.go("k", 1, "a")
     assert await rig.settle("k", 1, fence, State.IN_DOUBT)
     assert not await rig.settle("k", 1, fence, State.DONE)
     assert await rig.claim("k", 1, "b") == Ended()
 
 
-async def test_renewing_moves_the_lease_of_ones_own_claim_only(rig: RegistryRig) -> None:
+async def test_renewing_extends_only_the_callers_own_lease(rig: RegistryRig) -> None:
     fence = await rig.go("k", 1, "a", lease_ms=0)
     assert not await rig.registry.renew("k", 1, fence - 1, LEASE_MS)
     assert await rig.registry.renew("k", 1, fence, LEASE_MS)
@@ -162,7 +162,7 @@ async def test_renewing_moves_the_lease_of_ones_own_claim_only(rig: RegistryRig)
     assert not await rig.registry.renew("absent", 1, fence, LEASE_MS)
 
 
-async def test_a_run_is_claimed_in_order_and_stops_at_the_first_that_does_not_go(rig: RegistryRig) -> None:
+async def test_a_batch_is_claimed_in_order_and_stops_at_the_first_denied_claim(rig: RegistryRig) -> None:
     done = await rig.go("k0", 1, "a")
     await rig.settle("k0", 1, done, State.DONE)
     await rig.go("k2", 1, "a")
@@ -185,7 +185,7 @@ async def test_a_flush_costs_a_claim_and_never_lets_an_old_fence_settle(rig: Reg
     assert await rig.claim("k", 1, "c") == Busy()
 
 
-async def test_of_many_deliveries_at_once_one_goes(rig: RegistryRig) -> None:
+async def test_only_one_of_many_concurrent_deliveries_is_granted(rig: RegistryRig) -> None:
     answers = await asyncio.gather(*(rig.claim("k", 1, f"owner-{i}") for i in range(300)))
     assert sum(isinstance(answer, ClaimGranted) for answer in answers) == 1
     assert sum(isinstance(answer, Busy) for answer in answers) == 299
@@ -201,7 +201,7 @@ async def client(request: pytest.FixtureRequest) -> AsyncIterator[Redis]:
     await client.aclose()
 
 
-async def test_a_redis_out_of_reach_lets_every_claim_go_and_says_so_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_unreachable_redis_grants_every_claim_and_warns_once(caplog: pytest.LogCaptureFixture) -> None:
     with socket.socket() as unheard:
         unheard.bind(("127.0.0.1", 0))
         away: list[None] = []
@@ -240,7 +240,7 @@ async def test_a_redis_that_comes_back_is_used_again(client: Redis) -> None:
         "of another type",
     ],
 )
-async def test_an_entry_that_nobody_can_read_shuts_no_undo_out(client: Redis, entry: str | dict[str, str]) -> None:
+async def test_an_unreadable_entry_blocks_no_undo(client: Redis, entry: str | dict[str, str]) -> None:
     prefix = f"test-{uuid.uuid4().hex[:8]}"
     rig = RegistryRig(RedisRegistry(client, prefix=prefix), lambda: asyncio.sleep(0))
     name = f"{prefix}:undo:{{k}}"
@@ -252,7 +252,7 @@ async def test_an_entry_that_nobody_can_read_shuts_no_undo_out(client: Redis, en
     await client.delete(name)
 
 
-async def test_only_one_claim_waits_for_a_redis_that_was_silent_before() -> None:
+async def test_only_one_claim_waits_for_a_redis_that_timed_out_before() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         client = connect(f"redis://127.0.0.1:{silent.getsockname()[1]}")
         now_s = [0.0]
@@ -279,7 +279,7 @@ async def test_a_delayed_settlement_precedes_the_next_claim_and_is_sent_on_close
     assert (first.result(), last.result()) == (True, True)
 
 
-async def test_a_full_redis_takes_no_claim_and_is_asked_over_a_new_connection_then(client: Redis) -> None:
+async def test_a_full_redis_stores_no_claim_and_is_retried_over_a_new_connection(client: Redis) -> None:
     registry = RedisRegistry(client, prefix=f"test-{uuid.uuid4().hex[:8]}", ttl_ms=10_000)
     rig = RegistryRig(registry, lambda: asyncio.sleep(0))
     assert await rig.go("first", 1, "a") > 0
@@ -294,7 +294,7 @@ async def test_a_full_redis_takes_no_claim_and_is_asked_over_a_new_connection_th
 
 @pytest.mark.redis
 @pytest.mark.parametrize("line", ['rename-command HELLO ""', "databases 1"])
-async def test_a_redis_that_can_never_serve_is_refused_and_its_password_not_repeated(
+async def test_an_unusable_redis_is_rejected_without_showing_its_password(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, line: str
 ) -> None:
     port = free_port()
@@ -319,7 +319,7 @@ async def test_a_redis_that_evicts_is_refused_with_what_to_change(client: Redis)
         await client.config_set("maxmemory-policy", "noeviction")
 
 
-async def test_a_redis_that_keeps_nothing_is_a_warning(client: Redis) -> None:
+async def test_a_redis_without_persistence_gets_a_warning(client: Redis) -> None:
     names = ("save", "appendonly")
     before = {name: await setting_of(client, name) or "" for name in names}
     await client.config_set("save", "")

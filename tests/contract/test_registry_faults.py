@@ -117,7 +117,7 @@ class Played:
 
 @pytest.mark.failure_case("C27")
 @pytest.mark.parametrize("hurt", HURTS, ids=lambda hurt: hurt.__name__.strip("_"))
-async def test_a_redis_hurt_at_any_point_of_an_undo_costs_work_and_never_an_effect(
+async def test_a_redis_fault_at_any_point_of_an_undo_never_repeats_or_loses_an_effect(
     own_redis: RedisServer, hurt: Hurt
 ) -> None:
     for point in range(POINTS):
@@ -150,7 +150,7 @@ async def _mended(server: RedisServer, client: Redis) -> None:
     server.restart()
 
 
-async def test_of_a_connection_that_the_server_closed_while_nobody_used_it_nobody_hears(own_redis: RedisServer) -> None:
+async def test_an_idle_connection_that_the_server_closed_is_replaced_silently(own_redis: RedisServer) -> None:
     away: list[int] = []
     async with (
         contextlib.aclosing(connect(own_redis.url)) as client,
@@ -190,9 +190,7 @@ async def test_no_key_without_a_ttl_is_ever_left_by_any_verb(own_redis: RedisSer
 # --- how it is set up -----------------------------------------------------------------------------------------------
 
 
-async def test_who_says_that_his_redis_is_fit_is_not_asked_again(
-    own_redis: RedisServer, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_redis_check_trust_skips_the_check(own_redis: RedisServer, caplog: pytest.LogCaptureFixture) -> None:
     client = connect(own_redis.url)
     rights = ("~*", "+@all", "-config", "-info")
     await cast("Any", client).execute_command("ACL", "SETUSER", "narrow", "on", ">word", *rights)
@@ -209,7 +207,7 @@ async def test_who_says_that_his_redis_is_fit_is_not_asked_again(
         assert answer.fence > 0
 
 
-async def test_a_redis_that_answers_only_its_own_machine_is_refused_with_what_to_change() -> None:
+async def test_a_redis_in_protected_mode_is_rejected_with_the_fix() -> None:
     async def refuses(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # What redis-server says, word by word, to who comes from elsewhere; this machine never does.
         writer.write(
@@ -229,7 +227,7 @@ async def test_a_redis_that_answers_only_its_own_machine_is_refused_with_what_to
 
 
 @pytest.mark.parametrize("greeting", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"SSH-2.0-Open\r\n", b"R\0\0\0\x08abcd"])
-async def test_what_answers_and_is_no_redis_is_refused_with_what_to_change(greeting: bytes) -> None:
+async def test_a_server_that_is_not_redis_is_rejected_with_the_fix(greeting: bytes) -> None:
     async def answers(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(greeting)
         await writer.drain()
@@ -299,7 +297,7 @@ async def cluster(cluster_url: str) -> AsyncIterator[RedisRegistry]:
     await client.aclose()
 
 
-async def test_runs_of_many_workflows_are_claimed_and_settled_on_a_cluster(cluster: RedisRegistry) -> None:
+async def test_batches_of_many_workflows_are_claimed_and_settled_on_a_cluster(cluster: RedisRegistry) -> None:
     async def run(workflow: str) -> None:
         requests = tuple(ClaimRequest(f"{workflow}-{n}", 0, "me", LEASE_MS, workflow) for n in range(5))
         answers = await cluster.claim(requests)
@@ -335,7 +333,7 @@ async def test_each_node_of_a_cluster_is_checked(cluster: RedisRegistry, cluster
         await cast("Any", cluster)._client.config_set("maxmemory-policy", "noeviction", target_nodes=last)
 
 
-async def test_a_cluster_out_of_reach_lets_every_claim_go() -> None:
+async def test_an_unreachable_cluster_grants_every_claim() -> None:
     client = connect_cluster(f"redis://127.0.0.1:{free_port()}", timeout_ms=200)
     registry = RedisRegistry(client)
     assert await registry.claim((ClaimRequest("k", 0, "me", LEASE_MS, "w"),)) == (ClaimGranted(-1),)

@@ -102,7 +102,7 @@ def test_nothing_is_registered_at_first_and_each_subject_says_what_to_do(client:
         assert "amends schemas register" in subject.problems[0]
 
 
-def test_registering_sets_the_level_and_gives_ids_and_again_changes_nothing(client: SchemaRegistryClient) -> None:
+def test_registering_sets_the_level_assigns_ids_and_is_idempotent(client: SchemaRegistryClient) -> None:
     subjects = register(client)
     assert [subject.problems for subject in subjects] == [()] * len(ON_TOPICS)
     assert {subject.compatibility for subject in subjects} == {LEVEL}
@@ -112,7 +112,7 @@ def test_registering_sets_the_level_and_gives_ids_and_again_changes_nothing(clie
     assert register(client) == subjects == examine(client)
 
 
-def test_the_registry_keeps_to_the_level(client: SchemaRegistryClient) -> None:
+def test_the_registry_enforces_the_compatibility_level(client: SchemaRegistryClient) -> None:
     register(client)
     with pytest.raises(SchemaRegistryAnswered) as refused:
         client.register(schema_subject(Timeout), changed(Timeout, name="mood", type="string"))
@@ -127,7 +127,7 @@ def test_a_schema_comes_back_by_its_id_as_it_was_registered(client: SchemaRegist
         assert json.loads(found["schema"]) == json.loads(schema_json(record))
 
 
-def test_what_is_not_there_is_none_and_no_error(client: SchemaRegistryClient) -> None:
+def test_a_missing_schema_is_none_and_not_an_error(client: SchemaRegistryClient) -> None:
     assert client.schema(2_000_000_000) is None
     assert client.versions("amends.nothing") == []
     assert client.compatibility("amends.nothing") == ""
@@ -137,7 +137,7 @@ def test_what_is_not_there_is_none_and_no_error(client: SchemaRegistryClient) ->
     assert client.find(schema_subject(Timeout), changed(Timeout, name="mood", type="string")) is None
 
 
-def test_what_does_not_fit_is_named_by_subject_version_and_field_and_nothing_is_changed(
+def test_an_incompatibility_is_named_by_subject_version_and_field_and_nothing_is_changed(
     client: SchemaRegistryClient,
 ) -> None:
     client.register(schema_subject(StepEvent), changed(StepEvent, name="mood", type="string"))
@@ -148,13 +148,13 @@ def test_what_does_not_fit_is_named_by_subject_version_and_field_and_nothing_is_
     assert client.versions(schema_subject(Timeout)) == []
 
 
-def test_a_newer_version_that_fits_may_stand_beside_ours(client: SchemaRegistryClient) -> None:
+def test_a_compatible_newer_version_may_exist_beside_ours(client: SchemaRegistryClient) -> None:
     client.register(schema_subject(Timeout), changed(Timeout, name="mood", type=["null", "string"], default=None))
     subject = of(register(client), Timeout)
     assert (subject.version, subject.versions, subject.problems) == (2, (1, 2), ())
 
 
-def test_a_level_that_somebody_lowered_is_a_problem_until_it_is_set_again(client: SchemaRegistryClient) -> None:
+def test_a_lowered_compatibility_level_is_a_problem_until_it_is_set_again(client: SchemaRegistryClient) -> None:
     register(client)
     client.set_compatibility(schema_subject(Timeout), "NONE")
     (problem,) = of(examine(client), Timeout).problems
@@ -162,7 +162,7 @@ def test_a_level_that_somebody_lowered_is_a_problem_until_it_is_set_again(client
     assert of(register(client), Timeout).problems == ()
 
 
-def test_a_process_learns_its_ids_and_reads_what_it_framed_and_what_it_did_not(
+def test_a_process_learns_its_ids_and_reads_framed_and_unframed_records(
     client: SchemaRegistryClient, registry: SchemaRegistry
 ) -> None:
     plain = encode_value(full(StepEvent))
@@ -173,7 +173,7 @@ def test_a_process_learns_its_ids_and_reads_what_it_framed_and_what_it_did_not(
     assert decode(framed) == decode(plain) == full(StepEvent)
 
 
-def test_a_strangers_id_is_looked_up_and_one_that_is_nobodys_is_unreadable(
+def test_a_third_party_schema_id_is_looked_up_and_an_unknown_one_is_unreadable(
     client: SchemaRegistryClient, registry: SchemaRegistry
 ) -> None:
     register(client)
@@ -190,7 +190,7 @@ def test_a_start_with_nothing_registered_is_refused(registry: SchemaRegistry) ->
         registry.start()
 
 
-def test_a_path_that_is_no_registrys_is_told(client: SchemaRegistryClient, settings: SchemaRegistrySettings) -> None:
+def test_a_url_with_a_wrong_path_is_reported(client: SchemaRegistryClient, settings: SchemaRegistrySettings) -> None:
     with (
         SchemaRegistryClient(settings.model_copy(update={"url": (f"{settings.url[0]}/wrong",)})) as lost,
         pytest.raises(NoSchemaRegistry, match="no registry at this path"),

@@ -118,7 +118,7 @@ def test_a_record_is_read_as_it_was_written(settings: KafkaSettings, publisher: 
     assert tombstone.value is None
 
 
-def test_what_a_turn_of_the_loop_publishes_stands_before_what_is_sent_after_it(
+def test_records_published_in_one_loop_iteration_precede_those_sent_later(
     settings: KafkaSettings, publisher: Publisher
 ) -> None:
     topic, sent = settings.topics.ledger, b"sent by callback"
@@ -137,7 +137,7 @@ def test_what_a_turn_of_the_loop_publishes_stands_before_what_is_sent_after_it(
     assert read_all(settings, topic) == [b"0", b"1", b"2", sent]
 
 
-def test_records_published_together_are_answered_in_order_and_each_for_itself(
+def test_records_published_together_are_acknowledged_individually_and_in_order(
     settings: KafkaSettings, publisher: Publisher
 ) -> None:
     topic, huge = settings.topics.ledger, b"x" * 3_000_000
@@ -175,7 +175,7 @@ def test_a_record_that_is_too_large_is_certainly_not_written(settings: KafkaSett
         publisher.publish_sync(settings.topics.ledger, key=b"k", value=bytes(3_000_000))
 
 
-def test_answers_that_are_gathered_come_at_once_to_who_flushes(settings: KafkaSettings) -> None:
+def test_a_flush_delivers_batched_acknowledgements_at_once(settings: KafkaSettings) -> None:
     answers: list[Ack | WriteError] = []
     came = threading.Event()
 
@@ -204,7 +204,7 @@ def test_a_closed_publisher_refuses(settings: KafkaSettings) -> None:
 # Reading
 
 
-def test_a_group_goes_on_where_it_committed(settings: KafkaSettings, publisher: Publisher) -> None:
+def test_a_group_resumes_at_its_committed_offset(settings: KafkaSettings, publisher: Publisher) -> None:
     topic = settings.topics.undo("default")
     write_all(publisher, topic, ["a", "b", "c"], partition=0)
     with group(settings, "workers", topic) as first:
@@ -215,7 +215,7 @@ def test_a_group_goes_on_where_it_committed(settings: KafkaSettings, publisher: 
         assert second.committed([TopicPartition(topic, 0)]) == {TopicPartition(topic, 0): seen[1].offset + 1}
 
 
-def test_a_group_hears_what_it_gets_and_gives_up_and_may_say_where_to_begin(
+def test_a_group_consumer_is_notified_of_assignments_and_can_choose_its_start_offset(
     settings: KafkaSettings, publisher: Publisher
 ) -> None:
     topic = settings.topics.ledger
@@ -316,7 +316,7 @@ def test_a_range_is_read_to_its_end_and_no_further(settings: KafkaSettings, publ
 # Following
 
 
-async def test_a_follower_gives_what_was_said_of_a_key(
+async def test_a_follower_returns_the_records_of_a_key(
     settings: KafkaSettings, publisher: Publisher, follower: LedgerFollower
 ) -> None:
     topic = settings.topics.ledger
@@ -336,7 +336,7 @@ async def test_a_follower_gives_what_was_said_of_a_key(
     assert (await follower.fetch(0, old[1])).value == b"other"
 
 
-async def test_each_read_back_is_whole_however_often_the_follower_lets_go_in_between(
+async def test_every_read_is_complete_however_often_the_follower_stops_tailing(
     settings: KafkaSettings, publisher: Publisher, follower: LedgerFollower
 ) -> None:
     """Reads of many sizes, some at once, with more and less written between them than following is worth."""
@@ -358,7 +358,7 @@ async def test_each_read_back_is_whole_however_often_the_follower_lets_go_in_bet
             assert [r.offset for r in records] == [n for n in range(first, ack.offset + 1) if written[n] == key]
 
 
-async def test_what_a_follower_has_yet_to_come_to_is_waited_for_and_not_sought(
+async def test_a_follower_waits_for_upcoming_offsets_instead_of_seeking(
     settings: KafkaSettings, publisher: Publisher
 ) -> None:
     topic = settings.topics.ledger
@@ -372,7 +372,7 @@ async def test_what_a_follower_has_yet_to_come_to_is_waited_for_and_not_sought(
         assert follower.begun == 1
 
 
-async def test_a_follower_rests_while_nobody_waits_and_still_holds_all(
+async def test_a_follower_without_readers_polls_less_often_and_misses_nothing(
     settings: KafkaSettings, publisher: Publisher, follower: LedgerFollower
 ) -> None:
     topic = settings.topics.ledger
@@ -386,7 +386,7 @@ async def test_a_follower_rests_while_nobody_waits_and_still_holds_all(
     assert [record.offset for record in records] == [ack.offset for ack in acks]
 
 
-async def test_a_first_read_of_a_partition_does_not_wait_for_another_that_is_silent(
+async def test_a_first_read_of_a_partition_does_not_wait_for_another_that_is_idle(
     settings: KafkaSettings, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("amends.kafka.ledger_cache.follower.POLL_MS", 60_000)
@@ -399,14 +399,14 @@ async def test_a_first_read_of_a_partition_does_not_wait_for_another_that_is_sil
         assert [r.offset for r in await follower.read(1, b"k", first, first, deadline_ms=10_000)] == [first]
 
 
-async def test_who_fetches_from_a_closed_follower_is_told_at_once(settings: KafkaSettings) -> None:
+async def test_a_fetch_from_a_closed_follower_fails_at_once(settings: KafkaSettings) -> None:
     with LedgerFollower(settings, settings.topics.ledger) as follower:
         pass
     with pytest.raises(ReadTimedOut):
         await asyncio.wait_for(follower.fetch(0, 3), 5)
 
 
-async def test_nothing_is_read_of_a_ledger_that_nobody_asks_for(settings: KafkaSettings, publisher: Publisher) -> None:
+async def test_a_follower_reads_nothing_until_it_is_asked(settings: KafkaSettings, publisher: Publisher) -> None:
     with LedgerFollower(settings, settings.topics.ledger) as follower:
         offsets = write_all(publisher, settings.topics.ledger, ["k"] * 200, partition=0)
         assert follower.begun == 0
@@ -414,7 +414,7 @@ async def test_nothing_is_read_of_a_ledger_that_nobody_asks_for(settings: KafkaS
         assert follower.begun == 1
 
 
-async def test_a_follower_whose_client_finds_a_partition_no_more_goes_on_with_another_and_loses_nothing(
+async def test_a_follower_replaces_a_client_that_lost_a_partition_and_misses_nothing(
     settings: KafkaSettings, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Seen by chaos: a client said of every partition that it is not there, minutes after the brokers were back."""
@@ -467,14 +467,16 @@ async def test_a_read_that_cannot_be_answered_says_so(settings: KafkaSettings) -
         await follower.read(0, b"k", 0, 1)
 
 
-async def test_what_the_index_forgot_is_read_from_the_topic(settings: KafkaSettings, publisher: Publisher) -> None:
+async def test_records_evicted_from_the_index_are_read_from_the_topic(
+    settings: KafkaSettings, publisher: Publisher
+) -> None:
     topic = settings.topics.ledger
     with LedgerFollower(settings, topic, bytes_max=2_000) as follower:
         offsets = write_all(publisher, topic, ["k"] * 40, partition=0)
         assert [r.offset for r in await follower.read(0, b"k", offsets[0], offsets[-1])] == offsets
 
 
-async def test_a_ledger_that_was_made_anew_is_read_and_not_what_was_held_of_the_old_one(
+async def test_a_recreated_ledger_is_read_instead_of_the_cached_old_one(
     settings: KafkaSettings, follower: LedgerFollower
 ) -> None:
     if follower._seek_events == ALWAYS:
@@ -494,7 +496,7 @@ async def test_a_ledger_that_was_made_anew_is_read_and_not_what_was_held_of_the_
     assert [record.offset for record in found] == new[-2:]
 
 
-async def test_who_asks_for_what_the_topic_no_longer_holds_is_told_and_others_are_answered(
+async def test_a_read_of_deleted_records_fails_and_other_reads_succeed(
     settings: KafkaSettings, publisher: Publisher, follower: LedgerFollower
 ) -> None:
     tp = TopicPartition(settings.topics.ledger, 0)
@@ -570,8 +572,6 @@ def test_missing_topics_and_another_partition_count_are_found(
     assert all(f"has {PARTITIONS} partitions" in problem for problem in counted)
 
 
-async def test_nothing_stands_at_an_offset_that_was_never_written(
-    settings: KafkaSettings, publisher: Publisher
-) -> None:
+async def test_fetching_an_offset_that_was_never_written_fails(settings: KafkaSettings, publisher: Publisher) -> None:
     with LedgerFollower(settings, settings.topics.ledger) as follower, pytest.raises((RecordGone, ReadTimedOut)):
         await follower.fetch(0, 99, deadline_ms=500)

@@ -145,13 +145,13 @@ def case(request: pytest.FixtureRequest, rendered: dict[str, Objects]) -> Object
     return rendered[request.param]
 
 
-def test_helm_finds_nothing_to_say_about_the_chart(helm: Helm) -> None:
+def test_helm_lint_passes(helm: Helm) -> None:
     for values in CASES.values():
         done = helm.run("lint", "--strict", str(CHART), values=values)
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_every_object_is_what_kubernetes_wants(case: Objects) -> None:
+def test_every_object_is_valid_for_kubernetes(case: Objects) -> None:
     for found in case.all:
         if found["apiVersion"].startswith("monitoring.coreos.com"):  # Kubernetes' own schemas have no such kind
             continue
@@ -189,7 +189,7 @@ def given_to(container: Object, files: Path) -> dict[str, str]:
     return {name: value.replace("/etc/amends", str(files)) for name, value in told.items()}
 
 
-def test_every_part_is_told_only_what_it_knows(case: Objects, files: Path) -> None:
+def test_every_component_gets_only_valid_settings(case: Objects, files: Path) -> None:
     for _, container in case.containers():
         env = given_to(container, files)
         kafka = load_settings(KafkaSettings, "kafka", env)
@@ -212,7 +212,7 @@ def test_every_part_is_told_only_what_it_knows(case: Objects, files: Path) -> No
                 assert (command, container["args"][1:]) == ("topics", ["create"])
 
 
-def test_every_part_of_every_lane_knows_the_same_lanes(rendered: dict[str, Objects]) -> None:
+def test_every_component_has_the_same_list_of_lanes(rendered: dict[str, Objects]) -> None:
     told = {environment(container)["AMENDS_KAFKA__LANES"] for _, container in rendered["several lanes"].containers()}
     assert told == {"Shipping_eu.west,billing,crm,payments"}
 
@@ -222,7 +222,7 @@ def test_numbers_are_written_as_numbers(rendered: dict[str, Objects]) -> None:
         assert environment(container)["AMENDS_KAFKA__LEDGER_RETENTION_MS"] == "2592000000"
 
 
-def test_options_of_the_client_and_certificates_reach_every_part(rendered: dict[str, Objects], files: Path) -> None:
+def test_client_options_and_certificates_reach_every_component(rendered: dict[str, Objects], files: Path) -> None:
     for owner, container in rendered["secured"].containers():
         is_processor = owner["kind"] == "StatefulSet"
         options = load_settings(KafkaSettings, "kafka", given_to(container, files)).options
@@ -242,7 +242,7 @@ def test_options_of_the_client_and_certificates_reach_every_part(rendered: dict[
         assert volumes["kafka-tls"]["secret"]["secretName"] == own
 
 
-def test_certificates_of_the_schema_registry_reach_the_parts_that_ask_it(
+def test_schema_registry_certificates_reach_the_components_that_use_it(
     rendered: dict[str, Objects], files: Path
 ) -> None:
     for owner, container in rendered["secured"].containers():
@@ -256,7 +256,7 @@ def test_certificates_of_the_schema_registry_reach_the_parts_that_ask_it(
             assert settings.ssl_key_password.get_secret_value() == "secret registry-tls password"
 
 
-def test_a_registry_whose_authority_everybody_knows_is_trusted_as_python_does(helm: Helm, files: Path) -> None:
+def test_a_registry_without_a_ca_key_uses_the_default_trust_store(helm: Helm, files: Path) -> None:
     for _, container in helm.template(merged(DEFAULT, TLS, {"schemaRegistry": {"tls": {"caKey": ""}}})).containers():
         settings = load_settings(SchemaRegistrySettings, "schema_registry", given_to(container, files))
         assert settings.ssl_ca_location is None
@@ -274,7 +274,7 @@ def test_a_pod_waits_for_no_certificates_but_those_it_uses(rendered: dict[str, O
     assert mounted == wanted
 
 
-def test_every_file_that_a_part_is_told_of_is_mounted_and_every_mount_is_told_of(case: Objects) -> None:
+def test_configured_files_and_mounted_secrets_match(case: Objects) -> None:
     for owner, container in case.containers():
         folder = "/etc/amends/"
         told = {value.split("/")[3] for value in environment(container).values() if value.startswith(folder)}
@@ -283,7 +283,7 @@ def test_every_file_that_a_part_is_told_of_is_mounted_and_every_mount_is_told_of
         assert told == mounts == volumes
 
 
-def test_the_values_of_the_page_make_what_it_says(helm: Helm) -> None:
+def test_the_values_in_the_deployment_guide_render_as_described(helm: Helm) -> None:
     page = (CHART.parents[2] / "docs" / "operations" / "deployment.md").read_text("utf-8")
     (block,) = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)
     made = helm.template(yaml.safe_load(textwrap.dedent(block)))
@@ -300,7 +300,7 @@ def test_the_values_of_the_page_make_what_it_says(helm: Helm) -> None:
             assert re.search(rf"create secret (generic|docker-registry) {name} ", page), f"nothing makes {name}"
 
 
-def test_certificates_of_a_registry_that_nobody_asks_are_not_mounted(helm: Helm) -> None:
+def test_certificates_of_an_unused_registry_are_not_mounted(helm: Helm) -> None:
     values = merged(DEFAULT, {"schemaRegistry": {"tls": {"existingSecret": "registry-tls"}}})
     for _, template in helm.template(values).pods():
         assert not [volume for volume in template["spec"]["volumes"] if "secret" in volume]
@@ -339,12 +339,12 @@ def test_the_image_is_the_charts_unless_a_lane_has_its_own(rendered: dict[str, O
     assert images == {"amends@sha256:" + "a" * 64, "registry.example/shop:7"}
 
 
-def test_the_chart_knows_the_engines_there_are() -> None:
+def test_the_chart_knows_every_engine() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text("utf-8"))
     assert set(ENGINES) <= set(schema["properties"]["processors"]["properties"]["engine"]["enum"])
 
 
-def test_the_chart_runs_the_release_that_this_is() -> None:
+def test_the_chart_has_the_version_of_the_project() -> None:
     project = tomllib.loads((CHART.parents[2] / "pyproject.toml").read_text("utf-8"))["project"]
     assert project["version"] == VERSION
 
@@ -362,7 +362,7 @@ def test_no_secret_is_a_value(case: Objects) -> None:
             assert "@" not in variable.get("value", "")
 
 
-def test_no_part_has_a_right_it_does_not_need(case: Objects) -> None:
+def test_no_component_has_a_privilege_it_does_not_need(case: Objects) -> None:
     assert not case.of("Role", "ClusterRole", "RoleBinding", "ClusterRoleBinding", "Ingress")
     for account in case.of("ServiceAccount"):
         assert account["automountServiceAccountToken"] is False
@@ -409,7 +409,7 @@ def test_selectors_find_the_pods_they_are_for_and_no_others(case: Objects) -> No
             assert fits(constraint["labelSelector"]["matchLabels"], pods[owner["metadata"]["name"]])
 
 
-def test_what_runs_for_long_has_a_budget_for_disruptions(case: Objects) -> None:
+def test_long_running_components_have_a_disruption_budget(case: Objects) -> None:
     budgets = {found["metadata"]["name"]: found["spec"] for found in case.of("PodDisruptionBudget")}
     assert set(budgets) == {found["metadata"]["name"] for found in case.of("StatefulSet", "Deployment")}
     assert all(budget["maxUnavailable"] == 1 for budget in budgets.values())
@@ -426,7 +426,7 @@ def test_a_processor_is_a_static_member_under_the_name_of_its_pod(case: Objects)
             assert "AMENDS_COMPENSATOR__INSTANCE_ID" not in environment(container)
 
 
-def test_a_compensator_gets_the_time_to_end_what_it_began(case: Objects, files: Path) -> None:
+def test_a_compensator_gets_time_to_finish_running_undos(case: Objects, files: Path) -> None:
     for owner, container in case.containers():
         if owner["kind"] != "Deployment":
             continue
@@ -445,7 +445,7 @@ def test_probes_ask_for_progress(case: Objects) -> None:
         assert container["startupProbe"]["failureThreshold"] * container["startupProbe"]["periodSeconds"] >= 120
 
 
-def test_the_monitor_and_the_policies_name_a_port_that_is_there(rendered: dict[str, Objects]) -> None:
+def test_the_monitor_and_the_policies_name_an_existing_port(rendered: dict[str, Objects]) -> None:
     case = rendered["watched"]
     (monitor,) = case.of("PodMonitor")
     assert [endpoint["port"] for endpoint in monitor["spec"]["podMetricsEndpoints"]] == ["health"]
@@ -456,7 +456,7 @@ def test_the_monitor_and_the_policies_name_a_port_that_is_there(rendered: dict[s
     assert {"ports": [{"port": 9092, "protocol": "TCP"}]} in policies["try-amends-processor"]["egress"]
 
 
-def test_a_notifier_runs_where_a_sink_is_named_and_is_told_it_by_a_secret(helm: Helm, files: Path) -> None:
+def test_a_notifier_is_deployed_if_a_sink_is_configured_and_reads_it_from_a_secret(helm: Helm, files: Path) -> None:
     sink = {"secrets": {"pagerduty_routing_key": {"name": "paging", "key": "key"}}, "settings": {"request_ms": 5_000}}
     made = helm.template(merged(DEFAULT, TLS, WATCHED, {"notifier": sink}))
     ((owner, container),) = [each for each in made.containers() if each[1]["args"] == ["notifier"]]
@@ -469,7 +469,7 @@ def test_a_notifier_runs_where_a_sink_is_named_and_is_told_it_by_a_secret(helm: 
     assert owner["metadata"]["name"] in {policy["metadata"]["name"] for policy in made.of("NetworkPolicy")}
 
 
-def test_topics_are_made_before_the_parts_start(rendered: dict[str, Objects]) -> None:
+def test_topics_are_created_before_the_components_start(rendered: dict[str, Objects]) -> None:
     (job,) = rendered["default"].of("Job")
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-install,pre-upgrade"
     assert job["spec"]["template"]["spec"]["serviceAccountName"] == "default", "ours is not there yet"

@@ -48,7 +48,7 @@ def blocks(*infos: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("text", blocks("python", "python run"))
-def test_code_in_the_documents_compiles_and_what_it_imports_of_amends_is_there(text: str) -> None:
+def test_code_in_the_documents_compiles_and_its_amends_imports_exist(text: str) -> None:
     tree = ast.parse(text)
     for node in ast.walk(tree):
         if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("amends"):
@@ -157,15 +157,13 @@ def filled_in(tmp_path_factory: pytest.TempPathFactory) -> FilledIn:
 
 
 @pytest.mark.parametrize("told", told_settings())
-def test_settings_in_the_documents_are_taken_as_they_stand_in_their_block(
-    told: dict[str, str], filled_in: FilledIn
-) -> None:
+def test_each_settings_block_in_the_documents_loads(told: dict[str, str], filled_in: FilledIn) -> None:
     for section, model in sections().items():
         load_settings(model, section, filled_in(told))
 
 
 @pytest.mark.parametrize("told", told_settings())
-def test_the_engine_faust_takes_the_options_of_the_client_in_the_documents(
+def test_the_faust_engine_accepts_the_client_options_in_the_documents(
     told: dict[str, str], filled_in: FilledIn
 ) -> None:
     pytest.importorskip("faust")
@@ -238,7 +236,7 @@ def test_cited_modules_and_tests_exist(path: Path) -> None:
         assert not test or test in defined_functions(ROOT / name), f"{name} has no {test}"
 
 
-def test_modules_that_the_architecture_names_are_there() -> None:
+def test_modules_that_the_architecture_names_exist() -> None:
     text = prose(INTERNALS / "architecture.md")
     for name in re.findall(r"`([\w/]+\.py)`", text):
         assert name.split("/")[0] in (*PARTS, "tests"), f"{name} lacks its package, so it cannot be checked"

@@ -113,7 +113,7 @@ def test_the_users_rule_replaces_the_default(driver, outcome):
 
 
 @pytest.mark.parametrize(("company", "cancelled"), [("Slow", ["car Slow"]), ("Deaf", []), ("Full", [])])
-def test_a_trip_stands_when_the_model_books_another_car(driver, backend, outcome, company, cancelled):
+def test_a_trip_is_kept_when_the_model_books_another_car(driver, backend, outcome, company, cancelled):
     trip = Trip(driver, flight(), hotel(), car(company), car("Avis"), "Booked.")
     assert asyncio.run(trip.run()).text == "Booked."
     assert outcome() == (["car Avis", *FLIGHT_AND_HOTEL], cancelled)

@@ -69,7 +69,7 @@ def running(kafka: KafkaSettings) -> set[str]:
 
 
 @pytest.mark.failure_case("C37")
-def test_a_record_nobody_can_read_is_dead_lettered_byte_for_byte_and_the_partition_goes_on(
+def test_an_unreadable_record_is_dead_lettered_byte_for_byte_and_the_partition_continues(
     settings: KafkaSettings, log: Path
 ) -> None:
     ledger = settings.topics.ledger

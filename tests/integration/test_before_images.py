@@ -77,13 +77,13 @@ async def _undone(
 
 
 @pytest.mark.parametrize("tool", TOOLS)
-async def test_what_the_call_wrote_is_put_back_and_seen_to_be(rig: CompensatorRig, file: Path, tool: str) -> None:
+async def test_an_overwritten_value_is_restored_and_verified(rig: CompensatorRig, file: Path, tool: str) -> None:
     outcome = await _undone(rig, tool, file, written="ours", now="ours")
     assert (outcome.status.value, outcome.verified, content(str(file))) == ("UNDONE", True, "before")
 
 
 @pytest.mark.parametrize("tool", TOOLS)
-async def test_a_file_that_was_not_there_is_gone_again(rig: CompensatorRig, file: Path, tool: str) -> None:
+async def test_a_file_that_did_not_exist_before_is_removed(rig: CompensatorRig, file: Path, tool: str) -> None:
     outcome = await _undone(rig, tool, file, captured=None, written="ours", now="ours")
     assert (outcome.status.value, content(str(file))) == ("UNDONE", None)
 
@@ -100,14 +100,14 @@ async def test_a_newer_value_is_not_lost(rig: CompensatorRig, file: Path, tool: 
 
 
 @pytest.mark.parametrize("tool", TOOLS)
-async def test_a_call_that_was_cut_off_before_its_effect_leaves_nothing_to_undo(
+async def test_a_call_interrupted_before_its_effect_leaves_nothing_to_undo(
     rig: CompensatorRig, file: Path, tool: str
 ) -> None:
     outcome = await _undone(rig, tool, file, written=None, now="before")
     assert (outcome.status.value, outcome.verified, content(str(file))) == ("NOTHING_TO_UNDO", True, "before")
 
 
-async def test_a_call_that_was_cut_off_behind_its_effect_is_undone_if_it_says_what_it_writes(
+async def test_a_call_interrupted_after_its_effect_is_undone_if_it_declares_what_it_writes(
     rig: CompensatorRig, file: Path
 ) -> None:
     outcome = await _undone(rig, "settings.coroutine", file, written=None, now="ours")
@@ -116,6 +116,8 @@ async def test_a_call_that_was_cut_off_behind_its_effect_is_undone_if_it_says_wh
     assert (outcome.status.value, content(str(file))) == ("FAILED", "ours"), "nobody can tell whose it is"
 
 
-async def test_an_undo_that_was_done_behind_our_back_is_not_done_again(rig: CompensatorRig, file: Path) -> None:
+async def test_a_value_that_was_already_restored_externally_is_not_restored_again(
+    rig: CompensatorRig, file: Path
+) -> None:
     outcome = await _undone(rig, "settings.plain", file, written="ours", now="before")
     assert (outcome.status.value, content(str(file))) == ("NOTHING_TO_UNDO", "before")

@@ -73,7 +73,7 @@ async def test_a_callback_resolves_the_undos_arguments_from_the_intent_on_the_le
     assert json.loads(fact.undo_arguments or b"") == {"charge": "ch_1", "customer": "cus_1"}
 
 
-def test_code_settles_as_a_webhook_does(
+def test_settle_callback_works_like_a_webhook(
     ledger: KafkaLedger, kafka_settings: KafkaSettings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("bootstrap_servers", "topic_prefix", "partitions", "replication_factor"):

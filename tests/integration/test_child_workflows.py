@@ -63,7 +63,7 @@ def tick_of(workflow_id: str, runtime: Runtime) -> bool:
 
 @pytest.mark.failure_case("C15")
 @pytest.mark.redis
-def test_a_killed_parent_has_its_finished_and_forgotten_child_undone_in_order_across_processors(
+def test_a_killed_parent_has_its_finished_and_evicted_child_undone_in_order_across_processors(
     settings: KafkaSettings, redis_url: str, tmp_path: Path
 ) -> None:
     world, log = str(tmp_path / "world"), tmp_path / "log"

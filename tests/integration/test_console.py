@@ -115,7 +115,7 @@ def test_workflows_are_listed_newest_first(amends: Amends) -> None:
     assert len(document(amends, "workflows", "list", "--limit", "1")) == 1
 
 
-def test_a_workflow_is_shown_with_what_is_open_and_what_to_do(amends: Amends) -> None:
+def test_a_workflow_is_shown_with_its_open_items_and_next_actions(amends: Amends) -> None:
     code, out, _ = amends("workflows", "show", "order-1")
     assert code == OK
     for words in ("TURNED", "payments.charge succeeded", "undone, verified", "unreadable record", "not undone yet"):
@@ -128,7 +128,7 @@ def test_a_workflow_is_shown_with_what_is_open_and_what_to_do(amends: Amends) ->
     assert len(shown["open"]) == len(shown["to_do"]) == 1
 
 
-def test_what_is_not_there_ends_with_a_code_of_its_own(amends: Amends) -> None:
+def test_a_missing_item_exits_with_the_not_found_code(amends: Amends) -> None:
     for arguments in (
         ("workflows", "show", "order-3"),
         ("incidents", "show", "ffff"),

@@ -45,7 +45,7 @@ def rulings(processor: ManualProcessor) -> list[Resolution]:
     return [fact for fact in facts if isinstance(fact, Resolution)]
 
 
-def test_a_decision_is_asked_for_written_once_and_taken_by_the_fold(
+def test_a_decision_is_confirmed_written_once_and_applied_by_the_processor(
     processor: ManualProcessor, amends: Amends, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     incident = failed_undo(processor)
@@ -86,7 +86,7 @@ def test_a_decision_is_asked_for_written_once_and_taken_by_the_fold(
 
 
 @pytest.mark.failure_case("C31")
-def test_retry_has_the_undo_commanded_again(processor: ManualProcessor, amends: Amends) -> None:
+def test_retry_sends_the_undo_command_again(processor: ManualProcessor, amends: Amends) -> None:
     incident = failed_undo(processor)
     code, out, err = amends(
         "incidents", "resolve", incident.incident_id, "--decision", "retry", "--reason", "it is back", "--yes", "--json"
@@ -99,7 +99,7 @@ def test_retry_has_the_undo_commanded_again(processor: ManualProcessor, amends: 
     assert processor.incident().state is IncidentState.CLOSED
 
 
-def test_all_dead_undos_of_a_workflow_are_shown_asked_about_and_tried_again(
+def test_all_dead_undos_of_a_workflow_are_shown_confirmed_and_retried(
     processor: ManualProcessor, amends: Amends, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     incident = failed_undo(processor)
@@ -136,7 +136,7 @@ def test_a_retry_of_a_parent_names_the_descendant_whose_undo_remains(
     assert "'stay'" not in err
 
 
-def test_evidence_names_the_attempts_that_stand_on_the_ledger(processor: ManualProcessor, amends: Amends) -> None:
+def test_evidence_names_the_attempts_that_are_in_the_ledger(processor: ManualProcessor, amends: Amends) -> None:
     processor.write(
         WorkflowEvent("order-1", 0, WorkflowStatus.STARTED),
         *(call(status, attempt=a) for a in ("p1", "p2") for status in (StepStatus.STARTED, StepStatus.UNKNOWN)),
@@ -154,7 +154,7 @@ def test_evidence_names_the_attempts_that_stand_on_the_ledger(processor: ManualP
     assert processor.incident().state is IncidentState.CLOSED
 
 
-def test_a_record_nobody_could_read_is_ruled_on_by_its_offset(processor: ManualProcessor, amends: Amends) -> None:
+def test_an_unreadable_record_is_resolved_by_its_offset(processor: ManualProcessor, amends: Amends) -> None:
     processor.write(WorkflowEvent("order-1", 0, WorkflowStatus.STARTED), b"junk")
     incident = processor.incident()
     assert incident.kind == "unreadable"
@@ -165,7 +165,7 @@ def test_a_record_nobody_could_read_is_ruled_on_by_its_offset(processor: ManualP
     assert processor.incident().state is IncidentState.CLOSED
 
 
-def test_an_incident_nobody_knows_and_a_decision_without_a_reason_are_refused(
+def test_an_unknown_incident_and_a_decision_without_a_reason_are_rejected(
     processor: ManualProcessor, amends: Amends
 ) -> None:
     incident = failed_undo(processor)

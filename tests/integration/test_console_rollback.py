@@ -36,7 +36,7 @@ def phase(processor: ManualProcessor) -> str:
     return found.header.phase.value
 
 
-def test_what_succeeded_is_undone_when_a_person_asks(processor: ManualProcessor, amends: Amends) -> None:
+def test_a_successful_workflow_is_undone_on_an_operators_request(processor: ManualProcessor, amends: Amends) -> None:
     succeeded(processor)
     assert phase(processor) == "SUCCEEDED"
     code, out, _ = amends("workflows", "undo", "order-1", *WHY)
@@ -50,7 +50,7 @@ def test_what_succeeded_is_undone_when_a_person_asks(processor: ManualProcessor,
     assert [s.step_id for s in found.steps if s.undo is not None] == [STEP]
 
 
-def test_what_is_being_undone_is_not_asked_for_again(processor: ManualProcessor, amends: Amends) -> None:
+def test_a_rollback_in_progress_is_not_requested_again(processor: ManualProcessor, amends: Amends) -> None:
     succeeded(processor)
     amends("workflows", "undo", "order-1", *WHY)
     processor.turn()
@@ -69,13 +69,13 @@ def test_a_dry_run_writes_nothing(processor: ManualProcessor, amends: Amends) ->
     assert phase(processor) == "SUCCEEDED"
 
 
-def test_a_workflow_nobody_knows_is_said_so(processor: ManualProcessor, amends: Amends) -> None:
+def test_an_unknown_workflow_is_reported_as_not_found(processor: ManualProcessor, amends: Amends) -> None:
     succeeded(processor)
     code, _, err = amends("workflows", "undo", "order-2", *WHY)
     assert (code, "order-2" in err) == (NOT_FOUND, True)
 
 
-def test_a_forgotten_workflow_is_undone_by_its_id(processor: ManualProcessor, amends: Amends) -> None:
+def test_an_evicted_workflow_is_undone_by_its_id(processor: ManualProcessor, amends: Amends) -> None:
     succeeded(processor)
     processor.now_ms += 2 * 3_600_000
     processor.write(WorkflowEvent("order-1", 0, WorkflowStatus.HEARTBEAT, workflow_offset=0))
@@ -86,7 +86,7 @@ def test_a_forgotten_workflow_is_undone_by_its_id(processor: ManualProcessor, am
     assert [r["workflow_offset"] for r in json.loads(out)["requests"]] == [0]
 
 
-def test_what_an_agent_did_is_contained(processor: ManualProcessor, amends: Amends) -> None:
+def test_contain_rolls_back_only_the_named_agents_workflows(processor: ManualProcessor, amends: Amends) -> None:
     succeeded(processor)
     code, _, err = amends("contain", *WHY)
     assert (code, "--agent" in err) == (USAGE, True)

@@ -84,7 +84,7 @@ def test_an_agent_killed_in_a_call_is_undone_though_a_compensator_dies_in_the_re
 @pytest.mark.kafka
 @pytest.mark.redis
 @pytest.mark.slow
-def test_nothing_is_undone_where_nothing_went_wrong(tellings: Tellings) -> None:
+def test_nothing_is_undone_if_nothing_fails(tellings: Tellings) -> None:
     told = tellings["clean"].result().well()
     assert "deleted the topics and groups of this run" in told
     assert "SUCCEEDED" in told
@@ -95,7 +95,7 @@ def test_nothing_is_undone_where_nothing_went_wrong(tellings: Tellings) -> None:
 @pytest.mark.kafka
 @pytest.mark.redis
 @pytest.mark.slow
-def test_a_remote_that_stays_down_ends_in_a_dead_letter_and_holds_up_nothing_else(tellings: Tellings) -> None:
+def test_a_service_that_stays_down_causes_a_dead_letter_and_blocks_nothing_else(tellings: Tellings) -> None:
     told = tellings["remote-down"].result().well()
     assert "Dead letter: shipping.buy_label" in told
     assert "Incident, open" in told
@@ -104,7 +104,7 @@ def test_a_remote_that_stays_down_ends_in_a_dead_letter_and_holds_up_nothing_els
 @pytest.mark.kafka
 @pytest.mark.redis
 @pytest.mark.slow
-def test_what_cannot_be_undone_becomes_an_incident(tellings: Tellings) -> None:
+def test_an_irreversible_call_becomes_an_incident(tellings: Tellings) -> None:
     assert "Incident, open" in tellings["irreversible"].result().well()
 
 
@@ -136,7 +136,7 @@ def test_a_demo_that_is_ended_in_the_middle_leaves_nothing_running(name: str) ->
     assert left_running(mark) == []
 
 
-def test_a_scene_that_is_not_there_is_refused_with_those_that_are() -> None:
+def test_an_unknown_scenario_is_rejected_with_the_valid_ones() -> None:
     done = subprocess.run(
         [*AMENDS, "demo", "--scene", "no-such"], capture_output=True, text=True, timeout=60, check=False
     )
@@ -144,7 +144,7 @@ def test_a_scene_that_is_not_there_is_refused_with_those_that_are() -> None:
     assert "killed" in done.stderr
 
 
-def test_a_scene_and_a_seed_together_are_refused() -> None:
+def test_a_scenario_and_a_seed_together_are_rejected() -> None:
     command = [*AMENDS, "demo", "--scene", "clean", "--seed", "3"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 2
@@ -152,7 +152,7 @@ def test_a_scene_and_a_seed_together_are_refused() -> None:
 
 
 @pytest.mark.slow
-def test_up_runs_a_users_own_tools_until_it_is_told_to_end(tmp_path: Path) -> None:
+def test_up_runs_a_users_own_tools_until_it_is_stopped(tmp_path: Path) -> None:
     mark = new_mark()
     shutil.copy(QUICKSTART / "travel.py", tmp_path)
     database = tmp_path / "bookings.sqlite"  # a path relative to where both commands are given, as the README has it

@@ -57,7 +57,7 @@ def demo(variables: dict[str, str], *options: str) -> subprocess.CompletedProces
     )
 
 
-def test_scenes_are_played_one_after_another_on_parts_that_go_on(
+def test_scenarios_run_one_after_another_against_running_components(
     elsewhere: tuple[dict[str, str], DemoServices],
 ) -> None:
     variables, outside = elsewhere
@@ -81,7 +81,7 @@ def test_scenes_are_played_one_after_another_on_parts_that_go_on(
         ("AMENDS_KAFKA__LANES", "AMENDS_KAFKA__LANES lacks payments, warehouse, shipping, ledger"),
     ],
 )
-def test_what_is_not_said_is_named_before_anything_is_done(missing: str, words: str) -> None:
+def test_a_missing_variable_is_named_before_anything_runs(missing: str, words: str) -> None:
     variables = {
         "AMENDS_KAFKA__BOOTSTRAP_SERVERS": "127.0.0.1:1",
         "AMENDS_KAFKA__LANES": ",".join(LANES),
@@ -93,7 +93,7 @@ def test_what_is_not_said_is_named_before_anything_is_done(missing: str, words: 
     assert (run.returncode, words in run.stderr) == (2, True), run.stderr
 
 
-def test_servers_of_its_own_and_parts_elsewhere_are_not_to_be_had_at_once() -> None:
+def test_attached_mode_rejects_embedded_servers() -> None:
     run = demo({}, "--embedded")
     assert run.returncode == 2
     assert "leave out --redis and --embedded" in run.stderr

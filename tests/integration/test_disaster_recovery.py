@@ -145,7 +145,7 @@ def test_the_web_console_shows_the_cause_instead_of_the_mirror(mirror: KafkaSett
         assert not store.positions()
 
 
-def test_a_mirror_is_found_behind_records_that_show_nothing(source: Source) -> None:
+def test_a_mirror_is_detected_after_inconclusive_records(source: Source) -> None:
     target = source.copy(source.ledger[source.paid_offset :])
     with Publisher(target) as publisher:
         asyncio.run(publisher.publish_each([Outgoing(target.topics.ledger, b"x", b"", 0)] * (MORE_RECORDS + 100)))

@@ -157,7 +157,7 @@ def asked(settings: KafkaSettings, version: str) -> Callable[[], str]:
 
 
 @pytest.mark.usefixtures("processor")
-def test_a_person_approves_a_call_and_no_other(settings: KafkaSettings, runtime: Runtime, amends: Amends) -> None:
+def test_an_approval_covers_only_its_own_call(settings: KafkaSettings, runtime: Runtime, amends: Amends) -> None:
     WIRED.clear()
     with workflow("w", agent="payer", requested_by="ann", runtime=runtime) as wf:
         with pytest.raises(NotApproved):

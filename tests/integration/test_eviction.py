@@ -63,7 +63,7 @@ def kept(settings: KafkaSettings) -> dict[bytes, bytes | None]:
     return dict(values(settings, settings.topics.changelog()))
 
 
-def test_an_old_success_is_forgotten_and_undone_all_the_same_when_a_person_asks(
+def test_an_evicted_success_is_still_undone_on_an_operators_request(
     settings: KafkaSettings, publisher: Publisher
 ) -> None:
     terms = PartitionConfig(settings.topics, frozenset(settings.lanes), grace_ms=0)
@@ -142,9 +142,7 @@ def test_a_refold_that_would_lose_an_open_workflow_is_refused(
     check_start(settings, refold=True, accept_loss=True)
 
 
-def test_nobody_resumes_a_workflow_whose_beginning_the_ledger_has_forgotten(
-    settings: KafkaSettings, publisher: Publisher
-) -> None:
+def test_a_workflow_whose_start_has_expired_cannot_be_resumed(settings: KafkaSettings, publisher: Publisher) -> None:
     for _ in range(3):
         publisher.publish_sync(settings.topics.ledger, key=b"w", value=b"-")
     runtime = kafka_runtime(settings)
@@ -183,7 +181,7 @@ def test_a_rolled_back_workflow_is_looked_up_after_its_eviction_and_compaction(
     )
 
 
-def test_a_resumed_parent_meets_a_child_that_was_forgotten(settings: KafkaSettings, publisher: Publisher) -> None:
+def test_a_resumed_parent_finds_its_evicted_child(settings: KafkaSettings, publisher: Publisher) -> None:
     terms = PartitionConfig(
         settings.topics, frozenset(settings.lanes), grace_ms=3_000
     )  # a child begins within half of it

@@ -135,7 +135,7 @@ def status_of(host: str, port: int, path: str) -> int:
 
 
 @pytest.mark.parametrize("command", [AMENDS, WORKER], ids=["amends processor", "faust worker"])
-def test_a_worker_folds_tells_its_health_and_stops_on_sigterm_after_a_last_checkpoint(
+def test_a_worker_applies_events_reports_health_and_stops_on_sigterm_after_a_last_checkpoint(
     command: list[str], settings: KafkaSettings, tmp_path: Path
 ) -> None:
     with at_work(command, settings, tmp_path):
@@ -193,7 +193,7 @@ def test_a_worker_whose_broker_is_gone_ends_on_sigterm_within_seconds_and_says_s
         process.wait()
 
 
-def test_its_changelog_must_be_there_and_the_words_say_how_to_make_it(kafka: KafkaServer, topic_prefix: str) -> None:
+def test_a_missing_changelog_is_an_error_that_says_how_to_create_it(kafka: KafkaServer, topic_prefix: str) -> None:
     settings = KafkaSettings(
         bootstrap_servers=kafka.bootstrap_servers, topic_prefix=topic_prefix, partitions=2, replication_factor=1
     )
@@ -212,7 +212,9 @@ def test_an_option_that_it_cannot_express_is_refused(command: list[str], setting
 
 
 @pytest.mark.parametrize(("first", "second"), EITHER_FIRST)
-def test_two_engines_on_one_application_id_are_refused_in_words(world: KafkaWorld, first: str, second: str) -> None:
+def test_two_engines_on_one_application_id_are_rejected_with_a_message(
+    world: KafkaWorld, first: str, second: str
+) -> None:
     create_topics(world.kafka, first)
     world.engine = first
     ledger = ExpectedState(world)
@@ -228,7 +230,7 @@ def test_two_engines_on_one_application_id_are_refused_in_words(world: KafkaWorl
 
 
 @pytest.mark.parametrize(("first", "second"), EITHER_FIRST)
-def test_a_member_of_another_engine_that_came_in_the_same_moment_is_refused_by_the_broker(
+def test_a_member_of_another_engine_that_joins_at_the_same_time_is_rejected_by_the_broker(
     world: KafkaWorld, first: str, second: str
 ) -> None:
     """Both looked before either was there; the contract's process doesn't look at all."""
@@ -245,7 +247,7 @@ def test_a_member_of_another_engine_that_came_in_the_same_moment_is_refused_by_t
     assert world.exit_code("b") == TwoEnginesError.exit_code, "it says what to change, not to try again"
 
 
-def test_a_worker_that_wakes_in_a_group_of_the_other_engine_ends_with_words_and_not_to_be_tried_again(
+def test_a_worker_that_wakes_in_a_group_of_the_other_engine_exits_with_a_non_retryable_error(
     world: KafkaWorld,
 ) -> None:
     ledger = ExpectedState(world)
@@ -288,7 +290,7 @@ def test_the_engine_is_changed_by_a_refold_there_and_back(world: KafkaWorld) -> 
     check_start(kafka, refold=False, engine=FAUST, application_id=group)
 
 
-def test_a_refold_begins_far_behind_where_the_group_stands_and_drops_what_the_ledger_does_not_know(
+def test_a_refold_starts_before_the_groups_offset_and_drops_state_that_is_not_in_the_ledger(
     world: KafkaWorld,
 ) -> None:
     """No fact comes to say that the group stands too far on; and more than one batch is to be read again."""
@@ -307,7 +309,7 @@ def test_a_refold_begins_far_behind_where_the_group_stands_and_drops_what_the_le
     assert world.state() == ledger.expected
 
 
-def test_a_change_of_engine_that_died_in_its_first_checkpoint_leaves_the_state_left_until_that_is_sealed(
+def test_an_engine_change_that_died_in_its_first_checkpoint_counts_only_after_the_commit_marker(
     settings: KafkaSettings,
 ) -> None:
     old, new = VersionStamp(StateVersion(0, 9), 1), VersionStamp(StateVersion(1, 700), 2)
@@ -328,7 +330,7 @@ def test_a_change_of_engine_that_died_in_its_first_checkpoint_leaves_the_state_l
         check_start(settings, refold=False, engine=FAUST)
 
 
-def test_what_a_replaced_process_wrote_late_does_not_count_and_is_written_over(world: KafkaWorld) -> None:
+def test_late_writes_of_a_replaced_process_are_ignored_and_overwritten(world: KafkaWorld) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(40))
@@ -374,7 +376,7 @@ def test_a_ledger_has_one_application_id_and_an_application_id_one_ledger(world:
 
 
 @pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
-def test_a_health_port_that_is_taken_is_refused_in_words(settings: KafkaSettings, engine: str) -> None:
+def test_a_health_port_that_is_in_use_is_rejected_with_a_message(settings: KafkaSettings, engine: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         code, words = refused(settings, [*AMENDS, "--health-port", str(taken.getsockname()[1])], engine)
     assert (code, "--health-port" in words) == (2, True), words

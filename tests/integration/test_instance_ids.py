@@ -28,7 +28,7 @@ def world(
     made.close()
 
 
-def test_of_two_processes_with_one_instance_id_the_older_ends_with_words_and_the_other_goes_on(
+def test_of_two_processes_with_one_instance_id_the_older_exits_with_a_message(
     world: KafkaWorld,
 ) -> None:
     """While facts come: then a checkpoint that is refused tells of it before the group does."""
@@ -46,7 +46,7 @@ def test_of_two_processes_with_one_instance_id_the_older_ends_with_words_and_the
     assert world.state() == ledger.expected
 
 
-def test_a_process_that_is_killed_and_started_again_under_its_name_has_its_share_back_and_the_others_notice_nothing(
+def test_a_process_restarted_under_its_instance_id_regains_its_partitions_without_a_rebalance(
     world: KafkaWorld,
 ) -> None:
     def start(name: str, instance_id: str) -> None:

@@ -129,9 +129,7 @@ def test_a_publisher_goes_on_when_the_broker_is_back(broker: KafkaServer, topic_
             assert len(answers) < 9, answers
 
 
-def test_more_records_than_the_queue_holds_are_refused_or_wait_their_turn(
-    kafka: KafkaServer, topic_prefix: str
-) -> None:
+def test_records_beyond_the_queue_limit_are_rejected_or_wait(kafka: KafkaServer, topic_prefix: str) -> None:
     settings = with_topics(kafka, topic_prefix)
     topic = settings.topics.ledger
     answers: list[object] = []
@@ -148,7 +146,7 @@ def test_more_records_than_the_queue_holds_are_refused_or_wait_their_turn(
 
 
 @pytest.mark.kafka
-def test_the_ledger_tells_the_brokers_append_time(kafka: KafkaServer, topic_prefix: str) -> None:
+def test_the_ledger_reports_the_brokers_append_time(kafka: KafkaServer, topic_prefix: str) -> None:
     settings = with_topics(kafka, topic_prefix)
     with Publisher(settings) as publisher:
         ack = publisher.publish_sync(settings.topics.ledger, key=b"k", value=b"v")
@@ -159,14 +157,14 @@ def test_the_ledger_tells_the_brokers_append_time(kafka: KafkaServer, topic_pref
 
 
 @pytest.mark.kafka
-def test_a_topic_that_is_not_there_is_certainly_not_written_to(kafka: KafkaServer, topic_prefix: str) -> None:
+def test_a_write_to_a_missing_topic_is_a_definite_failure(kafka: KafkaServer, topic_prefix: str) -> None:
     settings = settings_of(kafka, topic_prefix)
     with Publisher(settings, deadline_ms=6_000) as publisher, pytest.raises(NotWritten):
         publisher.publish_sync(settings.topics.ledger, key=b"k", value=b"")
 
 
 @pytest.mark.kafka
-def test_brokers_answer_a_part_that_asks_whether_they_are_there_and_do_so_again_after_they_were_away(
+def test_the_metadata_ping_fails_during_an_outage_and_succeeds_after_it(
     own_kafka: KafkaServer, topic_prefix: str
 ) -> None:
     asks = MetadataPing(with_topics(own_kafka, topic_prefix))

@@ -58,7 +58,7 @@ def test_a_setting_that_breaks_the_protocol_is_found(
         require_topics(settings)
 
 
-def test_more_than_asked_for_is_right(kafka: KafkaServer, topic_prefix: str) -> None:
+def test_a_longer_retention_than_required_passes(kafka: KafkaServer, topic_prefix: str) -> None:
     settings = with_topics(kafka, topic_prefix, partitions=1)
     change(settings, settings.topics.ledger, {"retention.ms": "-1"})
     assert check_topics(settings) == []
@@ -80,7 +80,7 @@ def test_fewer_replicas_than_promised_are_found(kafka: KafkaServer, topic_prefix
         create_topics(settings.model_copy(update={"topic_prefix": topic_prefix + "x", "replication_factor": 3}))
 
 
-def test_what_a_run_made_is_deleted_and_nobody_elses(kafka: KafkaServer, topic_prefix: str) -> None:
+def test_cleanup_deletes_only_the_topics_and_groups_of_its_prefix(kafka: KafkaServer, topic_prefix: str) -> None:
     settings = with_topics(kafka, topic_prefix, partitions=1)
     other = with_topics(kafka, f"other-{topic_prefix}", partitions=1)
     groups = [f"{topic_prefix}.one", f"{topic_prefix}.two", f"other-{topic_prefix}.one"]

@@ -20,7 +20,7 @@ from amends.schemas.commands import Phase
 @pytest.mark.failure_case("C42")
 @pytest.mark.kafka
 @pytest.mark.redis
-def test_a_result_of_900_kb_is_handed_back_to_who_resumes_and_undone_by_what_it_says(
+def test_a_result_of_900_kb_is_returned_on_resume_and_supplies_the_undo_arguments(
     kafka: KafkaServer, topic_prefix: str, redis_url: str, tmp_path: Path
 ) -> None:
     settings = settings_of(kafka, topic_prefix, partitions=2).model_copy(update={"lanes": ("files",)})

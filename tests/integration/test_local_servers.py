@@ -239,7 +239,7 @@ time.sleep(60)
 """
 
 
-def test_children_and_folders_of_a_killed_parent_are_gone() -> None:
+def test_child_processes_and_folders_of_a_killed_parent_are_removed() -> None:
     with subprocess.Popen([sys.executable, "-c", PARENT], stdout=subprocess.PIPE, text=True) as parent:
         assert parent.stdout is not None
         pid, folder = parent.stdout.readline().split()

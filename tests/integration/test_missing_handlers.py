@@ -47,7 +47,7 @@ async def test_a_start_without_a_handler_that_waiting_commands_name_is_refused_w
 
 @pytest.mark.failure_case("C22")
 @pytest.mark.redis
-async def test_told_to_start_all_the_same_what_is_missing_fails_and_the_others_go_on(
+async def test_with_missing_handlers_allowed_only_their_undos_fail(
     rig: CompensatorRig, caplog: pytest.LogCaptureFixture
 ) -> None:
     rig.command(rig.undo("w1", handler="files.renamed"))
@@ -61,13 +61,15 @@ async def test_told_to_start_all_the_same_what_is_missing_fails_and_the_others_g
     require_handlers(rig.kafka, rig.settings(), (LANE,), HandlerRegistry())
 
 
-def test_records_that_are_no_commands_stop_no_look(rig: CompensatorRig) -> None:
+def test_unreadable_records_do_not_stop_the_handler_check(rig: CompensatorRig) -> None:
     rig.publisher.publish_sync(rig.kafka.topics.undo(LANE), key=b"w", value=b"\xc3\x01 no command")
     rig.command(rig.undo("w1"))
     assert waiting_in(rig.kafka) == ["w1"]
 
 
-def test_a_look_is_bounded_and_says_what_it_left(rig: CompensatorRig, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_handler_check_is_bounded_and_reports_what_it_skipped(
+    rig: CompensatorRig, caplog: pytest.LogCaptureFixture
+) -> None:
     command = rig.undo("w1")
     for _ in range(5):
         rig.command(command)
@@ -75,7 +77,7 @@ def test_a_look_is_bounded_and_says_what_it_left(rig: CompensatorRig, caplog: py
     assert "checked 2 queued commands for missing handlers and skipped about 3" in caplog.text
 
 
-def test_a_broker_that_is_away_is_a_warning_and_no_reason_not_to_start(
+def test_an_unreachable_broker_is_a_warning_and_does_not_prevent_the_start(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     nobody = KafkaSettings(bootstrap_servers="127.0.0.1:1", lanes=(LANE,))

@@ -97,7 +97,7 @@ def rig(kafka: KafkaServer, topic_prefix: str, tmp_path: Path) -> Iterator[Notif
 
 
 @pytest.mark.failure_case("C36")
-def test_what_is_open_is_paged_once_and_resolved_over_a_restart_and_history_pages_nobody(rig: NotifierRig) -> None:
+def test_open_incidents_are_paged_once_across_a_restart_and_closed_ones_are_not_paged(rig: NotifierRig) -> None:
     old, a, b, last = opened("old"), opened("a"), opened("b"), opened("last")
     rig.write(old, closed(old), a)
     with rig.notifier():
@@ -113,7 +113,7 @@ def test_what_is_open_is_paged_once_and_resolved_over_a_restart_and_history_page
 
 
 @pytest.mark.failure_case("C36")
-def test_a_sink_that_is_down_holds_up_no_other_and_has_its_page_when_it_is_back(rig: NotifierRig) -> None:
+def test_a_sink_that_is_down_blocks_no_other_and_gets_its_page_when_it_recovers(rig: NotifierRig) -> None:
     rig.pagerduty.status = 503
     rig.write(opened("a"))
     with rig.notifier():
@@ -129,7 +129,7 @@ def test_a_sink_that_is_down_holds_up_no_other_and_has_its_page_when_it_is_back(
     assert WEBHOOK_SECRET not in shown
 
 
-def test_however_long_history_takes_to_read_the_group_is_answered_and_what_comes_meanwhile_is_paged(
+def test_a_long_history_read_neither_stalls_the_group_nor_loses_new_incidents(
     rig: NotifierRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reading, enough, joined, stop = (threading.Event() for _ in range(4))

@@ -80,7 +80,7 @@ def test_sigterm_stops_the_command_after_a_last_checkpoint(settings: KafkaSettin
 
 
 @pytest.mark.failure_case("C17")
-def test_a_silent_agent_is_found_and_its_step_is_commanded_to_be_undone(
+def test_a_silent_agent_is_detected_and_an_undo_command_is_sent_for_its_step(
     settings: KafkaSettings, tmp_path: Path
 ) -> None:
     create_topics(settings)
@@ -136,7 +136,7 @@ def healthy(log: Path) -> int:
     return answer.status
 
 
-def test_missing_topics_are_refused_and_the_words_say_how_to_make_them(settings: KafkaSettings) -> None:
+def test_missing_topics_are_an_error_that_says_how_to_create_them(settings: KafkaSettings) -> None:
     with pytest.raises(TopicsRefusedError, match="amends topics create"):
         check_start(settings, refold=False)
 
@@ -171,7 +171,7 @@ def test_a_state_that_cannot_be_read_is_refused_with_what_to_do(
     assert "Traceback" not in done.stderr
 
 
-def test_a_state_of_which_nobody_knows_which_facts_are_in_it_is_refused_with_what_to_do(
+def test_state_without_a_committed_offset_is_rejected_with_the_fix(
     world: KafkaWorld,
 ) -> None:
     """Kafka has forgotten the group's offsets: folded from its beginning, the ledger would count twice."""
@@ -195,7 +195,7 @@ def write_state_of_faust(kafka: KafkaSettings) -> None:
         publisher.publish_sync(topic, key=b"order-1", value=b"state")
 
 
-def test_a_refold_builds_the_same_state_and_drops_what_the_ledger_does_not_know(world: KafkaWorld) -> None:
+def test_a_refold_builds_the_same_state_and_drops_state_that_is_not_in_the_ledger(world: KafkaWorld) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(40))
@@ -223,7 +223,7 @@ def test_an_unreachable_broker_is_waited_for_and_nothing_is_lost(own_kafka: Kafk
         world.close()
 
 
-def test_facts_of_all_partitions_are_spread(world: KafkaWorld) -> None:
+def test_the_test_keys_cover_both_partitions(world: KafkaWorld) -> None:
     """The keys of these tests lie on both partitions, or the tests above would test half of it."""
     assert {world.publisher.publish_sync(world.kafka.topics.ledger, key=k, value=b"x").partition for k in KEYS} == {
         0,

@@ -76,7 +76,7 @@ async def test_many_tasks_each_in_a_workflow_of_its_own(runtime: Runtime, proces
     assert len({step.step_id for step in steps}) == 180
 
 
-async def test_a_turned_workflow_stops_its_agent(runtime: Runtime, processor: Answerer) -> None:
+async def test_a_rollback_stops_the_workflows_agent(runtime: Runtime, processor: Answerer) -> None:
     with pytest.raises(WorkflowTurned):  # noqa: PT012
         async with workflow("w", runtime=runtime) as wf:
             await reserve("cup")
@@ -109,7 +109,7 @@ def test_without_a_processor_no_tool_is_called(kafka_settings: KafkaSettings) ->
     runtime.close()
 
 
-def test_topics_that_are_missing_or_cut_otherwise_are_refused_at_the_start(kafka_settings: KafkaSettings) -> None:
+def test_missing_topics_or_a_wrong_partition_count_are_rejected_at_the_start(kafka_settings: KafkaSettings) -> None:
     for change, words in (
         ({"topic_prefix": "absent"}, "amends topics create"),
         ({"partitions": 3}, "has 2 partitions"),
@@ -130,7 +130,7 @@ def test_a_ledger_that_cannot_be_reached_opens_no_scope() -> None:
 
 
 @pytest.mark.failure_case("C42")
-def test_an_outcome_of_five_megabytes_is_written_as_its_beginning_and_a_digest(
+def test_an_outcome_of_five_megabytes_is_written_as_a_prefix_and_a_digest(
     runtime: Runtime, processor: Answerer
 ) -> None:
     from amends.producers import recorder
@@ -236,7 +236,7 @@ async def test_a_step_costs_about_what_two_confirmed_writes_cost(runtime: Runtim
 
 @pytest.mark.failure_case("C41")
 @pytest.mark.kafka
-def test_a_broker_that_goes_away_and_comes_back_loses_nothing(own_kafka: KafkaServer, topic_prefix: str) -> None:
+def test_a_broker_outage_loses_nothing(own_kafka: KafkaServer, topic_prefix: str) -> None:
     WORLD.clear()
     settings = settings_of(own_kafka, topic_prefix)
     create_topics(settings)

@@ -49,7 +49,7 @@ def runtime(settings: KafkaSettings) -> Iterator[Runtime]:
     runtime.close()
 
 
-def test_a_call_that_the_release_can_not_be_told_of_is_refused_and_the_workflow_goes_on(
+def test_a_call_that_the_older_release_cannot_represent_is_rejected_and_the_workflow_continues(
     runtime: Runtime, settings: KafkaSettings
 ) -> None:
     with Answerer(settings) as processor, workflow("w", agent="shop", runtime=runtime) as wf:

@@ -184,7 +184,7 @@ def test_the_expiry_s_empty_records_disturb_no_undo_in_either_framing(deployment
     assert statuses[0].attributes[RETENTION] == str(deployment.kafka.ledger_retention_ms)
 
 
-def test_both_framings_stand_on_one_topic_and_a_registry_that_goes_and_comes_stops_nothing(
+def test_both_framings_share_a_topic_and_a_registry_outage_stops_nothing(
     deployment: Deployment,
 ) -> None:
     topics = deployment.kafka.topics
@@ -224,7 +224,7 @@ def test_both_framings_stand_on_one_topic_and_a_registry_that_goes_and_comes_sto
 
 
 @pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
-def test_a_strangers_records_are_read_and_an_id_of_nobodys_goes_to_the_dead_letters_byte_for_byte(
+def test_third_party_records_are_read_and_an_unknown_schema_id_is_dead_lettered_byte_for_byte(
     deployment: Deployment, engine: str
 ) -> None:
     assert deployment.command("schemas", "register", **deployment.url).returncode == 0
@@ -248,7 +248,7 @@ def test_a_strangers_records_are_read_and_an_id_of_nobodys_goes_to_the_dead_lett
     assert [record.value for record in deployment.read(deployment.kafka.topics.ledger_dead_letters)] == [nobodys, late]
 
 
-def test_a_processor_that_never_heard_from_the_registry_ends_and_loses_nothing(deployment: Deployment) -> None:
+def test_a_processor_that_never_reached_the_registry_exits_and_loses_nothing(deployment: Deployment) -> None:
     assert deployment.command("schemas", "register", **deployment.url).returncode == 0
     _, value = deployment.strangers("stranger", with_a_mood())
     deployment.write("stranger", value)
@@ -264,7 +264,7 @@ def test_a_processor_that_never_heard_from_the_registry_ends_and_loses_nothing(d
 
 
 @pytest.mark.parametrize("part", ["processor", f"compensator {MODULE}"])
-def test_a_part_that_finds_no_schemas_or_is_let_in_by_nobody_ends_and_says_what_to_do(
+def test_a_component_exits_with_the_fix_if_schemas_are_missing_or_its_login_is_rejected(
     deployment: Deployment, part: str
 ) -> None:
     refused = deployment.command(*part.split(), **deployment.url)

@@ -111,7 +111,9 @@ def phase_of(wf):
 
 @pytest.mark.usefixtures("only_shards")
 @pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
-def test_agents_hear_through_their_own_shards_and_lookups_are_current(settings, processor, agent, engine, monkeypatch):
+def test_agents_get_status_through_their_own_shards_and_lookups_are_current(
+    settings, processor, agent, engine, monkeypatch
+):
     if engine == FAUST:
         pytest.importorskip("faust")
     create_topics(settings, engine)
@@ -133,7 +135,7 @@ def test_agents_hear_through_their_own_shards_and_lookups_are_current(settings, 
 
 
 @pytest.mark.usefixtures("only_shards")
-def test_both_agents_of_a_workflow_hear_of_a_rollback_after_a_failover(settings, processor, agent):
+def test_both_agents_of_a_workflow_learn_of_a_rollback_after_a_failover(settings, processor, agent):
     create_topics(settings)
     owner = processor()
     first, second = agent(3), agent(6)
@@ -162,7 +164,7 @@ def test_a_write_wakes_a_reader_that_rests_on_a_shared_shard(settings, processor
     assert wf.outcome == Succeeded()
 
 
-def test_a_process_that_only_follows_hears_everything(settings, processor, agent):
+def test_a_process_that_only_follows_receives_every_status(settings, processor, agent):
     create_topics(settings)
     processor()
     runner, heard = agent(3), []
@@ -195,7 +197,7 @@ def delete_status_topic(settings):
     eventually(lambda: settings.topics.status not in connection.topics())
 
 
-def test_a_takeover_notices_an_enlarged_or_deleted_topic(settings, monkeypatch):
+def test_a_failover_notices_an_enlarged_or_deleted_topic(settings, monkeypatch):
     monkeypatch.setattr(status_shards, "ASK_AGAIN_S", 0.0)
     create_topics(settings)
     writable, admin = status_shards.WritableShards(settings), ConnectionCheck(settings).admin
@@ -256,7 +258,7 @@ def test_an_agent_of_the_last_release_finishes_a_routed_workflow(settings, proce
 
 
 @pytest.mark.slow
-def test_an_open_workflow_hears_of_a_rollback_after_the_topic_is_deleted(settings, processor, agent):
+def test_an_open_workflow_learns_of_a_rollback_after_the_topic_is_deleted(settings, processor, agent):
     create_topics(settings)
     processor()
     runtime = agent(3)

@@ -9,7 +9,7 @@ from amends.local.story.audit import STRIPE_TOKEN
 from amends.local.story.remote import call
 
 
-def test_the_judge_reads_charges_refunds_and_both_histories_from_the_services_themselves() -> None:
+def test_the_audit_reads_charges_refunds_and_both_histories_from_the_services() -> None:
     with demo_services() as outside:
         addresses = outside.addresses
         client = stripe.StripeClient(STRIPE_TOKEN, base_addresses={"api": addresses.payments}, max_network_retries=0)

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.mark.slow
-def test_what_an_agent_wrote_in_a_domain_nobody_here_made_is_as_it_was_before(tmp_path: Path) -> None:
+def test_an_agents_writes_in_a_third_party_benchmark_are_restored(tmp_path: Path) -> None:
     figures = tmp_path / "figures.json"
     command = [sys.executable, "-m", "bench.tau2", "--cases", str(CASES), "--lease", "6s", "--json", str(figures)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False)

@@ -71,7 +71,7 @@ Served = tuple[CompensatorRig, Worker]
 
 
 @pytest.mark.parametrize("tool", ["files.plain", "files.coroutine"])
-async def test_a_command_is_carried_out_once_recorded_and_settled(served: Served, workflow: str, tool: str) -> None:
+async def test_a_command_is_executed_once_recorded_and_settled(served: Served, workflow: str, tool: str) -> None:
     rig, _ = served
     command = rig.undo(workflow, tool)
     rig.command(command)
@@ -89,7 +89,7 @@ async def test_a_command_is_carried_out_once_recorded_and_settled(served: Served
     assert isinstance(answer, Done)
 
 
-async def test_a_run_started_at_once_is_undone_in_plan_order(served: Served, workflow: str) -> None:
+async def test_a_batch_started_at_once_is_undone_in_plan_order(served: Served, workflow: str) -> None:
     rig, _ = served
     offset = rig.started(workflow)
     names = [f"{workflow}-{name}" for name in ("c", "b", "a")]
@@ -149,7 +149,7 @@ async def test_a_probe_reads_the_step_from_the_ledger_and_a_resend_makes_the_cal
     assert [line for line in lines_of(rig.world) if workflow in line] == [f"do {workflow} {key}"]
 
 
-async def test_health_says_whether_commands_end(served: Served, workflow: str) -> None:
+async def test_health_and_metrics_report_finished_commands(served: Served, workflow: str) -> None:
     rig, worker = served
     rig.command(rig.undo(workflow))
     await rig.until(lambda: rig.undo_statuses(workflow) == ["STARTED", "UNDONE"])
@@ -188,7 +188,7 @@ async def test_a_compensator_with_a_backlog_reports_to_every_partition(rig: Comp
 
 
 @pytest.mark.failure_case("C37")
-async def test_what_is_no_command_goes_to_the_dead_letters_byte_for_byte_and_the_lane_goes_on(
+async def test_a_record_that_is_not_a_command_is_dead_lettered_byte_for_byte_and_the_lane_continues(
     rig: CompensatorRig,
 ) -> None:
     topic, dead = rig.kafka.topics.undo(LANE), rig.kafka.topics.undo_dead_letters(LANE)
@@ -232,7 +232,7 @@ async def test_what_is_no_command_goes_to_the_dead_letters_byte_for_byte_and_the
 
 @pytest.mark.failure_case("C27")
 @pytest.mark.parametrize("trouble", ["none at all", "out of reach", "flushed"])
-async def test_without_its_registry_the_read_back_still_lets_one_delivery_through(
+async def test_without_redis_the_ownership_check_still_lets_only_one_delivery_through(
     rig: CompensatorRig, own_redis: RedisServer, trouble: str
 ) -> None:
     rig.redis_url = "" if trouble == "none at all" else own_redis.url
@@ -270,9 +270,7 @@ async def test_partitions_that_move_while_undos_run_lose_none_and_repeat_none(ri
 
 
 @pytest.mark.failure_case("C26")
-async def test_a_worker_that_was_killed_in_an_undo_leaves_it_spent_and_nobody_runs_it_again(
-    rig: CompensatorRig, tmp_path: Path
-) -> None:
+async def test_an_attempt_whose_worker_was_killed_is_not_run_again(rig: CompensatorRig, tmp_path: Path) -> None:
     command = rig.undo("w1", seconds=20)
     first = rig.process(tmp_path / "first.log")
     try:
@@ -293,7 +291,7 @@ async def test_a_worker_that_was_killed_in_an_undo_leaves_it_spent_and_nobody_ru
         first.wait()
 
 
-async def test_a_worker_told_to_stop_ends_what_it_began_and_commits_it(rig: CompensatorRig, tmp_path: Path) -> None:
+async def test_a_stopping_worker_finishes_and_commits_its_running_commands(rig: CompensatorRig, tmp_path: Path) -> None:
     log = tmp_path / "worker.log"
     process = rig.process(log, AMENDS_COMPENSATOR__CONCURRENCY_MAX="1")
     try:
@@ -341,7 +339,7 @@ async def test_a_worker_frozen_for_longer_than_half_its_lease_does_not_use_what_
 # --- the start, and health ------------------------------------------------------------------------------------------
 
 
-async def test_of_two_workers_with_one_instance_id_the_older_ends_with_words(rig: CompensatorRig) -> None:
+async def test_of_two_workers_with_one_instance_id_the_older_exits_with_a_message(rig: CompensatorRig) -> None:
     older = Worker(rig.kafka, rig.settings(instance_id="files-1"))
     serving = asyncio.create_task(older.run(asyncio.Event()))
     await asyncio.wait_for(older.ready.wait(), DEADLINE_S)

@@ -28,7 +28,7 @@ def hits_processor(plan: Plan) -> bool:
 @pytest.mark.redis
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_nothing_is_left_or_done_twice_where_processors_of_faust_are_killed_and_frozen_inside_of_calls(
+def test_no_effect_is_left_or_repeated_when_faust_processors_are_killed_or_frozen_during_calls(
     kafka: KafkaServer, own_redis: RedisServer, tmp_path: Path
 ) -> None:
     seed = int(os.environ.get("KILLING_SEED", "0")) or random.SystemRandom().randrange(1, 1_000_000)

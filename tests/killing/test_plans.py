@@ -15,7 +15,7 @@ def killed(moment: Moment, call: int) -> Plan:
     return Plan(1, (Strike(Act.KILL_CALLER, moment, FORWARD[call]),))
 
 
-def test_the_same_seed_is_the_same_plan() -> None:
+def test_the_seed_determines_the_plan() -> None:
     assert [plan_of(seed) for seed in SEEDS] == [plan_of(seed) for seed in SEEDS]
 
 
@@ -24,16 +24,16 @@ def test_callers_are_killed_at_every_moment_of_every_call_by_some_seed() -> None
     assert found == {(call, moment) for call in (*FORWARD, *BACKWARD) for moment in Moment}
 
 
-def test_every_act_is_done_by_some_seed() -> None:
+def test_every_fault_action_occurs_for_some_seed() -> None:
     assert {strike.act for seed in SEEDS for strike in plan_of(seed).strikes} == set(Act)
 
 
-def test_of_a_call_killed_after_its_effect_the_undoing_is_demanded() -> None:
+def test_a_call_killed_after_its_effect_must_be_undone() -> None:
     (wanted,) = allowed(killed(Moment.AFTER, 2), AgentExit.KILLED)
     assert [wanted[kind] for kind in SEQUENCE] == ["undone"] * 3 + ["undone or never done"]
 
 
-def test_of_a_call_killed_before_its_effect_it_may_never_have_been_made() -> None:
+def test_a_call_killed_before_its_effect_may_be_undone_or_never_made() -> None:
     (wanted,) = allowed(killed(Moment.BEFORE, 2), AgentExit.KILLED)
     assert [wanted[kind] for kind in SEQUENCE] == ["undone"] * 2 + ["undone or never done"] * 2
 
@@ -45,7 +45,7 @@ def test_only_an_agent_killed_after_an_answer_may_have_succeeded() -> None:
     assert allowed(killed(Moment.AFTER, 3), AgentExit.SUCCEEDED) == [in_effect]
 
 
-def test_a_strike_falls_once_and_only_on_its_order() -> None:
+def test_a_fault_fires_once_and_only_for_its_order() -> None:
     hits: list[str] = []
 
     def hit(order: str, strike: Strike, port: int) -> bool:

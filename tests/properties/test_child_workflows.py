@@ -146,7 +146,7 @@ class Play:
 
 @pytest.mark.failure_case("C15")
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_a_root_that_fails_has_its_whole_family_undone_in_order_and_nobody_else(seed: int) -> None:
+def test_a_failed_root_has_all_its_descendants_undone_once_and_in_order(seed: int) -> None:
     play = Play(seed)
     for _ in range(MOVES):
         play.move()

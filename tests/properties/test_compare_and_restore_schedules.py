@@ -199,7 +199,7 @@ def _played(schedule: Schedule) -> Play:
 
 @pytest.mark.failure_case("C29")
 @pytest.mark.parametrize("known", ["after-image", "writes", "nothing"])
-def test_in_every_schedule_nobody_s_newer_value_is_lost_and_nothing_hangs(known: str) -> None:
+def test_no_schedule_loses_another_writers_value_or_hangs(known: str) -> None:
     played = 0
     for schedule in schedules():
         if schedule.known != known:

@@ -53,12 +53,12 @@ def check_plans(samples: list[Sample]) -> None:
 
 
 @given(stories())
-def test_a_plan_that_knows_what_was_commanded_leaves_out_nothing_else(samples: list[Sample]) -> None:
+def test_a_plan_omits_only_the_undos_that_were_already_commanded(samples: list[Sample]) -> None:
     check_plans(samples)
 
 
 @given(returning_stories())
-def test_nor_does_it_where_agents_go_back_to_savepoints(samples: list[Sample]) -> None:
+def test_a_plan_with_savepoints_omits_only_the_undos_that_were_already_commanded(samples: list[Sample]) -> None:
     check_plans(samples)
 
 
@@ -96,9 +96,7 @@ def built_anew(workflow: Workflow) -> Workflow:
 
 
 @given(returning_stories(), st.lists(st.integers(-9_000, 40_000), min_size=1))
-def test_what_is_kept_from_fact_to_fact_is_what_is_found_anew_whatever_the_clocks_say(
-    samples: list[Sample], clocks: list[int]
-) -> None:
+def test_incremental_state_equals_recomputed_state_for_any_clock(samples: list[Sample], clocks: list[int]) -> None:
     fold, idle_gaps, fresh = partition(), IdleGaps(), dict[tuple[object, ...], int]()
     for record, ahead_ms in zip(ledger_of(samples), itertools.cycle(clocks), strict=False):
         fold.apply_record(record)
@@ -155,12 +153,12 @@ def calls_of_a_fact(contract: Contract, unknown: int) -> float:
 
 
 @pytest.mark.parametrize("contract", CONTRACTS[:4], ids=lambda contract: contract.tool_name)
-def test_a_fact_costs_the_same_beside_ten_unknown_steps_and_beside_a_thousand(contract: Contract) -> None:
+def test_an_event_costs_the_same_with_ten_unknown_steps_and_with_a_thousand(contract: Contract) -> None:
     few, many = calls_of_a_fact(contract, 10), calls_of_a_fact(contract, 1_000)
     assert many < few * 1.5 + 50, f"{few:g} calls a fact, then {many:g}"
 
 
-def test_a_step_that_left_the_ladder_unnoticed_costs_a_look_and_not_the_partition() -> None:
+def test_a_step_that_left_reconciliation_unnoticed_does_not_crash_the_partition() -> None:
     """Found by review: it was asserted, where nothing turns what is raised into an incident."""
     ledger = Ledger()
     ledger.start()
@@ -174,7 +172,7 @@ def test_a_step_that_left_the_ladder_unnoticed_costs_a_look_and_not_the_partitio
     assert soonest_ms(workflow, idle_gaps, now_ms, {}) is None
 
 
-def test_who_leaves_the_ladder_is_proposed_once_however_far_the_fold_lags_behind_the_clock() -> None:
+def test_a_reconciliation_timeout_is_proposed_once_however_far_the_processor_lags() -> None:
     ledger, unknown, lag_ms = Ledger(), 20, 1_000
     ledger.start()
     for number in range(unknown):

@@ -11,7 +11,7 @@ from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand
 
 
 @given(stories())
-def test_no_sequence_of_facts_makes_the_fold_raise(samples: list[Sample]) -> None:
+def test_no_sequence_of_events_makes_the_state_machine_raise(samples: list[Sample]) -> None:
     fold, _ = after(ledger_of(samples))
     fold.changes()
     workflow = fold.workflow("w")
@@ -20,7 +20,7 @@ def test_no_sequence_of_facts_makes_the_fold_raise(samples: list[Sample]) -> Non
 
 
 @given(st.lists(st.builds(Sample, facts(), st.just(10)), min_size=1, max_size=8))
-def test_facts_of_a_workflow_that_never_started_undo_nothing(samples: list[Sample]) -> None:
+def test_events_of_a_workflow_that_never_started_undo_nothing(samples: list[Sample]) -> None:
     without_start = [
         one for one in samples if getattr(one.fact, "status", None) != "STARTED" or hasattr(one.fact, "step_id")
     ]
@@ -30,7 +30,7 @@ def test_facts_of_a_workflow_that_never_started_undo_nothing(samples: list[Sampl
 
 
 @given(stories())
-def test_a_fact_folded_twice_changes_nothing(samples: list[Sample]) -> None:
+def test_an_event_applied_twice_changes_nothing(samples: list[Sample]) -> None:
     once, twice = partition(), partition()
     for record in ledger_of(samples):
         once.apply_record(record)
@@ -52,7 +52,9 @@ def test_a_restore_at_any_point_leaves_the_same_state(samples: list[Sample], dat
 
 
 @given(stories(), st.data())
-def test_a_fold_that_lost_its_memory_writes_the_same_changelog(samples: list[Sample], data: st.DataObject) -> None:
+def test_a_state_machine_that_lost_its_memory_writes_the_same_changelog(
+    samples: list[Sample], data: st.DataObject
+) -> None:
     """Whatever was checkpointed and when: the ledger alone decides."""
     records = ledger_of(samples)
     fold, kept = partition(), dict[bytes, bytes | None]()
@@ -84,7 +86,7 @@ def test_nothing_is_decided_twice(samples: list[Sample], data: st.DataObject) ->
 
 
 @given(stories())
-def test_state_survives_its_own_bytes(samples: list[Sample]) -> None:
+def test_state_survives_a_serialization_round_trip(samples: list[Sample]) -> None:
     fold = partition()
     for record in ledger_of(samples):
         fold.apply_record(record)

@@ -29,14 +29,14 @@ def marked(workflow: Workflow) -> set[str]:
 
 
 @given(returning_stories())
-def test_no_sequence_of_facts_makes_the_fold_raise(samples: list[Sample]) -> None:
+def test_no_sequence_of_events_makes_the_state_machine_raise(samples: list[Sample]) -> None:
     fold, _ = after(ledger_of(samples))
     fold.changes()
     assert [t.reason for t in held(fold).header.incidents if t.kind == "poisoned"] == []
 
 
 @given(returning_stories())
-def test_what_is_condemned_stays_condemned(samples: list[Sample]) -> None:
+def test_a_step_marked_for_compensation_stays_marked(samples: list[Sample]) -> None:
     fold, before = partition(), set[str]()
     for record in ledger_of(samples):
         fold.apply_record(record)
@@ -46,7 +46,7 @@ def test_what_is_condemned_stays_condemned(samples: list[Sample]) -> None:
 
 
 @given(returning_stories())
-def test_condemned_is_what_was_started_in_an_ended_epoch_behind_its_savepoint(samples: list[Sample]) -> None:
+def test_marked_steps_are_those_started_after_the_savepoint_in_an_ended_epoch(samples: list[Sample]) -> None:
     """Told anew from every turn there ever was, and where each attempt stands."""
     fold, turns, epoch = partition(), list[tuple[int, int, bool]](), 0
     for record in ledger_of(samples):
@@ -67,7 +67,7 @@ def test_condemned_is_what_was_started_in_an_ended_epoch_behind_its_savepoint(sa
 
 
 @given(returning_stories())
-def test_only_what_is_condemned_is_undone(samples: list[Sample]) -> None:
+def test_only_steps_marked_for_compensation_are_undone(samples: list[Sample]) -> None:
     fold = partition()
     for record in ledger_of(samples):
         fold.apply_record(record)
@@ -77,7 +77,7 @@ def test_only_what_is_condemned_is_undone(samples: list[Sample]) -> None:
 
 
 @given(returning_stories())
-def test_nothing_is_closed_while_something_condemned_is_owed(samples: list[Sample]) -> None:
+def test_no_workflow_closes_while_a_marked_step_has_an_outstanding_undo(samples: list[Sample]) -> None:
     fold, phase = partition(), Phase.NONE
     for record in ledger_of(samples):
         fold.apply_record(record)
@@ -89,7 +89,7 @@ def test_nothing_is_closed_while_something_condemned_is_owed(samples: list[Sampl
 
 
 @given(returning_stories())
-def test_state_survives_its_own_bytes(samples: list[Sample]) -> None:
+def test_state_survives_a_serialization_round_trip(samples: list[Sample]) -> None:
     fold = partition()
     for record in ledger_of(samples):
         fold.apply_record(record)
@@ -98,7 +98,7 @@ def test_state_survives_its_own_bytes(samples: list[Sample]) -> None:
 
 
 @given(returning_stories())
-def test_a_crash_in_the_middle_decides_nothing_else(samples: list[Sample]) -> None:
+def test_a_crash_in_the_middle_changes_no_decision(samples: list[Sample]) -> None:
     records: list[Appended] = ledger_of(samples)
     lived, sent = after(records)
     died, sent_by_both = after(records, restored_before=len(records) // 2)

@@ -76,7 +76,7 @@ def said_and_lost() -> None:
     ],
     ids=["an answer that can't be recorded", "an error behind the 202", "no answer"],
 )
-def test_a_call_that_may_have_been_taken_is_not_undone_before_it_lands(
+def test_a_call_that_may_have_been_accepted_is_not_undone_before_it_lands(
     pipeline: MemoryPipeline, declared: dict[str, Any], answer: Callable[[], object]
 ) -> None:
     machines: set[str] = set()
@@ -97,7 +97,7 @@ def test_a_call_that_may_have_been_taken_is_not_undone_before_it_lands(
 
 
 @pytest.mark.parametrize("closed_by", ["handler", "callback", "poll", "a look behind a timeout"])
-def test_a_refund_that_bounces_behind_its_end_is_an_incident(pipeline: MemoryPipeline, closed_by: str) -> None:
+def test_a_refund_that_bounces_after_its_undo_closed_is_an_incident(pipeline: MemoryPipeline, closed_by: str) -> None:
     tokens: list[str] = []
 
     @compensable("shop.pay")
@@ -138,7 +138,7 @@ def granting(told: Callable[[str], None], revoked: list[str | None]) -> Callable
     return grant
 
 
-def test_a_remote_that_says_absent_of_what_it_called_present_is_an_incident(pipeline: MemoryPipeline) -> None:
+def test_an_absent_callback_after_a_present_one_is_an_incident(pipeline: MemoryPipeline) -> None:
     tokens: list[str] = []
     with workflow("w"):
         granting(tokens.append, [])()
@@ -147,7 +147,7 @@ def test_a_remote_that_says_absent_of_what_it_called_present_is_an_incident(pipe
     assert pipeline.end() == ["SUCCEEDED", "contradiction"]
 
 
-def test_a_callback_that_says_no_more_than_present_keeps_what_the_202_told(pipeline: MemoryPipeline) -> None:
+def test_a_present_callback_without_output_keeps_the_output_of_the_202(pipeline: MemoryPipeline) -> None:
     tokens: list[str] = []
     revoked: list[str | None] = []
     grant = granting(tokens.append, revoked)
@@ -158,7 +158,7 @@ def test_a_callback_that_says_no_more_than_present_keeps_what_the_202_told(pipel
     assert revoked == ["g_1"]
 
 
-def test_such_a_callback_that_overtakes_the_202_leaves_the_word_to_that(pipeline: MemoryPipeline) -> None:
+def test_a_present_callback_that_overtakes_the_202_keeps_the_output_of_the_202(pipeline: MemoryPipeline) -> None:
     revoked: list[str | None] = []
     grant = granting(lambda token: pipeline.call_back(token, Present()), revoked)
     with pipeline.failing(grant):
@@ -167,7 +167,7 @@ def test_such_a_callback_that_overtakes_the_202_leaves_the_word_to_that(pipeline
     assert revoked == ["g_1"]
 
 
-async def test_an_undo_that_is_cut_off_at_its_lease_behind_a_202_was_taken() -> None:
+async def test_an_undo_cancelled_at_its_lease_after_a_202_counts_as_accepted() -> None:
     pay = compensable("shop.pay")(lambda: None)
 
     @pay.undo(arguments={})

@@ -80,7 +80,7 @@ def test_a_resumed_agent_with_a_client_of_its_own_pays_once(pipeline: MemoryPipe
     assert len(made) == 1
 
 
-def test_objects_that_print_otherwise_are_two_and_one_is_one(pipeline: MemoryPipeline) -> None:
+def test_opaque_arguments_are_told_apart_by_their_repr(pipeline: MemoryPipeline) -> None:
     pay, _ = counting()
     first, second = Client(), Client()
     with workflow("w"):
@@ -88,7 +88,7 @@ def test_objects_that_print_otherwise_are_two_and_one_is_one(pipeline: MemoryPip
 
 
 @pytest.mark.parametrize("resuming", [False, True], ids=["in one scope", "resumed"])
-def test_a_call_whose_objects_may_be_others_is_neither_answered_from_the_record_nor_made(
+def test_a_call_with_ambiguous_object_arguments_is_neither_answered_from_the_record_nor_made(
     pipeline: MemoryPipeline, resuming: bool
 ) -> None:
     pay, made = counting()
@@ -103,7 +103,7 @@ def test_a_call_whose_objects_may_be_others_is_neither_answered_from_the_record_
     assert len(made) == 1
 
 
-def test_nobody_is_asked_to_approve_what_can_not_be_recorded(pipeline: MemoryPipeline) -> None:
+def test_no_approval_is_requested_for_arguments_that_cannot_be_recorded(pipeline: MemoryPipeline) -> None:
     pay, made = counting(approval="24h")
     with workflow("w"), pytest.raises(Rejected, match="Customer cannot be recorded"):
         pay([Customer()])
@@ -195,7 +195,7 @@ def test_a_recorded_result_comes_back_as_what_the_tool_returned(
     assert again == value
 
 
-def test_a_successor_gets_past_a_call_without_a_result_of_which_a_person_says_that_it_happened(
+def test_a_resumed_agent_passes_a_call_without_a_result_that_an_operator_marked_present(
     pipeline: MemoryPipeline,
 ) -> None:
     @irreversible("shop.ship")
@@ -211,7 +211,7 @@ def test_a_successor_gets_past_a_call_without_a_result_of_which_a_person_says_th
     assert pipeline.end() == ["SUCCEEDED"]
 
 
-def test_a_resumed_agent_gets_the_202_of_a_call_of_which_a_callback_says_no_more_than_present(
+def test_a_resumed_agent_gets_the_202_response_if_the_callback_had_no_output(
     pipeline: MemoryPipeline,
 ) -> None:
     tokens: list[str] = []
@@ -269,7 +269,7 @@ def test_present_without_an_output_does_not_say_that_the_call_returned_nothing(
         (1296269, None, "1296269", ["input.ref"]),
     ],
 )
-def test_what_was_built_on_an_id_in_another_form_is_undone_first(
+def test_a_step_that_uses_an_id_in_another_form_is_undone_first(
     pipeline: MemoryPipeline, first: object, output: object, second: str, resources: list[str]
 ) -> None:
     undone: list[str] = []
@@ -299,7 +299,9 @@ def test_what_was_built_on_an_id_in_another_form_is_undone_first(
 
 
 @pytest.mark.parametrize("told_by", ["its call", "a probe", "a callback"])
-def test_an_id_that_is_too_long_for_a_record_reaches_no_undo_in_part(pipeline: MemoryPipeline, told_by: str) -> None:
+def test_an_id_that_is_too_long_to_record_never_reaches_an_undo_truncated(
+    pipeline: MemoryPipeline, told_by: str
+) -> None:
     ids, tokens, cancelled = {"handle": "h" * 2_001}, list[str](), list[str]()
 
     @compensable("shop.order")

@@ -83,7 +83,7 @@ def test_a_task_that_outlives_its_scope_is_refused_its_next_call(
 
 
 @pytest.mark.parametrize("has_grandparent", [False, True])
-def test_a_task_that_outlives_its_scope_begins_nothing_in_another_family(
+def test_a_task_that_outlives_its_scope_starts_no_child_under_another_parent(
     pipeline: MemoryPipeline, has_grandparent: bool
 ) -> None:
     shipped: list[int] = []
@@ -119,7 +119,9 @@ def test_a_task_that_outlives_its_scope_begins_nothing_in_another_family(
     assert (pipeline.end(), shipped) == (["COMPENSATED"], [4])
 
 
-def test_who_drops_a_generator_that_has_a_scope_open_goes_on_in_his_own(pipeline: MemoryPipeline) -> None:
+def test_an_agent_that_drops_a_generator_with_an_open_scope_continues_in_its_own_workflow(
+    pipeline: MemoryPipeline,
+) -> None:
     shipped: list[int] = []
     ship = shipping(pipeline, shipped)
 
@@ -151,7 +153,7 @@ def test_who_drops_a_generator_that_has_a_scope_open_goes_on_in_his_own(pipeline
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_nothing_is_undone_to_a_name_whose_last_savepoint_is_in_doubt(
+def test_undo_to_rejects_a_name_whose_last_savepoint_is_unacknowledged(
     pipeline: MemoryPipeline, is_cancelled: bool
 ) -> None:
     pipeline.undoing = True
@@ -180,7 +182,7 @@ def test_nothing_is_undone_to_a_name_whose_last_savepoint_is_in_doubt(
     asyncio.run(agent())
 
 
-def test_an_outcome_that_is_owed_and_too_large_is_made_smaller(pipeline: MemoryPipeline) -> None:
+def test_a_pending_outcome_that_is_too_large_is_shrunk(pipeline: MemoryPipeline) -> None:
     pipeline.fault = lambda fact: Unwritten("too large", too_large=True) if len(encode(fact)) > 100_000 else None
 
     @reversible("shop.render")

@@ -55,7 +55,7 @@ class Store:
         return move
 
 
-def test_a_call_that_was_refused_and_made_again_puts_back_what_it_found_the_second_time(
+def test_a_call_that_was_refused_and_made_again_restores_its_second_before_image(
     pipeline: MemoryPipeline,
 ) -> None:
     store = Store(pipeline)
@@ -75,7 +75,7 @@ def test_a_call_that_was_refused_and_made_again_puts_back_what_it_found_the_seco
 @pytest.mark.parametrize(
     ("writes", "held", "end"), [("input.city", "Rome", ["COMPENSATED"]), ("", "Bonn", ["TURNED", "changed_since"])]
 )
-def test_a_write_that_is_not_shown_yet_is_not_taken_for_none(
+def test_a_write_that_is_not_visible_yet_is_not_taken_for_no_write(
     pipeline: MemoryPipeline, writes: str, held: str, end: list[str]
 ) -> None:
     store = Store(pipeline, lag_s=3)
@@ -95,7 +95,7 @@ def test_a_write_that_changed_nothing_closes_once_it_has_settled(pipeline: Memor
 
 
 @pytest.mark.parametrize("resources", [["input.customer"], []])
-def test_a_value_that_a_later_call_wrote_is_not_taken_for_the_one_of_before(
+def test_a_value_that_a_later_call_wrote_is_not_taken_for_the_before_image(
     pipeline: MemoryPipeline, resources: list[str]
 ) -> None:
     store = Store(pipeline)
@@ -112,7 +112,7 @@ def test_a_value_that_a_later_call_wrote_is_not_taken_for_the_one_of_before(
     assert (store.held, pipeline.end()) == ("Rome", ["COMPENSATED"])
 
 
-def test_nor_is_one_that_a_child_may_have_written(pipeline: MemoryPipeline) -> None:
+def test_a_value_that_a_child_may_have_written_is_not_taken_for_the_before_image(pipeline: MemoryPipeline) -> None:
     store = Store(pipeline)
     move = store.tool()
     with pipeline.failing(move):
@@ -125,7 +125,7 @@ def test_nor_is_one_that_a_child_may_have_written(pipeline: MemoryPipeline) -> N
 
 
 @pytest.mark.parametrize("unanswered", ["call", "undo"])
-def test_no_child_is_suspected_of_what_an_unanswered_request_explains(
+def test_a_change_that_an_unanswered_request_explains_is_not_blamed_on_a_child(
     pipeline: MemoryPipeline, unanswered: str
 ) -> None:
     class Silent(Store):
@@ -145,7 +145,7 @@ def test_no_child_is_suspected_of_what_an_unanswered_request_explains(
     assert pipeline.end() == ["TURNED", "child_waits"]
 
 
-def test_a_callback_behind_the_success_keeps_the_after_image(pipeline: MemoryPipeline) -> None:
+def test_a_callback_after_the_success_keeps_the_after_image(pipeline: MemoryPipeline) -> None:
     store = Store(pipeline)
     move = store.tool(writes="")
     with pipeline.failing(move):

@@ -121,7 +121,7 @@ class Account:
 
 
 @pytest.mark.usefixtures("keys")
-def test_a_secret_comes_back_as_it_was_before_the_call_with_all_that_is_masked_in_it(pipeline: MemoryPipeline) -> None:
+def test_an_undo_gets_a_secret_as_it_was_before_the_call_including_masked_fields(pipeline: MemoryPipeline) -> None:
     seen: list[Account] = []
 
     @compensable("shop.open")
@@ -157,7 +157,9 @@ def raising(token: str) -> None:
         lambda token: {"token": token},
     ],
 )
-def test_what_an_undo_says_is_kept_without_its_secret(pipeline: MemoryPipeline, says: Callable[[str], object]) -> None:
+def test_an_undos_result_is_recorded_without_its_secret(
+    pipeline: MemoryPipeline, says: Callable[[str], object]
+) -> None:
     seen: list[str] = []
 
     def delete(token: str) -> object:
@@ -178,7 +180,7 @@ def test_without_a_key_the_call_is_not_made(pipeline: MemoryPipeline) -> None:
 
 
 @pytest.mark.usefixtures("keys")
-def test_a_secret_that_has_no_form_is_refused_before_the_call(pipeline: MemoryPipeline) -> None:
+def test_a_secret_that_cannot_be_serialized_is_rejected_before_the_call(pipeline: MemoryPipeline) -> None:
     with workflow("w"), pytest.raises(Rejected, match="cannot be serialized"):
         posting(print)("hello", object())
     assert pipeline.steps("w") == []
@@ -203,7 +205,7 @@ def test_an_undo_whose_key_is_missing_is_not_called_and_is_done_once_the_key_is_
 
 
 @pytest.mark.parametrize("other", EncryptionContext._fields)
-def test_a_secret_opens_only_for_what_it_was_encrypted_for(other: str) -> None:
+def test_a_secret_decrypts_only_in_its_own_encryption_context(other: str) -> None:
     made, purpose = key_pair(), EncryptionContext("w", "shop.post", "token")
     encrypted, decrypter = "d1:" + Encrypter(made.public)(b'"it"', purpose), Decrypter(SecretStr(made.private))
     assert decrypter.opened({purpose.attribute: encrypted}, purpose) == "it"
@@ -213,7 +215,7 @@ def test_a_secret_opens_only_for_what_it_was_encrypted_for(other: str) -> None:
 
 
 @pytest.mark.parametrize("encrypted", ["", "no base64", "é", base64.b64encode(bytes(80)).decode()])
-def test_what_is_no_encrypted_secret_opens_to_nothing(encrypted: str) -> None:
+def test_an_invalid_ciphertext_is_not_decrypted(encrypted: str) -> None:
     purpose = EncryptionContext("w", "shop.post", "token")
     with pytest.raises(NotDecrypted):
         Decrypter(SecretStr(key_pair().private)).opened({purpose.attribute: f"d1:{encrypted}"}, purpose)
@@ -278,7 +280,7 @@ def test_a_step_that_is_sent_again_with_a_renewed_secret_is_undone_with_that(
     assert (pipeline.end(), seen) == (["COMPENSATED"], [TOKEN])
 
 
-def test_another_secret_than_the_one_that_is_wanted_is_not_handed_out() -> None:
+def test_a_secret_with_another_digest_is_not_returned() -> None:
     made, purpose = key_pair(), EncryptionContext("w", "shop.post", "token")
     held = {purpose.attribute: "d1:" + Encrypter(made.public)(b'"it"', purpose)}
     with pytest.raises(NotDecrypted, match="is missing from, or differs from"):
@@ -287,7 +289,7 @@ def test_another_secret_than_the_one_that_is_wanted_is_not_handed_out() -> None:
 
 @pytest.mark.usefixtures("keys", "work_while_agents_wait")
 @pytest.mark.parametrize("compares", [False, True])
-def test_an_undo_that_is_owed_spares_the_same_call_made_again_with_a_renewed_secret(
+def test_an_outstanding_undo_spares_the_same_call_made_again_with_a_renewed_secret(
     pipeline: MemoryPipeline, compares: bool
 ) -> None:
     seats, is_down = {"12A": "free"}, True
@@ -322,7 +324,7 @@ def test_an_undo_that_is_owed_spares_the_same_call_made_again_with_a_renewed_sec
 
 
 @pytest.mark.usefixtures("keys")
-def test_who_gives_an_undo_other_arguments_need_not_know_its_secret(pipeline: MemoryPipeline) -> None:
+def test_an_operator_can_edit_an_undos_arguments_without_its_secret(pipeline: MemoryPipeline) -> None:
     seen: list[str] = []
 
     def delete(token: str) -> NotUndone | None:
@@ -343,7 +345,7 @@ def test_who_gives_an_undo_other_arguments_need_not_know_its_secret(pipeline: Me
     [(RootModel[SecretStr](SecretStr(TOKEN)), TOKEN), ({SecretStr(TOKEN)}, [TOKEN])],
     ids=["root", "set"],
 )
-def test_a_mask_is_taken_off_wherever_it_stands(pipeline: MemoryPipeline, masked: object, bare: object) -> None:
+def test_a_masked_value_is_unmasked_at_any_depth(pipeline: MemoryPipeline, masked: object, bare: object) -> None:
     seen: list[object] = []
     post = compensable("shop.post")(secret("token")(lambda token: None))
     post.undo(arguments={"token": "input.token"})(lambda token: seen.append(token))
@@ -391,7 +393,7 @@ def test_a_test_of_an_agent_needs_no_key() -> None:
 
 
 @pytest.mark.usefixtures("work_while_agents_wait")
-def test_calls_with_secrets_that_touch_other_resources_are_not_one_made_again(pipeline: MemoryPipeline) -> None:
+def test_calls_with_secrets_on_different_resources_are_not_taken_for_a_repeat(pipeline: MemoryPipeline) -> None:
     cities, is_down = {"ada": "Rome", "bob": "Oslo"}, True
 
     @reversible("shop.move", resources=["input.customer"])

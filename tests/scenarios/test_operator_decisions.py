@@ -62,7 +62,7 @@ class Shop:
 
 
 @pytest.mark.parametrize("people", [["ann"], ["ann", "bob"]])
-def test_what_is_undone_by_hand_before_its_window_closes_is_not_undone_again(
+def test_a_call_undone_by_hand_before_its_window_closes_is_not_undone_again(
     pipeline: MemoryPipeline, people: list[str]
 ) -> None:
     answers: list[object] = [Unknown("pending")]
@@ -80,7 +80,7 @@ def test_what_is_undone_by_hand_before_its_window_closes_is_not_undone_again(
     assert (shop.refunds, pipeline.end()) == ([], ["COMPENSATED"])
 
 
-def test_a_ruling_on_that_warning_counts_though_the_undo_has_become_due_since(pipeline: MemoryPipeline) -> None:
+def test_a_decision_on_a_window_warning_counts_although_the_undo_has_become_due(pipeline: MemoryPipeline) -> None:
     shop = Shop(pipeline, done_within="2h")
     with pipeline.failing():
         shop.charge()
@@ -93,7 +93,7 @@ def test_a_ruling_on_that_warning_counts_though_the_undo_has_become_due_since(pi
     assert (shop.refunds, pipeline.end()) == ([], ["COMPENSATED"])
 
 
-def test_two_people_say_present_and_are_then_asked_for_what_is_missing(pipeline: MemoryPipeline) -> None:
+def test_two_operators_confirm_present_and_are_then_asked_for_the_missing_arguments(pipeline: MemoryPipeline) -> None:
     shop = Shop(pipeline, second_person=["present"])
     with pipeline.failing():
         shop.charge()
@@ -106,7 +106,7 @@ def test_two_people_say_present_and_are_then_asked_for_what_is_missing(pipeline:
     assert (shop.refunds, pipeline.end()) == (["ch_9"], ["COMPENSATED"])
 
 
-def test_of_two_calls_that_a_claim_waits_for_each_incident_ends_when_it_is_decided(pipeline: MemoryPipeline) -> None:
+def test_each_incident_that_blocks_a_reported_success_closes_on_its_own_decision(pipeline: MemoryPipeline) -> None:
     shop = Shop(pipeline, losing=2)
     with workflow("w"):
         for _ in range(2):
@@ -117,7 +117,9 @@ def test_of_two_calls_that_a_claim_waits_for_each_incident_ends_when_it_is_decid
     assert pipeline.end() == ["FINISHING", "unknown"]
 
 
-def test_the_loss_of_what_was_to_be_undone_can_be_accepted_while_a_claim_waits_for_it(pipeline: MemoryPipeline) -> None:
+def test_the_loss_of_a_marked_call_can_be_accepted_while_a_reported_success_waits_for_it(
+    pipeline: MemoryPipeline,
+) -> None:
     shop = Shop(pipeline)
     with workflow("w", lease="1h") as wf:
         wf.savepoint("begun")
@@ -132,7 +134,7 @@ def test_the_loss_of_what_was_to_be_undone_can_be_accepted_while_a_claim_waits_f
 
 
 @pytest.mark.parametrize("has_probe", [True, False])
-def test_past_its_pivot_what_is_unknown_is_found_out_for_who_finishes_it(
+def test_past_the_pivot_an_unknown_outcome_is_resolved_for_the_resuming_agent(
     pipeline: MemoryPipeline, has_probe: bool
 ) -> None:
     shop = Shop(pipeline, probe=(lambda: Absent("not there")) if has_probe else None)
@@ -147,7 +149,7 @@ def test_past_its_pivot_what_is_unknown_is_found_out_for_who_finishes_it(
     assert (shop.charges, pipeline.end()) == (2, ["SUCCEEDED"])
 
 
-def test_the_loss_of_a_call_can_be_accepted_that_was_an_incident_before_it_was_condemned(
+def test_the_loss_of_a_call_can_be_accepted_if_its_incident_predates_the_rollback(
     pipeline: MemoryPipeline,
 ) -> None:
     shop = Shop(pipeline)
@@ -162,7 +164,7 @@ def test_the_loss_of_a_call_can_be_accepted_that_was_an_incident_before_it_was_c
     assert pipeline.end() == ["RUNNING"]
 
 
-def test_what_was_probed_in_vain_for_who_finishes_is_probed_anew_for_his_claim(pipeline: MemoryPipeline) -> None:
+def test_an_inconclusive_probe_past_the_pivot_is_repeated_for_a_reported_success(pipeline: MemoryPipeline) -> None:
     answers: list[object] = [Unknown("down")]
     Shop(pipeline, probe=lambda: answers[-1]).finish()
     pipeline.work(60)
@@ -175,7 +177,7 @@ def test_what_was_probed_in_vain_for_who_finishes_is_probed_anew_for_his_claim(p
 
 
 @pytest.mark.parametrize("done_within", [None, "80s"])
-def test_what_was_probed_in_vain_for_who_finishes_is_probed_anew_for_its_undo(
+def test_an_inconclusive_probe_past_the_pivot_is_repeated_for_a_rollback(
     pipeline: MemoryPipeline, done_within: str | None
 ) -> None:
     answers: list[object] = [Unknown("down")]
@@ -202,7 +204,9 @@ def test_past_its_pivot_nothing_is_undone_however_often_its_agents_fail(pipeline
     assert pipeline.end() == ["SUCCEEDED"]
 
 
-def test_a_person_is_asked_when_the_time_to_finish_is_over_though_an_agent_is_at_it(pipeline: MemoryPipeline) -> None:
+def test_an_incident_opens_when_the_time_to_finish_expires_although_an_agent_is_running(
+    pipeline: MemoryPipeline,
+) -> None:
     shop = Shop(pipeline, idempotency="natural")
     shop.finish()
     with workflow("w", on_existing="resume", lease="1h"):
@@ -218,12 +222,12 @@ def test_a_person_is_asked_when_the_time_to_finish_is_over_though_an_agent_is_at
     "fields",
     [{"past_pivot": "wait"}, {"around_waiting": "wait"}, {"before_irreversible": "wait"}, {"failed_by": ["wait"]}],
 )
-def test_a_word_that_a_policy_does_not_know_is_refused_where_it_is_written(fields: dict[str, Any]) -> None:
+def test_an_unknown_policy_value_is_rejected_at_construction(fields: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match="not 'wait'"):
         Policy(**fields)
 
 
-def test_going_back_to_a_savepoint_does_not_make_a_workflow_less_unfinished(pipeline: MemoryPipeline) -> None:
+def test_a_rollback_to_a_savepoint_does_not_close_the_unfinished_incident(pipeline: MemoryPipeline) -> None:
     with suppress(KeyError), workflow("w", policy=FINISH):
         Shop(pipeline).ship()
         raise KeyError
@@ -249,7 +253,7 @@ def test_an_agent_that_was_superseded_does_not_cut_short_the_wait_of_its_success
 
 @pytest.mark.parametrize("probed_s", [2, 60])
 @pytest.mark.parametrize("savepoint", [None, "shipped"])
-def test_what_is_undone_by_hand_while_it_is_probed_anew_is_not_undone_again(
+def test_a_call_undone_by_hand_while_it_is_probed_again_is_not_undone_twice(
     pipeline: MemoryPipeline, savepoint: str | None, probed_s: int
 ) -> None:
     answers: list[object] = [Unknown("down")]
@@ -282,7 +286,7 @@ def test_a_renewed_budget_of_probes_outlasts_a_restart_and_ends_with_a_new_send(
     assert (shop.charges > 1, held.steps[0].probes_before) == (True, 0)
 
 
-def test_nobody_marks_a_call_as_undone_while_it_is_being_sent_again(pipeline: MemoryPipeline) -> None:
+def test_a_call_cannot_be_marked_undone_while_it_is_being_resent(pipeline: MemoryPipeline) -> None:
     with workflow("w"), suppress(TimeoutError):
         Shop(pipeline, idempotency="natural").charge()
     pipeline.work(20)

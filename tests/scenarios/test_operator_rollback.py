@@ -69,7 +69,9 @@ def fleet(pipeline: MemoryPipeline) -> Fleet:
     return Fleet(pipeline)
 
 
-def test_a_family_is_undone_in_its_order_however_often_it_is_contained(pipeline: MemoryPipeline, fleet: Fleet) -> None:
+def test_parent_and_children_are_undone_in_order_however_often_they_are_contained(
+    pipeline: MemoryPipeline, fleet: Fleet
+) -> None:
     with workflow("w", agent="bad"):
         fleet.do(1)
         with workflow("child", agent="good"), workflow("grandchild", agent="bad"):
@@ -80,7 +82,7 @@ def test_a_family_is_undone_in_its_order_however_often_it_is_contained(pipeline:
     assert fleet.undone == [3, 2, 1]
 
 
-def test_a_child_whose_parent_is_not_contained_is_asked_itself(fleet: Fleet) -> None:
+def test_a_child_whose_parent_is_not_contained_gets_its_own_rollback_request(fleet: Fleet) -> None:
     with workflow("w", agent="good"), workflow("child", agent="bad"):
         fleet.do(1)
     assert fleet.contain("bad") == ["child"]
@@ -91,7 +93,9 @@ def test_a_child_that_still_runs_is_stopped_at_once(fleet: Fleet) -> None:
         assert fleet.contain("bad") == ["child", "w"]
 
 
-def test_what_an_agent_has_resumed_is_found_by_when_that_agent_came(pipeline: MemoryPipeline, fleet: Fleet) -> None:
+def test_a_resumed_workflow_is_selected_by_the_time_its_agent_resumed_it(
+    pipeline: MemoryPipeline, fleet: Fleet
+) -> None:
     since_ms = pipeline.now_ms + 60_000
     for agent in ("first", "second", "third"):
         with workflow("w", agent=agent, on_existing="resume") as wf:
@@ -101,7 +105,7 @@ def test_what_an_agent_has_resumed_is_found_by_when_that_agent_came(pipeline: Me
 
 
 @pytest.mark.parametrize("is_forgotten", [False, True])
-def test_it_is_undone_to_a_savepoint_in_any_epoch_and_the_rest_later(
+def test_an_operator_can_roll_back_to_a_savepoint_in_any_epoch_and_the_rest_later(
     pipeline: MemoryPipeline, fleet: Fleet, is_forgotten: bool
 ) -> None:
     with workflow("w", agent="bad") as wf:

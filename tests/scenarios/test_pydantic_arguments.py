@@ -44,7 +44,7 @@ def test_a_call_is_sent_again_with_the_fields_that_were_set_and_no_others(pipeli
     assert sent == [{"tag": None, "addresses": [{"city": "Rome"}, {"zipCode": "00100"}]}] * 2
 
 
-def test_a_model_that_nobody_can_rebuild_is_not_sent_again_as_something_else(pipeline: MemoryPipeline) -> None:
+def test_a_model_that_cannot_be_rebuilt_is_not_resent_as_something_else(pipeline: MemoryPipeline) -> None:
     sent: list[object] = []
 
     @reversible("shop.patch", idempotency="natural")
@@ -117,7 +117,7 @@ class Charge(BaseModel):
         return {"cents": fields.pop("amount", 0)}
 
 
-def test_a_validator_that_changes_what_it_is_given_is_given_the_record(pipeline: MemoryPipeline) -> None:
+def test_a_validator_that_transforms_its_input_gets_the_recorded_value(pipeline: MemoryPipeline) -> None:
     refunded: list[int] = []
     pay = compensable("shop.pay")(lambda: {"amount": 500})
 

@@ -101,7 +101,7 @@ def resumed(id: str = "w") -> workflow:
 
 @pytest.mark.parametrize("idempotency", ["key", "neither"])
 @pytest.mark.parametrize("first_try", ["refused", "stopped by a check"])
-def test_a_resumed_agent_meets_the_try_that_succeeded_and_not_the_one_before_it(
+def test_a_resumed_agent_gets_the_try_that_succeeded_and_not_the_one_before_it(
     pipeline: MemoryPipeline, first_try: str, idempotency: str
 ) -> None:
     hotel, objections = Hotel(pipeline, declining=first_try == "refused", idempotency=idempotency), ["busy"]
@@ -120,7 +120,7 @@ def test_a_resumed_agent_meets_the_try_that_succeeded_and_not_the_one_before_it(
     assert booked == [*hotel.rooms] * 3
 
 
-def test_what_was_called_behind_a_savepoint_is_no_other_try_of_what_was_refused_before_it(
+def test_a_call_after_a_savepoint_is_not_a_retry_of_one_refused_before_it(
     pipeline: MemoryPipeline,
 ) -> None:
     hotel = Hotel(pipeline, declining=1)
@@ -133,7 +133,7 @@ def test_what_was_called_behind_a_savepoint_is_no_other_try_of_what_was_refused_
             scope.leave_open("3d")
 
 
-def test_a_try_that_may_have_been_a_call_of_its_own_is_neither_handed_back_twice_nor_made_anew(
+def test_an_ambiguous_retry_is_neither_answered_from_the_record_twice_nor_made_again(
     pipeline: MemoryPipeline,
 ) -> None:
     hotel = Hotel(pipeline, declining=1)
@@ -148,7 +148,7 @@ def test_a_try_that_may_have_been_a_call_of_its_own_is_neither_handed_back_twice
     assert list(hotel.rooms.values()) == ["102", "101"]
 
 
-def test_the_call_for_one_object_is_not_taken_for_a_try_of_that_for_another(pipeline: MemoryPipeline) -> None:
+def test_a_call_for_one_object_is_not_taken_for_a_retry_of_the_call_for_another(pipeline: MemoryPipeline) -> None:
     hotel = Hotel(pipeline, declining=1)
     with resumed() as scope:
         with suppress(DeclinedError):
@@ -210,7 +210,7 @@ def test_a_value_is_set_back_under_an_id_that_it_had_before(pipeline: MemoryPipe
     assert streets == made.split()
 
 
-def test_a_booking_that_was_cancelled_is_made_anew_under_the_id_that_it_had(pipeline: MemoryPipeline) -> None:
+def test_a_cancelled_booking_is_made_again_under_its_old_id(pipeline: MemoryPipeline) -> None:
     hotel = Hotel(pipeline)
     book, cancel = (tool.options(tool_call_id="call_0") for tool in (hotel.book, hotel.cancel))
     with workflow("w"):
@@ -237,7 +237,7 @@ def test_a_task_that_is_run_again_is_answered_from_the_record(
 
 @pytest.mark.parametrize("by_model", [True, False], ids=["made by a model", "made in plain code"])
 @pytest.mark.parametrize(("removed", "puts"), [("bucket-1", 2), ("bucket-2", 1)])
-def test_a_call_is_made_anew_that_went_with_what_its_agent_has_undone(
+def test_a_call_is_made_again_if_the_agent_undid_the_step_that_covers_it(
     pipeline: MemoryPipeline, by_model: bool, removed: str, puts: int
 ) -> None:
     made: list[str] = []
@@ -269,7 +269,7 @@ def test_a_call_is_made_anew_that_went_with_what_its_agent_has_undone(
 
 
 @pytest.mark.parametrize("nested", [False, True], ids=["by itself", "by a child of its own"])
-def test_what_a_failed_child_held_is_released_before_its_parent_tries_again(
+def test_a_failed_childs_resources_are_released_before_its_parent_retries(
     pipeline: MemoryPipeline, nested: bool
 ) -> None:
     train = Train(pipeline)
@@ -285,7 +285,7 @@ def test_what_a_failed_child_held_is_released_before_its_parent_tries_again(
     assert train.held == {SEAT}
 
 
-def test_a_workflow_that_is_nobodys_child_does_not_wait_for_its_undoing(pipeline: MemoryPipeline) -> None:
+def test_a_workflow_without_a_parent_does_not_wait_for_its_rollback(pipeline: MemoryPipeline) -> None:
     train = Train(pipeline)
     with suppress(DeclinedError), workflow("w", confirm_within="60s"):
         train.hold(SEAT)
@@ -294,9 +294,7 @@ def test_a_workflow_that_is_nobodys_child_does_not_wait_for_its_undoing(pipeline
 
 
 @pytest.mark.parametrize(("again", "end"), [(SEAT, ["FINISHING", "undo_failed"]), ("seat_14C", ["SUCCEEDED"])])
-def test_an_undo_that_was_halted_takes_back_no_call_that_was_made_since(
-    pipeline: MemoryPipeline, again: str, end: list[str]
-) -> None:
+def test_a_halted_undo_does_not_revert_a_later_call(pipeline: MemoryPipeline, again: str, end: list[str]) -> None:
     train = Train(pipeline)
 
     @irreversible("shop.mail", around_waiting="halt")
@@ -313,7 +311,7 @@ def test_an_undo_that_was_halted_takes_back_no_call_that_was_made_since(
 
 
 @pytest.mark.parametrize("later", ["refused", "undone", "stands"])
-def test_an_undo_that_looks_at_its_step_waits_for_a_person_only_while_a_later_call_stands(
+def test_an_undo_that_reads_its_step_waits_for_an_operator_only_while_a_later_call_is_in_effect(
     pipeline: MemoryPipeline, later: str
 ) -> None:
     held: set[str] = set()
@@ -347,7 +345,7 @@ def test_an_undo_that_looks_at_its_step_waits_for_a_person_only_while_a_later_ca
     assert (SEAT in held, pipeline.end()) == (later == "stands", ends[later])
 
 
-def test_a_call_that_comes_to_light_takes_back_none_that_was_made_since(pipeline: MemoryPipeline) -> None:
+def test_the_undo_of_a_call_discovered_late_does_not_revert_a_later_call(pipeline: MemoryPipeline) -> None:
     train = Train(pipeline, losing=1)
     with resumed() as scope:
         scope.savepoint("s")
@@ -362,7 +360,7 @@ def test_a_call_that_comes_to_light_takes_back_none_that_was_made_since(pipeline
     assert (train.held, pipeline.end()) == ({SEAT}, ["SUCCEEDED"])
 
 
-def test_who_has_an_image_put_back_over_an_equal_later_call_is_told_so_once(pipeline: MemoryPipeline) -> None:
+def test_a_restore_over_an_equal_later_call_warns_the_operator_once(pipeline: MemoryPipeline) -> None:
     cities, is_locked = ["Rome"], True
 
     @reversible("shop.move", idempotency="natural")
@@ -395,7 +393,7 @@ def test_who_has_an_image_put_back_over_an_equal_later_call_is_told_so_once(pipe
     assert cities[-1] == "Rome"
 
 
-def test_what_comes_back_with_the_undo_of_an_agents_own_is_undone(pipeline: MemoryPipeline) -> None:
+def test_an_effect_restored_by_undoing_the_agents_own_cleanup_is_undone_too(pipeline: MemoryPipeline) -> None:
     carts: dict[str, list[str]] = {}
 
     @compensable("shop.cart")
@@ -436,7 +434,7 @@ def test_what_comes_back_with_the_undo_of_an_agents_own_is_undone(pipeline: Memo
     assert carts == {made: []}
 
 
-def test_two_tasks_that_go_back_together_make_two_calls_behind_it(pipeline: MemoryPipeline) -> None:
+def test_two_tasks_that_roll_back_together_make_two_separate_calls_afterwards(pipeline: MemoryPipeline) -> None:
     keys: list[str] = []
 
     @compensable("shop.book")
@@ -462,7 +460,7 @@ def test_two_tasks_that_go_back_together_make_two_calls_behind_it(pipeline: Memo
 
 
 @pytest.mark.parametrize("first", [DeclinedError, TimeoutError], ids=["refused", "proven absent"])
-def test_a_remote_that_says_present_of_what_was_known_not_to_have_happened_is_an_incident(
+def test_a_present_callback_for_a_call_known_to_have_had_no_effect_is_an_incident(
     pipeline: MemoryPipeline, first: type[Exception]
 ) -> None:
     tokens: list[str] = []
@@ -510,7 +508,7 @@ def marked_undone(told: Incident) -> Resolution:
     return Resolution("w", Decision.MARK_UNDONE, Party.PERSON, "ann", step_id=told.step_id, version=told.version)
 
 
-def test_a_ruling_on_an_unknown_call_says_nothing_of_a_later_send_that_its_remote_only_took(
+def test_a_decision_on_an_unknown_call_does_not_apply_to_a_later_accepted_resend(
     pipeline: MemoryPipeline,
 ) -> None:
     """Seen by the simulation (seed 111051484): the order was made behind the ruling, and stayed."""
@@ -525,7 +523,7 @@ def test_a_ruling_on_an_unknown_call_says_nothing_of_a_later_send_that_its_remot
     assert (pipeline.end(), orders.cancelled) == (["COMPENSATED"], ["cup"])
 
 
-def test_a_ruling_on_an_incident_that_was_opened_again_and_is_over_fits_no_later_undo(pipeline: MemoryPipeline) -> None:
+def test_a_decision_on_a_reopened_and_closed_incident_does_not_apply_to_a_later_undo(pipeline: MemoryPipeline) -> None:
     orders = Orders(pipeline)
     pipeline.add(ROLLBACK)
     pipeline.work(400)
@@ -537,7 +535,7 @@ def test_a_ruling_on_an_incident_that_was_opened_again_and_is_over_fits_no_later
     assert orders.cancelled == ["cup"]
 
 
-def test_what_one_of_two_people_said_before_a_call_was_sent_again_can_be_said_anew(pipeline: MemoryPipeline) -> None:
+def test_the_first_operators_decision_can_be_repeated_after_the_call_was_resent(pipeline: MemoryPipeline) -> None:
     orders = Orders(pipeline, Policy(second_person=frozenset({Decision.PRESENT})))
     pipeline.rule("unknown", Decision.PRESENT, by="ann")
     pipeline.add(ROLLBACK)
@@ -549,7 +547,7 @@ def test_what_one_of_two_people_said_before_a_call_was_sent_again_can_be_said_an
     assert (pipeline.end(), orders.cancelled) == (["COMPENSATED"], ["cup"])
 
 
-def test_a_call_whose_202_may_have_been_lost_is_not_undone_before_its_remote_may_have_done_it(
+def test_a_call_whose_202_may_have_been_lost_is_not_undone_before_the_service_may_have_finished(
     pipeline: MemoryPipeline,
 ) -> None:
     """Seen by the simulation (seed 112007357)."""

@@ -71,7 +71,7 @@ def test_a_saved_server_error_gets_a_new_key_once_verify_finds_no_refund(pipelin
 
 @pytest.mark.parametrize("handlers", [{}, {"verify": VERIFY}, {"undo": {**UNDO, "key_refused_when": 500}}])
 @pytest.mark.parametrize("lookups_work", [True, False])
-def test_a_refund_behind_a_server_error_is_not_paid_twice(pipeline, bank, handlers, lookups_work):
+def test_a_refund_hidden_by_a_server_error_is_not_paid_twice(pipeline, bank, handlers, lookups_work):
     bank.first_refunds, bank.lookups_work = True, lookups_work
     roll_back(pipeline, **handlers)
     pipeline.retry_all()

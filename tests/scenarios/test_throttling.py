@@ -35,7 +35,7 @@ def test_commands_that_are_repeated_while_no_compensator_is_there_use_up_no_rate
     assert len(undone) == 4
 
 
-def test_a_remote_that_is_back_and_answers_by_callback_closes_its_breaker_and_keeps_its_rate(
+def test_a_recovered_service_that_answers_by_callback_closes_its_breaker_and_keeps_its_rate(
     pipeline: MemoryPipeline,
 ) -> None:
     back_at_ms, taken = pipeline.now_ms + 60_000, Counter[int]()
@@ -56,7 +56,7 @@ def test_a_remote_that_is_back_and_answers_by_callback_closes_its_breaker_and_ke
     assert not pipeline.partition._admission.breaker("shop.order").is_open
 
 
-def test_a_callback_of_what_was_taken_before_an_outage_closes_no_breaker(pipeline: MemoryPipeline) -> None:
+def test_a_callback_for_an_undo_accepted_before_an_outage_closes_no_breaker(pipeline: MemoryPipeline) -> None:
     tokens: list[str] = []
 
     def cancel() -> object:

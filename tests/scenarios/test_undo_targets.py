@@ -125,7 +125,7 @@ def ended(processed: ProcessedRuntime) -> tuple[str, list[str]]:
 
 
 @pytest.mark.parametrize(("a", "b"), IDS)
-def test_of_two_bookings_of_one_guest_the_one_is_undone_that_its_agent_left(
+def test_of_two_bookings_of_one_guest_only_the_one_that_the_agent_did_not_cancel_is_undone(
     processed: ProcessedRuntime, a: Any, b: Any
 ) -> None:
     with failing(a, b):
@@ -135,7 +135,7 @@ def test_of_two_bookings_of_one_guest_the_one_is_undone_that_its_agent_left(
     assert ended(processed) == ("COMPENSATED", ["B"])
 
 
-def test_an_agent_that_is_resumed_in_the_middle_undoes_by_itself_what_it_did_before(
+def test_a_resumed_agent_can_cancel_a_booking_from_before_the_pause(
     processed: ProcessedRuntime,
 ) -> None:
     FREE[:] = [5]
@@ -148,14 +148,16 @@ def test_an_agent_that_is_resumed_in_the_middle_undoes_by_itself_what_it_did_bef
     assert ended(processed) == ("COMPENSATED", [])
 
 
-def test_a_person_decides_where_nobody_can_tell_which_booking_its_agent_cancelled(processed: ProcessedRuntime) -> None:
+def test_an_operator_decides_if_it_is_unclear_which_booking_the_agent_cancelled(processed: ProcessedRuntime) -> None:
     with failing(5):
         cancel(GUEST, number=booked("A"))
     assert ended(processed) == ("TURNED", [])
 
 
 @pytest.mark.parametrize(("a", "b"), IDS)
-def test_an_undo_covers_what_names_its_target_not_its_owner(processed: ProcessedRuntime, a: Any, b: Any) -> None:
+def test_an_undo_covers_calls_that_name_its_target_and_not_those_that_name_its_owner(
+    processed: ProcessedRuntime, a: Any, b: Any
+) -> None:
     with failing(a):
         booked("A")
         add.options(call_id="to A")(GUEST, "htl_00001", a)
@@ -165,7 +167,7 @@ def test_an_undo_covers_what_names_its_target_not_its_owner(processed: Processed
 
 @pytest.mark.usefixtures("processed")
 @pytest.mark.parametrize(("a", "b"), IDS)
-def test_of_two_bookings_that_are_planned_again_the_cancelled_one_is_made_anew(a: Any, b: Any) -> None:
+def test_of_two_replanned_bookings_only_the_cancelled_one_is_made_again(a: Any, b: Any) -> None:
     with failing(a, b, "anew"):
         booked("A")
         cancel(GUEST, booked("B"))
@@ -173,7 +175,7 @@ def test_of_two_bookings_that_are_planned_again_the_cancelled_one_is_made_anew(a
 
 
 @pytest.mark.usefixtures("processed")
-def test_a_booking_that_may_be_cancelled_is_neither_handed_back_nor_made_anew() -> None:
+def test_a_possibly_cancelled_booking_is_neither_answered_from_the_record_nor_made_again() -> None:
     with failing(5, 6):
         cancel(GUEST, number=booked("A"))
         with pytest.raises(OutcomeUnknown):
@@ -188,7 +190,7 @@ def test_the_id_of_another_tools_call_is_refused_and_not_answered_with_its_resul
             cancel.options(call_id="line-1")(GUEST, 5)
 
 
-def test_what_is_built_on_a_call_that_was_planned_again_is_built_on_the_step_that_answered_it(
+def test_a_dependency_on_a_replanned_call_refers_to_the_step_that_answered_it(
     processed: ProcessedRuntime,
 ) -> None:
     with failing(5, 6):
@@ -199,7 +201,7 @@ def test_what_is_built_on_a_call_that_was_planned_again_is_built_on_the_step_tha
     assert last_started.after == (first.step_id,)
 
 
-def test_two_ids_the_other_way_round_are_another_thing(processed: ProcessedRuntime) -> None:
+def test_two_ids_in_swapped_order_are_a_different_target(processed: ProcessedRuntime) -> None:
     with failing():
         allow.options(call_id="there")("sg-web", "sg-db")
         allow.options(call_id="back")("sg-db", "sg-web")
@@ -215,7 +217,7 @@ def test_neither_a_shared_resource_nor_a_part_of_the_output_makes_a_call_covered
 
 
 @pytest.mark.usefixtures("processed")
-def test_an_agent_undoes_a_second_time_what_it_has_done_anew_and_not_a_third() -> None:
+def test_an_agent_can_revert_a_repeated_call_again_and_a_third_revert_is_harmless() -> None:
     with failing():
         for number, tool in enumerate((allow, revoke, allow, revoke, revoke)):
             tool.options(tool_call_id=str(number))("sg-web", "sg-db")
@@ -224,7 +226,7 @@ def test_an_agent_undoes_a_second_time_what_it_has_done_anew_and_not_a_third() -
 
 @pytest.mark.usefixtures("processed")
 @pytest.mark.parametrize("revoking", ["unknown", "undone"])
-def test_what_may_or_may_not_be_revoked_is_neither_handed_back_nor_made_anew(revoking: str) -> None:
+def test_a_possibly_revoked_call_is_neither_answered_from_the_record_nor_made_again(revoking: str) -> None:
     with failing() as wf:
         allow.options(tool_call_id="first")("sg-web", "sg-db")
         wf.savepoint("allowed")
@@ -237,7 +239,7 @@ def test_what_may_or_may_not_be_revoked_is_neither_handed_back_nor_made_anew(rev
 
 
 @pytest.mark.usefixtures("processed")
-def test_a_call_that_is_only_recorded_like_another_does_not_get_its_result() -> None:
+def test_a_different_call_with_an_equal_record_does_not_get_the_first_ones_result() -> None:
     buy, sell, desk = make_dataclass("Buy", ["count"]), make_dataclass("Sell", ["count"]), Desk()
     with failing(*range(9)):
         assert options(desk.send, tool_call_id="a")(buy(1)) == options(desk.send, tool_call_id="b")(buy(1))
@@ -248,7 +250,7 @@ def test_a_call_that_is_only_recorded_like_another_does_not_get_its_result() -> 
 
 
 @pytest.mark.usefixtures("processed")
-def test_a_long_story_leaves_out_what_is_undone_not_what_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_rollback_report_omits_undone_steps_and_keeps_open_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(status, "STEPS_MAX", 2)
     with failing(1) as wf:
         wf.savepoint("begun")
@@ -273,7 +275,9 @@ def test_a_long_story_leaves_out_what_is_undone_not_what_is_open(monkeypatch: py
         ({"source": "sg-web", "to": "sg-db"}, {"source": "sg-web", "to": "sg-mail"}, "not"),
     ],
 )
-def test_whether_a_call_is_about_what_an_undo_is(undo: dict[str, Any], call: dict[str, Any], is_about: str) -> None:
+def test_a_call_is_matched_to_an_undo_target_surely_possibly_or_not_at_all(
+    undo: dict[str, Any], call: dict[str, Any], is_about: str
+) -> None:
     target = target_of(encode_payload(undo), {}, frozenset(ids_in("bk_0001")))
     uses = (*ids_in(call), *values_in(call, undo))
     assert (target.is_named_by(uses), target.may_be_meant_by(uses)) == (is_about == "surely", is_about != "not")

@@ -28,7 +28,7 @@ from amends.tools import (
 
 @pytest.mark.parametrize("idempotency", ["neither", "natural"])
 @pytest.mark.parametrize("another", ["none", "before", "behind"])
-def test_a_call_that_outlives_its_timeout_and_its_undo_is_undone_again_unless_that_may_undo_anothers(
+def test_a_call_that_lands_after_its_undo_is_undone_again_unless_that_may_revert_another_call(
     pipeline: MemoryPipeline, idempotency: Any, another: str
 ) -> None:
     granted: set[str] = set()
@@ -61,7 +61,7 @@ def test_a_call_that_outlives_its_timeout_and_its_undo_is_undone_again_unless_th
 
 
 @pytest.mark.parametrize("who_is_late", ["agent", "compensator"])
-def test_no_call_is_sent_again_that_could_not_be_undone_any_more(pipeline: MemoryPipeline, who_is_late: str) -> None:
+def test_a_call_is_not_resent_after_its_undo_window_has_closed(pipeline: MemoryPipeline, who_is_late: str) -> None:
     sent: list[str] = []
 
     @compensable("shop.order")
@@ -81,7 +81,7 @@ def test_no_call_is_sent_again_that_could_not_be_undone_any_more(pipeline: Memor
     assert (len(sent), pipeline.end()) == (1, ["TURNED", "unknown"])
 
 
-def test_a_call_that_is_known_to_be_there_is_asked_for_its_answer_as_long_as_it_can_be_undone(
+def test_a_call_known_to_be_present_is_resent_for_its_output_while_it_can_be_undone(
     pipeline: MemoryPipeline,
 ) -> None:
     tokens: list[str] = []
@@ -105,7 +105,7 @@ def test_a_call_that_is_known_to_be_there_is_asked_for_its_answer_as_long_as_it_
     assert pipeline.end() == ["COMPENSATED"]
 
 
-def test_the_202_that_answers_a_call_sent_again_is_what_its_probe_is_asked_with(pipeline: MemoryPipeline) -> None:
+def test_the_probe_gets_the_202_response_of_a_resent_call(pipeline: MemoryPipeline) -> None:
     answers = [{"id": "job_1", "status": "pending"}, None]
     cancelled: list[str] = []
 
@@ -129,7 +129,7 @@ def test_the_202_that_answers_a_call_sent_again_is_what_its_probe_is_asked_with(
     assert (cancelled, pipeline.end()) == (["job_1"], ["COMPENSATED"])
 
 
-def test_a_claim_over_a_refusal_that_its_agent_was_told_stands_though_a_webhook_came_first(
+def test_a_success_after_a_refusal_that_the_agent_saw_is_valid_although_a_webhook_came_first(
     pipeline: MemoryPipeline,
 ) -> None:
     @compensable("shop.pay", refused_by=(Declined,))
@@ -143,7 +143,7 @@ def test_a_claim_over_a_refusal_that_its_agent_was_told_stands_though_a_webhook_
 
 
 @pytest.mark.parametrize("asks_again", [False, True])
-def test_a_claim_over_a_refusal_behind_the_timeout_is_false_unless_it_was_told_since(
+def test_a_success_after_a_late_refusal_is_rolled_back_unless_the_agent_saw_the_refusal(
     pipeline: MemoryPipeline, asks_again: bool
 ) -> None:
     answers = threading.Event()
@@ -163,7 +163,7 @@ def test_a_claim_over_a_refusal_behind_the_timeout_is_false_unless_it_was_told_s
     assert pipeline.end() == ["SUCCEEDED" if asks_again else "COMPENSATED"]
 
 
-def test_the_incident_of_a_claim_over_what_nobody_knows_ends_when_a_person_says_absent(
+def test_the_incident_of_a_success_with_an_unknown_call_closes_when_it_is_marked_absent(
     pipeline: MemoryPipeline,
 ) -> None:
     @irreversible("shop.mail")
@@ -182,6 +182,6 @@ def test_the_incident_of_a_claim_over_what_nobody_knows_ends_when_a_person_says_
 
 
 @pytest.mark.parametrize("kind", [OSError, "builtins.OSError", "builtins.TimeoutError", "builtins.BaseException"])
-def test_what_a_timeout_is_a_kind_of_is_no_refusal(kind: Any) -> None:
+def test_a_base_class_of_timeout_errors_cannot_be_a_refusal(kind: Any) -> None:
     with pytest.raises(ContractError, match="does not prove that nothing happened"):
         compensable("shop.save", refused_by=(kind,))(lambda: None)

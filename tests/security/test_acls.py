@@ -82,7 +82,7 @@ PROCESSOR_NEEDS = [
 
 
 @pytest.mark.parametrize(("name", "operation"), PROCESSOR_NEEDS, ids=lambda given: str(given).replace(PREFIX, "p"))
-def test_a_processor_without_one_of_its_rights_ends_and_names_it(
+def test_a_processor_without_one_of_its_acls_exits_and_names_it(
     granted: SecuredBroker, without: Callable[[AclRole, str, Operation], str], name: str, operation: Operation
 ) -> None:
     named = without(AclRole.PROCESSOR, name, operation)
@@ -101,7 +101,7 @@ COMPENSATOR_NEEDS = [
 
 
 @pytest.mark.parametrize(("name", "operation"), COMPENSATOR_NEEDS, ids=str)
-def test_a_compensator_without_one_of_its_rights_ends_and_names_it(
+def test_a_compensator_without_one_of_its_acls_exits_and_names_it(
     granted: SecuredBroker, without: Callable[[AclRole, str, Operation], str], name: str, operation: Operation
 ) -> None:
     named = without(AclRole.COMPENSATOR, name, operation)
@@ -116,7 +116,7 @@ def test_a_compensator_without_one_of_its_rights_ends_and_names_it(
     [("P.ledger", Operation.WRITE), ("P.ledger", Operation.READ), ("P.workflows", Operation.READ)],
     ids=str,
 )
-def test_an_agent_without_one_of_its_rights_calls_no_tool(
+def test_an_agent_without_one_of_its_acls_calls_no_tool(
     granted: SecuredBroker, without: Callable[[AclRole, str, Operation], str], name: str, operation: Operation
 ) -> None:
     named = without(AclRole.AGENTS, name, operation)
@@ -147,7 +147,7 @@ def test_the_acls_on_the_status_topic_are_optional(
     assert auth_failure_tracker.message() == ""
 
 
-def test_the_console_without_a_right_says_on_what(
+def test_the_console_names_the_resource_of_a_missing_acl(
     granted: SecuredBroker,
     without: Callable[[AclRole, str, Operation], str],
     monkeypatch: pytest.MonkeyPatch,
@@ -162,7 +162,7 @@ def test_the_console_without_a_right_says_on_what(
     assert "amends acls" in output
 
 
-def test_a_notifier_pages_with_its_rights_and_without_that_on_its_groups_ends_and_names_it(
+def test_a_notifier_pages_with_its_acls_and_exits_without_the_group_acl(
     granted: SecuredBroker, without: Callable[[AclRole, str, Operation], str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
@@ -183,12 +183,12 @@ def test_a_notifier_pages_with_its_rights_and_without_that_on_its_groups_ends_an
         serve(kafka, NotifierSettings(), sinks, threading.Event())
 
 
-def test_topics_are_not_made_without_the_right_to(granted: SecuredBroker, topic_prefix: str) -> None:
+def test_topics_are_not_created_without_the_acl(granted: SecuredBroker, topic_prefix: str) -> None:
     with pytest.raises(TopicsWrong, match=r"could not be created.*amends acls"):
         create_topics(granted.settings(WAY, "console", topic_prefix))
 
 
-def test_a_right_withdrawn_under_way_ends_the_processor_and_once_granted_again_nothing_is_lost(
+def test_a_revoked_acl_stops_the_processor_and_nothing_is_lost_once_it_is_granted_again(
     granted: SecuredBroker, without: Callable[[AclRole, str, Operation], str]
 ) -> None:
     workflow_id = f"w-{uuid.uuid4().hex[:8]}"
@@ -207,7 +207,7 @@ def test_a_right_withdrawn_under_way_ends_the_processor_and_once_granted_again_n
             await_undone(workflow_id)
 
 
-def test_a_person_who_may_decide_has_a_finished_workflow_undone(
+def test_an_operator_with_the_decision_acls_can_roll_back_a_finished_workflow(
     granted: SecuredBroker, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     workflow_id = f"w-{uuid.uuid4().hex[:8]}"

@@ -59,9 +59,7 @@ def prefix() -> str:
     return f"c{uuid.uuid4().hex[:8]}"
 
 
-def test_the_documented_rights_are_enough_to_change_the_engine_there_and_back(
-    secured: SecuredBroker, tmp_path: Path
-) -> None:
+def test_the_documented_acls_are_enough_to_change_the_engine_and_back(secured: SecuredBroker, tmp_path: Path) -> None:
     rights = Rights(secured, prefix(), TRANSACTIONS)
     own, agents = rights.settings(AclRole.PROCESSOR), rights.settings(AclRole.AGENTS)
     first, second, third = (f"w-{uuid.uuid4().hex[:8]}" for _ in range(3))
@@ -96,7 +94,7 @@ def kept(secured: SecuredBroker) -> Rights:
     [("transactions-changelog", Operation.READ), ("transactions-changelog", Operation.WRITE), ("", Operation.DELETE)],
     ids=str,
 )
-def test_a_change_of_engine_without_one_of_its_rights_changes_nothing_and_names_it(
+def test_an_engine_change_without_one_of_its_acls_changes_nothing_and_names_it(
     kept: Rights, ends: str, operation: Operation
 ) -> None:
     rights = kept.to_change_to(FAUST)
@@ -123,7 +121,7 @@ def faust_alone(secured: SecuredBroker) -> Rights:
     return Rights(secured, prefix(), FAUST)
 
 
-def test_the_engine_faust_without_a_right_on_its_changelog_refuses_to_start_and_names_it(faust_alone: Rights) -> None:
+def test_the_faust_engine_without_a_changelog_acl_refuses_to_start_and_names_it(faust_alone: Rights) -> None:
     right = next(right for right in faust_alone.has if right.name.endswith("faust-changelog"))
     withdraw(faust_alone.secured, AclRole.PROCESSOR, right, Operation.WRITE)
     try:
@@ -139,7 +137,7 @@ def test_the_engine_faust_without_a_right_on_its_changelog_refuses_to_start_and_
 @pytest.mark.parametrize(("under_way", "ends", "operation"), [
     (False, "", Operation.READ), (True, "faust-changelog", Operation.WRITE),
 ], ids=["its group", "its changelog, withdrawn under way"])  # fmt: skip
-def test_the_engine_faust_without_one_of_its_rights_ends_within_seconds_and_names_it(
+def test_the_faust_engine_without_one_of_its_acls_exits_within_seconds_and_names_it(
     faust_alone: Rights, tmp_path: Path, under_way: bool, ends: str, operation: Operation
 ) -> None:
     right = next(right for right in faust_alone.has if right.name.endswith(ends or faust_alone.prefix))

@@ -107,7 +107,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
         yield made
 
 
-async def test_a_user_with_the_least_rights_does_every_verb_through_tls_without_a_warning(
+async def test_a_least_privilege_user_runs_every_operation_over_tls_without_a_warning(
     servers: Servers, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with opened_registry(settings(servers.ports["good"], **servers.tls()), lambda: None) as registry:
@@ -117,14 +117,14 @@ async def test_a_user_with_the_least_rights_does_every_verb_through_tls_without_
     assert caplog.text == ""
 
 
-async def test_user_and_password_may_stand_in_the_url(servers: Servers) -> None:
+async def test_user_and_password_may_be_in_the_url(servers: Servers) -> None:
     url = f"redis://{USER}:word-of%3Aamends%2F%25@127.0.0.1:{servers.ports['plain']}/0"
     given = CompensatorSettings.model_validate({"redis_url": url})
     async with opened_registry(given, lambda: None) as registry:
         assert await works(registry)
 
 
-async def test_a_certificate_with_a_password_is_shown_where_redis_asks_for_one(servers: Servers) -> None:
+async def test_a_client_certificate_with_a_password_is_presented_if_redis_requires_one(servers: Servers) -> None:
     me = servers.authority.sign("amends", password="pass phrase")
     own = {
         "redis_ssl_certificate_location": str(me.certificate), "redis_ssl_key_location": str(me.key),
@@ -163,7 +163,7 @@ async def test_a_wrong_password_an_unknown_user_and_none_at_all_are_refused_by_n
 
 
 @pytest.mark.parametrize("command", LEAST)
-async def test_each_of_the_least_rights_is_needed_and_its_lack_is_said(
+async def test_each_minimal_permission_is_needed_and_named_when_missing(
     servers: Servers, command: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     admin = servers.boss("plain")
@@ -177,7 +177,7 @@ async def test_each_of_the_least_rights_is_needed_and_its_lack_is_said(
     assert f"+{command}" in message
 
 
-async def test_keys_that_are_others_are_refused(servers: Servers, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_key_prefix_outside_the_acl_is_rejected(servers: Servers, caplog: pytest.LogCaptureFixture) -> None:
     message = await refused(settings(servers.ports["plain"], "redis", registry_prefix="other"), caplog)
     assert "AMENDS_COMPENSATOR__REGISTRY_PREFIX" in message
 
@@ -208,7 +208,9 @@ async def test_an_unknown_authority_is_refused_by_name(
         assert "AMENDS_COMPENSATOR__REDIS_SSL_CA_LOCATION" in message
 
 
-async def test_a_plain_client_at_a_tls_port_is_told_so(servers: Servers, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_plaintext_client_on_a_tls_port_gets_a_clear_error(
+    servers: Servers, caplog: pytest.LogCaptureFixture
+) -> None:
     message = await refused(settings(servers.ports["good"], "redis"), caplog)
     assert "requires TLS: start AMENDS_COMPENSATOR__REDIS_URL with rediss://" in message
 
@@ -279,7 +281,7 @@ def _replicas_of(sentinel: Any) -> int:
     return int(sentinel.sentinel_masters()["registry"]["num-slaves"])
 
 
-async def test_behind_sentinels_the_registry_goes_on_at_the_new_primary(
+async def test_with_sentinels_the_registry_continues_on_the_new_primary(
     watched: Watched, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with opened_registry(watched.settings(), lambda: None) as registry:
@@ -298,7 +300,7 @@ async def test_behind_sentinels_the_registry_goes_on_at_the_new_primary(
     assert "is back" in caplog.text
 
 
-async def test_a_service_that_sentinels_do_not_know_and_a_wrong_word_for_them_are_refused(
+async def test_an_unknown_sentinel_service_and_wrong_passwords_are_rejected(
     watched: Watched, caplog: pytest.LogCaptureFixture
 ) -> None:
     message = await refused(watched.settings("registri"), caplog)
@@ -335,7 +337,7 @@ def cluster(tmp_path: Path) -> Iterator[Servers]:
         yield Servers({"first": ports[0]}, authority, tmp_path)
 
 
-async def test_a_cluster_with_tls_and_a_user_with_the_least_rights_serves_many_workflows(
+async def test_a_cluster_with_tls_and_a_least_privilege_user_serves_many_workflows(
     cluster: Servers, caplog: pytest.LogCaptureFixture
 ) -> None:
     given = settings(cluster.ports["first"], redis_cluster=True, **cluster.tls())

@@ -113,7 +113,7 @@ CASES: dict[str, tuple[str, Callable[[SecuredBroker, Authority], dict[str, str]]
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_a_door_that_stays_closed_is_an_error_that_names_the_setting(
+def test_a_rejected_connection_is_an_error_that_names_the_setting(
     secured: SecuredBroker, case: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     door, options_of, words = CASES[case]
@@ -129,13 +129,13 @@ def test_a_door_that_stays_closed_is_an_error_that_names_the_setting(
         assert secret not in output
 
 
-def test_nobody_there_is_no_refusal() -> None:
+def test_an_unreachable_broker_is_a_timeout_and_not_an_access_error() -> None:
     nobody = KafkaSettings(bootstrap_servers=f"127.0.0.1:{free_port()}")
     with pytest.raises(ReadTimedOut):
         require_connection(nobody, 1_500)
 
 
-def test_a_token_endpoint_that_is_away_is_to_be_tried_again_and_named(secured: SecuredBroker) -> None:
+def test_an_unreachable_token_endpoint_is_a_retryable_error_that_names_it(secured: SecuredBroker) -> None:
     options = secured.options("OAUTHBEARER", "processor")
     url = "sasl.oauthbearer.token.endpoint.url"
     with pytest.raises(
@@ -147,7 +147,7 @@ def test_a_token_endpoint_that_is_away_is_to_be_tried_again_and_named(secured: S
         require_connection(at(secured, "sasl", options | {url: secured.endpoint.url + AWAY}), 1_500)
 
 
-def test_every_part_says_so_when_it_starts(
+def test_every_component_reports_a_wrong_password_at_startup(
     secured: SecuredBroker, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     kafka = at(secured, "sasl", secured.options("SCRAM-SHA-256", "processor") | {"sasl.password": WRONG})

@@ -47,7 +47,7 @@ def test_a_processor_whose_password_is_changed_says_so_and_goes_on_once_it_is_ri
     assert secret_of("processor") not in caplog.text
 
 
-def test_undos_go_on_with_the_engine_faust_whose_connections_are_closed_when_brokers_ask_again_who_comes(
+def test_undos_continue_on_the_faust_engine_when_reauthentication_closes_its_connections(
     secured: SecuredBroker, topic_prefix: str, tmp_path: Path
 ) -> None:
     pytest.importorskip("faust")

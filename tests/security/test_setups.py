@@ -42,7 +42,7 @@ def test_a_workflow_that_fails_is_undone_through_listeners_that_are_secured(
 
 
 @pytest.mark.parametrize("way", [*(pytest.param(way, marks=pytest.mark.exhaustive) for way in WAYS[:-1]), WAYS[-1]])
-def test_the_engine_faust_comes_in_the_same_ways(
+def test_the_faust_engine_supports_the_same_authentication_methods(
     secured: SecuredBroker, way: str, topic_prefix: str, tmp_path: Path
 ) -> None:
     pytest.importorskip("faust")

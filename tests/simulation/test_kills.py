@@ -18,7 +18,7 @@ def test_a_kill_between_any_two_effects_breaks_no_promise(kinds: tuple[int, ...]
 
 
 @pytest.mark.parametrize("kinds", list(orders())[::4])
-def test_a_kill_between_any_two_effects_of_going_back_breaks_no_promise(kinds: tuple[int, ...]) -> None:
+def test_a_kill_at_any_point_of_a_rollback_to_a_savepoint_breaks_no_promise(kinds: tuple[int, ...]) -> None:
     """Whoever is killed on the way back to a savepoint, or after it: a resumed agent goes on in the epoch it finds."""
     for faults in single_kills(kinds, goes_back=True):
         verdict = play_with(kinds, faults, goes_back=True)

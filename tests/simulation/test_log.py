@@ -15,7 +15,7 @@ def played(first: int, runs: int = log.SEEDS_A_LINE, *broken: int) -> SeedBatch:
     return SeedBatch(first, runs, list(broken), 2.0, 4.0, "abc")
 
 
-def test_a_run_that_was_ended_goes_on_behind_what_it_had_played(tmp_path: Path) -> None:
+def test_an_interrupted_run_continues_with_the_seeds_it_has_not_played(tmp_path: Path) -> None:
     file = tmp_path / "log"
     assert list(log.left(10, 5_000, log.read(file))) == [(10, 2_000), (2_010, 2_000), (4_010, 1_000)]
     log.write(file, played(10))
@@ -25,7 +25,7 @@ def test_a_run_that_was_ended_goes_on_behind_what_it_had_played(tmp_path: Path) 
     assert list(log.left(10, 5_000, log.read(file))) == [(2_010, 2_000)]
 
 
-def test_what_several_runs_have_played_is_summed_up_with_all_that_was_broken() -> None:
+def test_the_summary_adds_up_several_runs_and_lists_the_broken_seeds() -> None:
     both = [played(0), played(2_000, 1_000, 2_345), played(2_000, 2_000), played(1_000_000, 1_000, 1_000_007)]
     words = log.summed(0, 3_000, both)
     assert words.startswith("3000 runs from seed 0 (3000 at abc) in 0.1 min: 750 runs/s, 2.7 ms of CPU each (375 runs")

@@ -210,30 +210,28 @@ MUTATIONS = (
 def calls_are_made_while_an_outcome_is_pending() -> None:
     WORLD.clear()
     with memory_runtime() as memory:
-        test_scope.test_an_outcome_that_cannot_be_written_is_owed_and_holds_up_further_calls(memory.ledger)
+        test_scope.test_an_outcome_that_cannot_be_written_stays_pending_and_blocks_further_calls(memory.ledger)
 
 
 def an_older_attempt_turns_out_to_have_failed() -> None:
     failed = test_ownership.undo_event(UndoStatus.FAILED, attempt=1)
-    test_ownership.test_each_fact_before_ones_own_started_means_one_thing("released", failed)
+    test_ownership.test_each_event_before_the_own_started_event_has_one_verdict("released", failed)
 
 
 BY_FACTS: dict[m.Break, Callable[[], None]] = {
     m.failures_do_not_release: an_older_attempt_turns_out_to_have_failed,
-    m.remotes_remember_keys_for_ever: test_corner_cases.test_a_person_may_retry_an_undo_whose_key_is_forgotten,
+    m.remotes_remember_keys_for_ever: test_corner_cases.test_an_operator_may_retry_an_undo_whose_key_has_expired,
     m.what_cannot_be_undone_has_no_strict_fence: (
-        test_fencing.test_a_fold_that_does_not_keep_up_ends_the_call_before_its_lease_does
+        test_fencing.test_a_lagging_processor_fails_the_call_before_its_lease_expires
     ),
-    m.owners_of_ends_are_not_checked: (
-        test_reducer.test_an_end_by_somebody_who_does_not_own_the_attempt_counts_for_nothing
-    ),
-    m.undo_facts_without_identity: test_reducer.test_an_end_by_somebody_who_does_not_own_the_attempt_counts_for_nothing,
-    m.what_is_covered_is_undone_alone: test_covered_order.test_it_waits_for_the_undo_that_covers_in_turn,
+    m.owners_of_ends_are_not_checked: (test_reducer.test_an_outcome_from_a_non_owner_of_the_attempt_is_ignored),
+    m.undo_facts_without_identity: test_reducer.test_an_outcome_from_a_non_owner_of_the_attempt_is_ignored,
+    m.what_is_covered_is_undone_alone: test_covered_order.test_the_dependency_waits_for_the_outermost_covering_undo,
     m.savepoints_move_with_their_repeats: lambda: (
-        test_savepoints.test_a_savepoint_that_is_written_again_behind_calls_stays_where_it_was(Ledger())
+        test_savepoints.test_a_savepoint_that_is_redelivered_after_later_calls_keeps_its_position(Ledger())
     ),
-    m.rulings_name_no_version: test_reducer.test_a_ruling_on_a_state_that_has_passed_does_nothing,
-    m.evidence_speaks_for_every_attempt: test_reducer.test_evidence_speaks_only_for_the_attempts_it_names,
+    m.rulings_name_no_version: test_reducer.test_a_decision_on_an_outdated_state_does_nothing,
+    m.evidence_speaks_for_every_attempt: test_reducer.test_evidence_applies_only_to_the_attempts_it_names,
     m.open_attempts_do_not_block_the_undo: test_reducer.test_nothing_is_undone_while_an_attempt_of_its_call_is_open,
     m.claims_do_not_wait_for_pending_writes: calls_are_made_while_an_outcome_is_pending,
 }
@@ -247,7 +245,7 @@ def broken_by(mutation: Mutation, seed: int) -> set[int]:
 
 
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.rule)
-def test_the_simulation_sees_that(mutation: Mutation) -> None:
+def test_the_simulation_detects_the_mutation(mutation: Mutation) -> None:
     with pytest.MonkeyPatch.context() as patch:
         mutation.apply(patch)
         seeds = (mutation.seed, *range(SEARCH_MAX))
@@ -256,7 +254,7 @@ def test_the_simulation_sees_that(mutation: Mutation) -> None:
     assert broken_by(mutation, seen) == set(), f"seed {seen} breaks a promise with the rule, too"
 
 
-def test_a_run_that_breaks_a_promise_is_made_short_and_breaks_it_still(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failing_run_is_shrunk_and_still_breaks_the_promise(monkeypatch: pytest.MonkeyPatch) -> None:
     assert shrunk(0, family="hammered") is None
     m.no_read_back(monkeypatch)
     seed = next(seed for seed in range(SEARCH_MAX) if play(seed, family="hammered").broken)
@@ -267,14 +265,14 @@ def test_a_run_that_breaks_a_promise_is_made_short_and_breaks_it_still(monkeypat
 
 
 @pytest.mark.parametrize("taken_away", BY_FACTS, ids=lambda taken_away: taken_away.__name__)
-def test_facts_show_that(taken_away: m.Break, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_fixed_event_sequence_detects_the_mutation(taken_away: m.Break, monkeypatch: pytest.MonkeyPatch) -> None:
     BY_FACTS[taken_away]()
     taken_away(monkeypatch)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         BY_FACTS[taken_away]()
 
 
-def test_every_rule_that_can_be_taken_away_is_shown_to_be_needed() -> None:
+def test_every_mutation_has_a_test_that_detects_it() -> None:
     written = {
         found
         for name, found in vars(m).items()

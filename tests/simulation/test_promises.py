@@ -183,7 +183,7 @@ def test_every_promise_is_kept_whatever_happens(first: int) -> None:
         assert play(seed).broken == [], f"python -m tests.simulation {seed}"
 
 
-def test_undos_that_a_person_gives_other_arguments_keep_every_promise() -> None:
+def test_undos_with_edited_arguments_keep_every_promise() -> None:
     for seed in range(50):
         found = play(seed, family="hammered", layers=frozenset({"editing"}))
         assert found.broken == [], f"seed {seed}, hammered, editing"
@@ -241,33 +241,33 @@ FORCED = {
 
 
 @pytest.mark.parametrize("story", FORCED)
-def test_what_was_broken_once_with_these_layers_is_kept(story: tuple[int, str, str]) -> None:
+def test_regression_seeds_with_layers_keep_every_promise(story: tuple[int, str, str]) -> None:
     seed, family, layers = story
     assert play(seed, family=family, layers=frozenset(layers.split(","))).broken == [], FORCED[story]
 
 
 @pytest.mark.parametrize("family", ["drawn", "hammered"])
-def test_failure_is_taken_as_each_policy_says(family: str) -> None:
+def test_every_failure_policy_keeps_every_promise(family: str) -> None:
     for seed in range(100, 125):
         found = play(seed, family=family, layers=frozenset({"policies", "savepoints"}))
         assert found.broken == [], f"seed {seed}, {family}, policies and savepoints"
 
 
 @pytest.mark.parametrize("layer", ["covering", "taking back"])
-def test_what_is_undone_otherwise_than_by_an_undo_of_its_own_is_undone_once(layer: str) -> None:
+def test_a_step_reverted_by_something_other_than_its_own_undo_is_undone_once(layer: str) -> None:
     for seed in range(100, 125):
         found = play(seed, family="hammered", layers=frozenset({layer}))
         assert found.broken == [], f"seed {seed}, hammered, {layer}"
 
 
 @pytest.mark.parametrize("family", ["drawn", "hammered"])
-def test_what_is_open_outlives_a_ledger_that_forgets_its_beginning(family: str) -> None:
+def test_open_workflows_survive_ledger_retention(family: str) -> None:
     for seed in range(25):
         found = play(seed, family=family, layers=frozenset({"retention"}))
         assert found.broken == [], f"seed {seed}, {family}, retention"
 
 
-def test_workflows_that_are_kept_as_bytes_once_they_have_closed_keep_every_promise(
+def test_closed_workflows_that_are_stored_as_bytes_keep_every_promise(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(workflow_store, "HOT_MAX", 0)
@@ -283,22 +283,22 @@ def test_stored_workflows_and_status_shards_keep_every_promise(beside: str) -> N
 
 
 @pytest.mark.parametrize("seed", MENDED)
-def test_what_was_broken_once_is_kept(seed: int) -> None:
+def test_regression_seeds_keep_every_promise(seed: int) -> None:
     assert play(seed).broken == [], f"python -m tests.simulation {seed}: {MENDED[seed]}"
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS // 5, BATCH))
-def test_where_a1_fails_what_does_not_rest_on_it_still_holds(first: int) -> None:
+def test_promises_that_do_not_depend_on_assumption_a1_hold_without_it(first: int) -> None:
     """Sleepers wake with a call in hand: undone twice is only what rests on `verify`, and nothing hangs."""
     for seed in range(first, first + BATCH):
         assert play(seed, keeps_a1=False).broken == [], f"python -m tests.simulation {seed} --without-a1"
 
 
-def test_a_loss_that_is_accepted_before_any_machine_gave_up_holds_nothing() -> None:
+def test_a_loss_accepted_before_the_automatic_attempts_end_blocks_nothing() -> None:
     assert play(102005448, layers=frozenset({"budgets", "slow tools", "policies", "odd tools"})).broken == []
 
 
-def test_a_seed_is_one_story() -> None:
+def test_the_seed_determines_the_timeline() -> None:
     assert play(7, tell=True).story == play(7, tell=True).story
 
 

@@ -29,7 +29,7 @@ def shallow(whole: Path, tmp_path: Path) -> Path:
     return checkout
 
 
-def test_in_ci_a_clone_that_was_cut_short_fails_and_the_words_say_how_to_have_the_rest(
+def test_in_ci_a_shallow_clone_fails_and_the_message_says_how_to_fetch_the_rest(
     shallow: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(previous, "REPOSITORY", shallow)
@@ -38,7 +38,7 @@ def test_in_ci_a_clone_that_was_cut_short_fails_and_the_words_say_how_to_have_th
         release("0.1.0", tmp_path)
 
 
-def test_elsewhere_it_skips_and_so_does_a_history_that_never_had_the_release(
+def test_a_shallow_clone_outside_ci_or_a_history_without_the_release_skips(
     shallow: Path, whole: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for checkout, ci in ((shallow, ""), (whole, "true"), (tmp_path, "true")):

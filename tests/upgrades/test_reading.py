@@ -83,7 +83,7 @@ def test_a_release_reads_what_is_written_for_it(version: str, checkouts: dict[st
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_every_word_that_a_release_does_not_know_is_listed(version: str, checkouts: dict[str, Path]) -> None:
+def test_every_enum_value_that_a_release_does_not_know_is_listed(version: str, checkouts: dict[str, Path]) -> None:
     _, words = told(checkouts[version], [])
     new = {
         member
@@ -95,13 +95,13 @@ def test_every_word_that_a_release_does_not_know_is_listed(version: str, checkou
     assert new == NEW_WORDS.get(version, frozenset())
 
 
-def test_without_it_a_release_can_not_read_what_has_a_newer_schema(checkouts: dict[str, Path]) -> None:
+def test_without_a_downgrade_a_release_cannot_read_a_newer_schema(checkouts: dict[str, Path]) -> None:
     """Why any of this is needed."""
     data: Any = encode(least(StepEvent))
     answers, _ = told(checkouts["0.1.0"], [data])
     assert "unknown schema fingerprint" in answers[0]
 
 
-def test_a_commit_that_is_not_there_is_said() -> None:
+def test_a_missing_commit_is_reported() -> None:
     with pytest.raises(NoSuchVersion, match=r"the commit of 9\.9\.9 is not in this clone"):
         previous.commit_of("9.9.9")

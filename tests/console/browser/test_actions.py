@@ -73,7 +73,7 @@ def test_a_double_click_refunds_once(deployment, visit):
     assert (deployment.shop.refunds(order), deployment.shop.refund_requests(order)) == (1, 2)
 
 
-def test_the_second_operator_is_told_who_acted_first(deployment, visit):
+def test_the_second_operator_sees_who_acted_first(deployment, visit):
     order, path = stuck(deployment)
     second = visit(path, "sam")
     late = fill_in(second, "accept-loss")

@@ -43,7 +43,7 @@ def test_hostile_text_is_shown_as_text_and_no_page_overflows_a_phone(deployment,
     expect(page.locator("h1")).to_contain_text(SPELT)
 
 
-def test_a_huge_value_is_cut_and_can_be_seen_whole(visit, hostile_order):
+def test_a_huge_value_is_truncated_and_can_be_shown_in_full(visit, hostile_order):
     page = visit(workflow_path(hostile_order), viewport=PHONE)
     arguments = page.locator("details", has=page.get_by_text(re.compile("^Arguments")))
     arguments.locator("summary").click()

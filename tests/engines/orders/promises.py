@@ -121,7 +121,7 @@ class Promises:
         eventually(lambda: "rolled back" in engine.failure(run))
         assert order.requests() == ["a"]
 
-    def test_a_forgotten_workflow_is_left_to_an_operator(self, engine, order):
+    def test_a_workflow_that_the_engine_no_longer_knows_is_left_to_an_operator(self, engine, order):
         run = engine.start(order, "reserve:a", "wait")
         eventually(order.is_waiting)
         engine.app.kill()

@@ -96,7 +96,7 @@ async def test_a_cancelled_call_whose_effect_landed_is_unknown_and_no_clean_end_
 @pytest.mark.failure_case("C3")
 @pytest.mark.parametrize("struck", ITEMS)
 @pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError, SystemExit, ConnectionResetError])
-def test_a_plain_call_that_is_broken_off_behind_its_effect_is_unknown_whatever_the_agent_does_with_the_error(
+def test_a_sync_call_interrupted_after_its_effect_is_unknown_even_if_the_error_is_swallowed(
     processed: ProcessedRuntime, struck: str, error: type[BaseException]
 ) -> None:
     def breaks() -> None:
@@ -117,7 +117,7 @@ def test_a_plain_call_that_is_broken_off_behind_its_effect_is_unknown_whatever_t
 
 @pytest.mark.failure_case("C5")
 @pytest.mark.parametrize("struck", ITEMS)
-def test_a_call_that_finds_the_ledger_down_has_no_effect_and_an_agent_that_swallows_the_error_claims_no_more(
+def test_a_call_during_a_ledger_outage_has_no_effect_and_is_not_part_of_the_success(
     processed: ProcessedRuntime, struck: str
 ) -> None:
     told: list[AmendsError] = []
@@ -142,7 +142,7 @@ def test_a_call_that_finds_the_ledger_down_has_no_effect_and_an_agent_that_swall
 @pytest.mark.failure_case("C5")
 @pytest.mark.parametrize("struck", ITEMS)
 @pytest.mark.parametrize("comes_back", [True, False])
-async def test_of_a_call_behind_whose_effect_the_ledger_goes_down_the_outcome_is_kept_or_the_step_stays_open(
+async def test_an_outage_after_a_calls_effect_delays_its_outcome_or_leaves_the_step_open(
     processed: ProcessedRuntime, struck: str, comes_back: bool
 ) -> None:
     AFTER[struck] = processed.ledger.down
@@ -194,7 +194,7 @@ MOMENTS = [
 
 @pytest.mark.failure_case("C19")
 @pytest.mark.parametrize("moment", MOMENTS)
-def test_a_workflow_that_a_person_cancels_at_any_point_of_a_call_is_undone_wholly(
+def test_a_workflow_that_an_operator_cancels_at_any_point_of_a_call_is_fully_undone(
     processed: ProcessedRuntime, moment: str
 ) -> None:
     cancelling(processed, moment)
@@ -208,7 +208,7 @@ def test_a_workflow_that_a_person_cancels_at_any_point_of_a_call_is_undone_wholl
 
 @pytest.mark.failure_case("C19")
 @pytest.mark.parametrize("moment", MOMENTS)
-async def test_a_task_that_a_person_cancels_at_any_point_of_a_call_is_undone_wholly(
+async def test_a_task_that_an_operator_cancels_at_any_point_of_a_call_is_fully_undone(
     processed: ProcessedRuntime, moment: str
 ) -> None:
     cancelling(processed, moment)
@@ -239,7 +239,7 @@ def leave(account: str, *, idempotency_key: str = KEY) -> None: ...
 
 @pytest.mark.failure_case("C10")
 @pytest.mark.parametrize("account", ["ada", "broken"])
-def test_a_secret_is_in_nothing_that_the_ledger_or_the_fold_says_and_its_call_is_undone(
+def test_a_secret_is_in_no_event_or_processor_output_and_its_call_is_undone(
     processed: ProcessedRuntime, account: str
 ) -> None:
     with contextlib.suppress(ConnectionError), workflow("w"):

@@ -24,7 +24,7 @@ from amends.schemas.serialization.codec import Record, encode, fingerprint_of
 
 @pytest.mark.failure_case("C28")
 @pytest.mark.parametrize("count", [1, 3, 30])
-def test_a_loop_that_booked_so_often_is_undone_so_often_the_last_first(count: int) -> None:
+def test_every_booking_of_a_loop_is_undone_in_reverse_order(count: int) -> None:
     ledger = Ledger()
     ledger.start()
     for number in range(count):
@@ -45,7 +45,7 @@ def test_a_loop_that_booked_so_often_is_undone_so_often_the_last_first(count: in
 
 @pytest.mark.failure_case("C38")
 @pytest.mark.parametrize("poisoned", ["first", "middle", "last"])
-def test_a_workflow_whose_fold_raises_is_an_incident_and_the_partition_goes_on(
+def test_an_error_in_applying_a_workflows_event_is_an_incident_and_the_partition_continues(
     poisoned: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fold, bad = reducer.apply_event, ["intent", "outcome", "failure"][["first", "middle", "last"].index(poisoned)]
@@ -104,7 +104,7 @@ def as_of_release(version: str) -> Callable[[Record], bytes]:
 @pytest.mark.failure_case("C39")
 @pytest.mark.parametrize("version", released_schemas.released_versions())
 @pytest.mark.parametrize("end", [UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO])
-def test_what_an_agent_and_a_compensator_of_any_release_wrote_is_folded_and_undone(
+def test_events_from_agents_and_compensators_of_any_release_are_applied_and_undone(
     version: str, end: UndoStatus
 ) -> None:
     write, contract = as_of_release(version), contract_of("x")
@@ -164,7 +164,7 @@ def fact_of_each_kind(ledger: Ledger, steps: int, contract: Contract) -> list[Ca
 
 
 @pytest.mark.failure_case("C42")
-def test_a_fact_costs_the_same_in_a_workflow_of_twenty_steps_and_of_two_thousand() -> None:
+def test_an_event_costs_the_same_in_a_workflow_of_twenty_steps_and_of_two_thousand() -> None:
     contract = contract_of("x")
 
     def costs(steps: int) -> list[int]:
@@ -175,7 +175,7 @@ def test_a_fact_costs_the_same_in_a_workflow_of_twenty_steps_and_of_two_thousand
     assert all(large <= small * 1.25 + 20 for small, large in zip(few, many, strict=True)), (few, many)
 
 
-def test_a_fact_costs_the_same_beside_ten_open_calls_and_beside_two_thousand() -> None:
+def test_an_event_costs_the_same_with_ten_open_calls_and_with_two_thousand() -> None:
     contract = contract_of("x")
 
     def costs(others: int) -> list[int]:
@@ -190,7 +190,7 @@ def test_a_fact_costs_the_same_beside_ten_open_calls_and_beside_two_thousand() -
 
 
 @pytest.mark.failure_case("C42")
-def test_a_fact_costs_the_same_beside_ten_workflows_and_beside_two_thousand() -> None:
+def test_an_event_costs_the_same_with_ten_workflows_and_with_two_thousand() -> None:
     contract = contract_of("x")
 
     def cost(others: int) -> int:
@@ -208,7 +208,7 @@ def test_a_fact_costs_the_same_beside_ten_workflows_and_beside_two_thousand() ->
 
 
 @pytest.mark.failure_case("C42")
-def test_what_is_kept_of_a_step_does_not_grow_with_its_results() -> None:
+def test_the_state_of_a_step_does_not_grow_with_its_results() -> None:
     """A result of 900 kB stays on the ledger; state keeps where it stands."""
     kept = []
     for size in (10, 900_000):

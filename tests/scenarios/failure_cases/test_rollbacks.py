@@ -26,7 +26,7 @@ HOUR_MS = 3_600_000
 
 
 @pytest.mark.failure_case("C13")
-async def test_fifty_tasks_that_fail_at_the_same_instant_are_one_turn_and_each_step_is_undone_once(
+async def test_fifty_tasks_that_fail_at_once_cause_one_rollback_and_each_step_is_undone_once(
     processed: ProcessedRuntime,
 ) -> None:
     barrier = asyncio.Barrier(SIBLINGS)
@@ -46,7 +46,7 @@ async def test_fifty_tasks_that_fail_at_the_same_instant_are_one_turn_and_each_s
 
 
 @pytest.mark.failure_case("C13")
-def test_fifty_threads_that_fail_at_the_same_instant_are_one_turn_and_each_step_is_undone_once(
+def test_fifty_threads_that_fail_at_once_cause_one_rollback_and_each_step_is_undone_once(
     processed: ProcessedRuntime,
 ) -> None:
     barrier = threading.Barrier(SIBLINGS)
@@ -110,7 +110,7 @@ async def test_each_effect_of_two_tries_of_a_task_is_undone_once(processed: Proc
 
 @pytest.mark.failure_case("C16")
 @pytest.mark.parametrize("failing", [1, 5])
-async def test_what_other_workflows_of_the_process_finished_stands_when_some_fail(
+async def test_successful_workflows_of_a_process_are_kept_when_others_fail(
     processed: ProcessedRuntime, failing: int
 ) -> None:
     count = 2 * failing
@@ -132,7 +132,7 @@ async def test_what_other_workflows_of_the_process_finished_stands_when_some_fai
 
 
 @pytest.mark.failure_case("C16")
-def test_a_workflow_that_fails_inside_of_anothers_scope_leaves_that_one_its_work(processed: ProcessedRuntime) -> None:
+def test_a_workflow_that_fails_inside_another_does_not_undo_the_outer_ones_work(processed: ProcessedRuntime) -> None:
     with workflow("outer", agent="a"):
         buy("kept")
         with pytest.raises(ValueError), workflow("inner", agent="b"):  # noqa: PT012
@@ -151,9 +151,7 @@ def test_a_workflow_that_fails_inside_of_anothers_scope_leaves_that_one_its_work
 @pytest.mark.failure_case("C18")
 @pytest.mark.parametrize("restored", [True, False], ids=["from its checkpoint", "from the ledger alone"])
 @pytest.mark.parametrize("ledger_was_silent", [True, False])
-def test_nobody_is_failed_for_the_hours_in_which_the_processor_was_down(
-    restored: bool, ledger_was_silent: bool
-) -> None:
+def test_a_processor_outage_does_not_fail_live_agents(restored: bool, ledger_was_silent: bool) -> None:
     ledger = Ledger()
     for name in ("alive", "dead"):
         ledger.workflow_id = name
@@ -199,7 +197,7 @@ def cancel(booking: str) -> None: ...
 
 @pytest.mark.failure_case("C7")
 @pytest.mark.parametrize("cleaned", [["first"], ["middle"], ["last"], ["last", "first"], ["first", "middle", "last"]])
-def test_what_the_agent_cleaned_up_itself_before_it_failed_is_not_undone_again(
+def test_an_effect_that_the_agent_cleaned_up_before_it_failed_is_not_undone_again(
     processed: ProcessedRuntime, cleaned: list[str]
 ) -> None:
     rooms = ("first", "middle", "last")
@@ -219,7 +217,7 @@ def test_what_the_agent_cleaned_up_itself_before_it_failed_is_not_undone_again(
 
 @pytest.mark.failure_case("C7")
 @pytest.mark.parametrize("workflow_offset", [UNKNOWN_OFFSET, 0])
-def test_an_undo_that_meets_what_the_agent_is_cleaning_up_closes_with_no_error(workflow_offset: int) -> None:
+def test_an_undo_that_races_the_agents_own_cleanup_closes_without_an_error(workflow_offset: int) -> None:
     """The undo is commanded, and finds that the agent's own clean-up, which no tool told of, was there first."""
     ledger = Ledger()
     ledger.start()

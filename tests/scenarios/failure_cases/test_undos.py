@@ -50,7 +50,7 @@ def undo_all(ledger: Ledger) -> list[str]:
 @pytest.mark.failure_case("C20")
 @pytest.mark.parametrize("lost", STEPS)
 @pytest.mark.parametrize("remote", ["has a probe", "takes the call's key", "can neither be asked nor told twice"])
-def test_an_undo_whose_arguments_the_lost_answer_carried_runs_with_those_that_were_found_or_not_at_all(
+def test_an_undo_whose_arguments_were_in_a_lost_response_runs_only_if_they_are_recovered(
     lost: str, remote: str
 ) -> None:
     ledger = failed_with_a_lost_answer(lost, remote=remote)
@@ -99,7 +99,7 @@ def is_due(ledger: Ledger, entry: UndoEntry) -> bool:
 
 @pytest.mark.failure_case("C24")
 @pytest.mark.parametrize("broken", STEPS)
-def test_an_undo_that_fails_for_ever_ends_with_one_letter_and_one_incident_and_the_others_are_done(broken: str) -> None:
+def test_an_undo_that_always_fails_gives_one_dead_letter_and_one_incident_and_the_others_finish(broken: str) -> None:
     ledger = Ledger()
     ledger.start()
     for step in STEPS:
@@ -128,7 +128,7 @@ def test_an_undo_that_fails_for_ever_ends_with_one_letter_and_one_incident_and_t
 @pytest.mark.failure_case("C31")
 @pytest.mark.parametrize("again", ["at once", "while it runs", "when it was undone"])
 @pytest.mark.parametrize("people", [("ann",), ("ann", "bob"), ("ann",) * 20], ids=len)
-def test_however_often_and_by_whomever_a_retry_is_asked_for_it_is_one_undo(people: tuple[str, ...], again: str) -> None:
+def test_repeated_retry_requests_from_any_operator_cause_one_undo(people: tuple[str, ...], again: str) -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x"))
@@ -162,7 +162,7 @@ def test_however_often_and_by_whomever_a_retry_is_asked_for_it_is_one_undo(peopl
 
 @pytest.mark.failure_case("C33")
 @pytest.mark.parametrize("verify", [True, False])
-def test_a_letter_redriven_a_day_later_has_the_world_asked_first(verify: bool) -> None:
+def test_a_dead_letter_redriven_a_day_later_is_verified_first(verify: bool) -> None:
     """The remote has forgotten its keys: a second try under the old one would be a second effect."""
     contract = contract_of("x", verify=verify, attempts_max=1)
     assert contract.undo is not None

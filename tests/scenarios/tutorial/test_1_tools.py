@@ -105,7 +105,7 @@ def test_outside_a_workflow_nothing_would_undo_it_so_it_does_not_run() -> None:
         charge("cus_1", 500)
 
 
-def test_a_tool_that_only_looks_runs_anywhere() -> None:
+def test_a_read_only_tool_runs_anywhere() -> None:
     @read_only("payments.list")
     def charges() -> list[str]:
         return sorted(WORLD)
@@ -113,7 +113,7 @@ def test_a_tool_that_only_looks_runs_anywhere() -> None:
     assert charges() == sorted(WORLD)
 
 
-def test_all_that_was_declared_is_data_and_travels_with_the_call() -> None:
+def test_the_contract_is_data_and_travels_with_the_call() -> None:
     contract = charge.tool.contract
     assert contract.effect is Effect.COMPENSABLE
     assert contract.call.idempotency is Idempotency.KEY

@@ -99,7 +99,7 @@ def test_only_a_declared_refusal_means_that_nothing_happened(ledger: MemoryLedge
     assert isinstance(wf.outcome, Unconfirmed)  # nobody calls that a success: what is unknown is cleared up first
 
 
-def test_a_workflow_that_was_turned_from_outside_stops_its_agent(ledger: MemoryLedger) -> None:
+def test_a_rollback_from_outside_stops_the_agent(ledger: MemoryLedger) -> None:
     with pytest.raises(WorkflowTurned), workflow("order-4711"):  # noqa: PT012
         ship("Elm Street 1")
         ledger.turn("order-4711")  # a person did, or its lease ran out
@@ -107,7 +107,7 @@ def test_a_workflow_that_was_turned_from_outside_stops_its_agent(ledger: MemoryL
     assert SHIPPED == ["Elm Street 1"]
 
 
-def test_an_agent_that_comes_back_gets_what_was_done_and_does_it_only_once() -> None:
+def test_a_resumed_agent_gets_recorded_results_and_repeats_no_call() -> None:
     with pytest.raises(KeyboardInterrupt), workflow("order-4711"):  # noqa: PT012
         first = ship("Elm Street 1")
         raise KeyboardInterrupt  # neither success nor failure is claimed: the workflow lives until its lease runs out
@@ -117,20 +117,20 @@ def test_an_agent_that_comes_back_gets_what_was_done_and_does_it_only_once() -> 
     assert SHIPPED == ["Elm Street 1", "Elm Street 2"]
 
 
-def test_outside_a_workflow_a_tool_that_changes_the_world_is_refused() -> None:
+def test_outside_a_workflow_a_tool_with_side_effects_is_rejected() -> None:
     with pytest.raises(OutsideWorkflow):
         ship("Elm Street 1")
     assert not SHIPPED
 
 
-def test_or_it_is_a_workflow_of_its_own_if_you_say_so() -> None:
+def test_in_single_step_mode_a_call_outside_a_workflow_is_its_own_workflow() -> None:
     with memory_runtime(ProducerSettings(outside="single-step")) as memory:
         ship("Elm Street 1")
         (started, *_) = memory.ledger.all_facts()
         assert memory.ledger.phase(started.workflow_id) is Phase.SUCCEEDED
 
 
-def test_what_is_no_declared_tool_is_recorded_by_hand(ledger: MemoryLedger) -> None:
+def test_a_call_that_is_not_a_declared_tool_is_recorded_by_hand(ledger: MemoryLedger) -> None:
     contract = Contract("crm.update", Effect.COMPENSABLE)
     with workflow("order-4711"), recorder.step("crm.update", {"order": 4711}, contract=contract) as step:
         # your client's call goes here, with step.key as its idempotency key

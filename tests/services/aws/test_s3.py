@@ -263,7 +263,7 @@ def test_the_callers_own_retry_leaves_nothing_behind(sandbox, moto, s3, bucket, 
     assert (history(s3, bucket), sandbox.phase()) == (before, "COMPENSATED")
 
 
-def test_the_call_of_a_killed_agent_is_undone_on_an_operators_word(sandbox, s3, bucket):
+def test_the_call_of_a_killed_agent_is_undone_on_an_operators_decision(sandbox, s3, bucket):
     before = prepare(s3, bucket, "Enabled", earlier=True)
     sandbox.kill_in("aws.s3.put_object")
     with pytest.raises(AgentKilled), workflow("test"):
@@ -285,7 +285,7 @@ def test_a_new_bucket_is_deleted_after_its_objects(sandbox, s3):
     assert ("plain" in buckets(s3), sandbox.undone()) == (False, ["aws.s3.put_object", "aws.s3.create_bucket"])
 
 
-def test_a_bucket_whose_response_was_lost_is_deleted_on_an_operators_word(sandbox, moto, s3, name):
+def test_a_bucket_whose_response_was_lost_is_deleted_on_an_operators_decision(sandbox, moto, s3, name):
     moto.faults.append(("PUT /", LOSE_RESPONSE))
     with sandbox.failing_workflow(), pytest.raises(ConnectionClosedError):
         s3.create_bucket(Bucket=name)

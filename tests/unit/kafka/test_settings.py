@@ -74,7 +74,7 @@ def test_an_unknown_name_is_refused_and_the_nearest_known_one_is_named(variable:
     assert words in str(raised.value)
 
 
-def test_what_kubernetes_injects_is_neither_refused_nor_read() -> None:
+def test_variables_that_kubernetes_injects_are_neither_rejected_nor_read() -> None:
     injected = {
         "AMENDS_PORT": "tcp://10.0.0.1:80",
         "AMENDS_PORT_80_TCP": "tcp://10.0.0.1:80",
@@ -146,7 +146,7 @@ def test_values_that_cannot_be_right_are_refused(given: dict[str, object]) -> No
 
 
 @pytest.mark.parametrize("servers", ["kafka", "kafka:", ":9092", "kafka:99999", "kafka:abc", "kafka:0", "a:1,b"])
-def test_an_address_that_no_client_can_mean_is_refused_with_what_it_should_be(servers: str) -> None:
+def test_an_invalid_address_is_rejected_with_the_expected_form(servers: str) -> None:
     """librdkafka takes 99999 for 34463 and tries that; another client ends with a traceback."""
     with pytest.raises(ValidationError, match="HOST:PORT"):
         KafkaSettings(bootstrap_servers=servers)
@@ -179,7 +179,7 @@ def test_addresses_may_be_several_of_ipv6_and_name_a_protocol() -> None:
         ("AMENDS_PROCESSOR__STAL_MS", "6000", "unknown setting AMENDS_PROCESSOR__STAL_MS; did you mean "),
     ],
 )
-def test_what_is_refused_is_named_as_it_was_written(variable: str, value: str, words: str, tmp_path: Path) -> None:
+def test_a_rejected_setting_is_named_as_it_was_written(variable: str, value: str, words: str, tmp_path: Path) -> None:
     section = variable.split("__")[0].removeprefix("AMENDS_").lower()
     models: dict[str, type[BaseModel]]
     models = {"kafka": KafkaSettings, "processor": ProcessorSettings, "schema_registry": SchemaRegistrySettings}
@@ -201,7 +201,7 @@ def test_what_is_refused_is_named_as_it_was_written(variable: str, value: str, w
 @pytest.mark.parametrize(
     ("section", "written", "near"), [("processor", "stal_ms", "stall_ms"), ("kafka", "partitons", "partitions")]
 )
-def test_a_name_that_was_meant_is_told_as_it_is_to_be_written(
+def test_a_suggested_name_is_spelt_as_its_source_needs_it(
     section: str, written: str, near: str, tmp_path: Path
 ) -> None:
     model: type[BaseModel] = ProcessorSettings if section == "processor" else KafkaSettings

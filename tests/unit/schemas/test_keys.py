@@ -57,12 +57,12 @@ def test_two_steps_share_an_id_only_if_they_are_the_same(one: Any, other: Any) -
     assert (keys.step_id(*one) == keys.step_id(*other)) == (one == other)
 
 
-def test_keys_of_a_call_of_its_undo_and_of_each_generation_differ() -> None:
+def test_keys_of_a_call_of_its_undo_and_of_each_key_version_differ() -> None:
     step = keys.step_id("order-1", 0, "call", 0)
     assert len({keys.forward_key(step), *(keys.undo_key(step, generation) for generation in range(5))}) == 6
 
 
-def test_a_new_instance_of_a_workflow_has_new_steps() -> None:
+def test_a_new_run_of_a_workflow_has_new_steps() -> None:
     assert keys.step_id("order-1", 0, "call", 0) != keys.step_id("order-1", 17, "call", 0)
 
 

@@ -62,14 +62,14 @@ def test_details_are_attributes() -> None:
         (timedelta(minutes=2), 120_000),
     ],
 )
-def test_durations_are_written_as_people_write_them(text: str | timedelta, milliseconds: int) -> None:
+def test_durations_use_human_readable_units(text: str | timedelta, milliseconds: int) -> None:
     assert duration_ms(text) == milliseconds
 
 
 @pytest.mark.parametrize(
     "text", ["", "90", "d", "-1s", "1 year", "1s1", "1e3s", "0s", "101w0", "9999999w", 90, 1.5, None]
 )
-def test_what_is_no_duration_is_refused(text: str) -> None:
+def test_an_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"duration|between"):
         duration_ms(text)
 
@@ -95,7 +95,7 @@ STARTED = StepEvent(
 )
 
 
-def test_a_step_is_made_of_facts_alone() -> None:
+def test_a_step_is_built_from_events_alone() -> None:
     outcome = StepEvent(
         "wf", "step", "a1", 0, StepStatus.SUCCEEDED, "pay.charge",
         output_payload=encode_payload(None), external_resource_ids={"charge": "ch"},

@@ -111,7 +111,7 @@ def test_a_declaration_that_cannot_be_kept_stops_the_start(package: Path) -> Non
         HandlerRegistry().load(["amends_test_shop.wrong"])
 
 
-def test_what_is_not_there_is_said_with_the_reason() -> None:
+def test_a_missing_handler_is_reported_with_the_reason() -> None:
     registry = HandlerRegistry()
 
     @compensable("a.b")
@@ -130,7 +130,7 @@ def test_what_is_not_there_is_said_with_the_reason() -> None:
         registry.add(print)
 
 
-def test_what_leaves_work_to_people_is_listed() -> None:
+def test_tools_that_may_need_an_operator_are_listed() -> None:
     @compensable("a.keyless")
     def keyless(x: int) -> None: ...
 

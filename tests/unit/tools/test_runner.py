@@ -248,7 +248,7 @@ def test_a_secret_reaches_the_tool_and_nothing_else(recorder: Recorder) -> None:
 @pytest.mark.parametrize(
     "value", ["hunter2", b"hunter2", SecretStr("hunter2"), {"pin": ["hunter2", None]}, ("", "hunter2")]
 )
-def test_a_secret_of_any_shape_is_kept_out_of_words(recorder: Recorder, value: Any) -> None:
+def test_a_secret_of_any_shape_is_kept_out_of_reprs_and_messages(recorder: Recorder, value: Any) -> None:
     login = compensable("users.login")(secret("password")(lambda password: None))
     login(value)
     assert "hunter2" not in repr(recorder.calls[0])

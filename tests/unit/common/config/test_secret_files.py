@@ -47,7 +47,7 @@ def test_fields_that_are_secrets_can_be_given_so(file: Path) -> None:
     assert found.redis_url.get_secret_value() == file.read_text()
 
 
-def test_several_secrets_may_stand_in_one_file(file: Path) -> None:
+def test_several_secrets_may_be_in_one_file(file: Path) -> None:
     file.write_text(f"{'a' * 40},{'b' * 40}\n")
     found = load_settings(CallbackSettings, "callbacks", {"AMENDS_CALLBACKS__TOKEN_SECRETS_FILE": str(file)})
     assert [secret.get_secret_value()[0] for secret in found.token_secrets] == ["a", "b"]
@@ -67,7 +67,7 @@ def test_a_file_that_holds_no_secret_is_refused_by_name(file: Path, content: str
     assert content[:10].strip() == "" or content[:10] not in str(raised.value)
 
 
-def test_a_file_that_is_not_there_or_no_text_is_refused_by_name(file: Path) -> None:
+def test_a_missing_or_binary_file_is_rejected_by_name(file: Path) -> None:
     env = {**SASL, "AMENDS_KAFKA__SASL_PASSWORD_FILE": str(file.with_name("none"))}
     with pytest.raises(SettingsWrong, match=r"AMENDS_KAFKA__SASL_PASSWORD_FILE.*No such file"):
         load_settings(KafkaSettings, "kafka", env)
@@ -98,7 +98,7 @@ def test_only_secrets_are_read_from_files(file: Path) -> None:
         ({"security.protocol": "SASL_PLAINTEXT", "ssl.ca.location": "/ca"}, r"ssl\.ca\.location would have no effect"),
     ],
 )
-def test_security_that_the_client_would_leave_aside_without_a_word_is_refused(
+def test_security_options_that_the_client_would_silently_ignore_are_rejected(
     options: dict[str, str], words: str
 ) -> None:
     with pytest.raises(ValueError, match=words) as raised:
@@ -112,7 +112,7 @@ OIDC = {
 }  # fmt: skip
 
 
-def test_settings_that_are_looked_at_ask_no_token_endpoint() -> None:
+def test_inspecting_settings_does_not_call_the_token_endpoint() -> None:
     with socket.create_server(("127.0.0.1", 0)) as endpoint:
         endpoint.settimeout(0.3)
         url = f"http://127.0.0.1:{endpoint.getsockname()[1]}/token"
@@ -129,7 +129,7 @@ def test_settings_that_are_looked_at_ask_no_token_endpoint() -> None:
         ({"sasl.oauthbearer.method": "telepathy"}, "sasl.oauthbearer.method"),
     ],
 )
-def test_tokens_that_could_not_be_had_are_refused(more: dict[str, str], words: str) -> None:
+def test_oidc_options_that_cannot_yield_a_token_are_rejected(more: dict[str, str], words: str) -> None:
     with pytest.raises(ValueError, match=words) as raised:
         KafkaSettings(options={**OIDC, **more})
     assert SECRET not in str(raised.value)

@@ -88,7 +88,7 @@ def test_a_variable_that_would_have_no_effect_is_rejected(load, variable, meant)
         load("compensator", "", {variable: "8080"})
 
 
-def test_what_belongs_to_others_is_left_alone(load):
+def test_unrelated_variables_and_sections_are_ignored(load):
     env = {"amends_dir": "/srv", "AMENDS_PROCESSOR_PORT": "tcp://10.0.0.1:80", "AMENDS_PROCESSOR__HEALTH_PORT": "1"}
     assert load("compensator", '[producer]\nmode = "off"', env) == MODELS["compensator"]()
 

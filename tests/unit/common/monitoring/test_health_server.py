@@ -43,20 +43,20 @@ def get(server: HealthServer, path: str) -> tuple[int, bytes]:
         connection.close()
 
 
-def test_a_healthy_part_says_so(server: HealthServer) -> None:
+def test_a_healthy_component_reports_healthy(server: HealthServer) -> None:
     status, body = get(server, "/healthz")
     assert status == 200
     assert json.loads(body) == {"healthy": True, "reason": "", "folded": 3}
 
 
-def test_a_stalled_part_answers_503_with_the_reason(server: HealthServer, part: Part) -> None:
+def test_a_stalled_component_answers_503_with_the_reason(server: HealthServer, part: Part) -> None:
     part.health = Health(False, "nothing moves")
     status, body = get(server, "/healthz")
     assert status == 503
     assert json.loads(body)["reason"] == "nothing moves"
 
 
-def test_what_starting_anew_would_not_help_is_no_reason_to_end_a_part(server: HealthServer, part: Part) -> None:
+def test_liveness_passes_for_a_problem_that_a_restart_would_not_fix(server: HealthServer, part: Part) -> None:
     part.health = Health(False, "nothing moves")
     assert get(server, "/livez")[0] == 503
     part.health = Health(False, "the broker turns us away", waits=True)
@@ -75,7 +75,7 @@ def test_another_path_is_not_found(server: HealthServer) -> None:
     assert get(server, "/")[0] == 404
 
 
-def test_a_probe_that_did_not_wait_for_the_answer_is_no_news(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_probe_that_disconnects_early_prints_no_error(capfd: pytest.CaptureFixture[str]) -> None:
     asked, left = threading.Event(), threading.Event()
     answering: list[threading.Thread] = []
 

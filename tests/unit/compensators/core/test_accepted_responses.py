@@ -61,7 +61,7 @@ def taken(given: Contract, *, finishing: bool = False) -> Ledger:
 # --- the call -------------------------------------------------------------------------------------------------------
 
 
-def test_what_a_remote_still_has_in_hand_holds_the_undo_though_another_send_is_known_to_have_happened() -> None:
+def test_an_accepted_send_delays_the_undo_although_another_send_is_known_to_have_happened() -> None:
     """A repeat that does nothing while the effect is there would do it again behind the undo."""
     natural = dataclasses.replace(
         contract(), call=dataclasses.replace(contract().call, idempotency=Idempotency.NATURAL)
@@ -82,7 +82,7 @@ def test_what_a_remote_still_has_in_hand_holds_the_undo_though_another_send_is_k
 
 @pytest.mark.parametrize("call", list(Idempotency))
 @pytest.mark.parametrize("lost", ["its connection", "its process"])
-def test_a_call_whose_answer_was_lost_may_have_been_taken(call: Idempotency, lost: str) -> None:
+def test_a_call_whose_response_was_lost_may_have_been_accepted(call: Idempotency, lost: str) -> None:
     """Seen by the simulation: a remote that does later what it takes did, behind the undo, what nobody knew that it had
     taken. Where it takes a key nobody waits: the same call, sent again, brings its answer."""
     given = contract(undo=Idempotency.NATURAL)
@@ -104,7 +104,7 @@ def test_a_call_whose_answer_was_lost_may_have_been_taken(call: Idempotency, los
 
 
 @pytest.mark.parametrize("source", ["declared", "told"])
-def test_a_call_that_was_only_taken_is_unknown_and_its_agent_gets_the_answer(source: str) -> None:
+def test_an_accepted_call_is_unknown_and_its_agent_gets_the_response(source: str) -> None:
     answer = {"id": "ch_1", "status": "pending"}
     body = Returned(answer) if source == "declared" else Returned(answer, accepted="job 7 of the remote")
     world = FlowDriver(body=body)
@@ -139,13 +139,13 @@ def test_a_call_that_was_done_at_once_is_a_success() -> None:
         ("contains(output.text, 'x')", {"text": None}, True),  # nobody can tell from it: never rounded
     ],
 )
-def test_what_an_answer_says_by_its_declaration(expression: str, output: object, accepted: bool) -> None:
+def test_accepted_when_classifies_the_response(expression: str, output: object, accepted: bool) -> None:
     given = dataclasses.replace(contract(), accepted_when=expression)
     assert is_accepted(given, {}, output) is accepted
 
 
 @pytest.mark.parametrize("wrong", ["output.[", "captured.x", "status == 'pending'", "input.nothing"])
-def test_a_declaration_that_can_never_tell_is_refused(wrong: str) -> None:
+def test_an_unusable_accepted_when_is_rejected(wrong: str) -> None:
     @compensable("t.wrong", accepted_when=wrong)
     def tool(customer: str) -> None: ...
 
@@ -153,7 +153,7 @@ def test_a_declaration_that_can_never_tell_is_refused(wrong: str) -> None:
         _ = tool.tool.contract
 
 
-def test_a_taken_call_is_polled_until_the_remote_may_take_no_longer() -> None:
+def test_an_accepted_call_is_polled_beyond_the_usual_probe_limit() -> None:
     ledger = taken(contract(probe=True), finishing=True)
     for number in range(6):  # three times the count of a probe whose call is merely unknown
         ledger.wait(5_000, until=lambda number=number: len(ledger.probes()) > number)  # type: ignore[misc]
@@ -166,7 +166,7 @@ def test_a_taken_call_is_polled_until_the_remote_may_take_no_longer() -> None:
 
 
 @pytest.mark.parametrize("probe", [False, True])
-def test_a_taken_call_of_which_nothing_is_heard_is_an_incident_in_bounded_time(probe: bool) -> None:
+def test_an_accepted_call_without_an_outcome_is_an_incident_in_bounded_time(probe: bool) -> None:
     ledger = taken(contract(probe=probe))
     ledger.wait(DONE_WITHIN_MS - 2_000, step_ms=1_000)
     assert ledger.incidents() == {}
@@ -177,7 +177,7 @@ def test_a_taken_call_of_which_nothing_is_heard_is_an_incident_in_bounded_time(p
     assert ledger.incidents() == {"unknown": "OPEN"}
 
 
-def test_a_taken_call_is_not_undone_as_it_is_before_it_may_have_happened() -> None:
+def test_an_accepted_call_is_not_undone_before_it_may_have_completed() -> None:
     ledger = taken(contract(undo=Idempotency.NATURAL))
     ledger.wait(DONE_WITHIN_MS - 2_000, step_ms=1_000)
     assert ledger.commanded() == []
@@ -185,14 +185,14 @@ def test_a_taken_call_is_not_undone_as_it_is_before_it_may_have_happened() -> No
     assert ledger.commanded()[0] == [("t", 0, 0)]
 
 
-def test_a_taken_call_that_came_to_pass_is_undone_without_waiting_on() -> None:
+def test_an_accepted_call_that_completed_is_undone_without_further_waiting() -> None:
     ledger = taken(contract())
     ledger.resolve("t", Decision.PRESENT, "p1", output_payload=b'{"id":"ch_1"}')
     ledger.wait(2_000)
     assert ledger.commanded() == [[("t", 0, 0)]]
 
 
-def test_what_was_taken_survives_a_new_owner_of_the_partition() -> None:
+def test_the_accepted_state_survives_a_failover() -> None:
     ledger = taken(contract())
     ledger.crash()
     assert ledger.step("t").attempts[0].accepted
@@ -200,7 +200,7 @@ def test_what_was_taken_survives_a_new_owner_of_the_partition() -> None:
     assert ledger.incidents() == {}
 
 
-def test_a_resent_call_that_is_only_taken_is_unknown() -> None:
+def test_a_resent_call_that_is_only_accepted_is_unknown() -> None:
     @compensable("t.resent", idempotency="natural", accepted_when=PENDING)
     def tool(how: str) -> dict[str, str]:
         if how == "told":
@@ -250,7 +250,7 @@ def accepted_undo(given: Contract) -> Ledger:
 
 
 @pytest.mark.failure_case("C23")
-def test_an_undo_that_was_taken_is_polled_by_verify_and_spends_nothing() -> None:
+def test_an_accepted_undo_is_polled_by_verify_without_using_up_attempts() -> None:
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER, verify=True))
     for attempt in range(1, 8):  # the budget is three
         ledger.wait(6_000, until=lambda attempt=attempt: len(ledger.commanded()) > attempt)  # type: ignore[misc]
@@ -264,7 +264,7 @@ def test_an_undo_that_was_taken_is_polled_by_verify_and_spends_nothing() -> None
     assert ledger.phase == "COMPENSATED"
 
 
-def test_after_its_time_an_undo_that_was_taken_is_an_attempt_like_any_other() -> None:
+def test_after_its_deadline_an_accepted_undo_is_an_ordinary_attempt() -> None:
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER, verify=True))
     ledger.wait(DONE_WITHIN_MS + 5_000, step_ms=1_000)
     commands = ledger.of(UndoCommand)
@@ -273,7 +273,7 @@ def test_after_its_time_an_undo_that_was_taken_is_an_attempt_like_any_other() ->
     assert commands[1].entries[0].polls
 
 
-def test_an_undo_that_is_taken_anew_has_a_time_of_its_own_and_the_budget_bounds_how_often() -> None:
+def test_an_undo_that_is_accepted_again_gets_a_new_deadline_within_the_retry_limit() -> None:
     """Seen by the simulation: it was sent again and again while the remote was at it, and undone three times."""
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER, verify=True))
     for spent in range(1, 4):  # the budget is three
@@ -291,7 +291,7 @@ def test_an_undo_that_is_taken_anew_has_a_time_of_its_own_and_the_budget_bounds_
     assert ledger.incidents() == {"undo_failed": "OPEN", "lane_unserved": "CLOSED"}  # no compensator took the polls
 
 
-def test_a_remote_that_takes_an_undo_for_ever_ends_in_an_incident() -> None:
+def test_an_undo_that_is_always_accepted_and_never_done_ends_in_an_incident() -> None:
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER, verify=True))
     for _ in range(4):  # the budget is three
         ledger.wait(DONE_WITHIN_MS + 5_000, step_ms=1_000)
@@ -302,7 +302,7 @@ def test_a_remote_that_takes_an_undo_for_ever_ends_in_an_incident() -> None:
     assert ledger.incidents() == {"undo_failed": "OPEN", "lane_unserved": "CLOSED"}  # no compensator took the polls
 
 
-def test_an_undo_that_was_taken_and_that_nobody_can_ask_about_waits_for_word_of_it() -> None:
+def test_an_accepted_undo_without_a_verify_waits_for_a_callback() -> None:
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER))
     ledger.wait(DONE_WITHIN_MS - 2_000, step_ms=1_000)
     assert len(ledger.commanded()) == 1
@@ -311,14 +311,14 @@ def test_an_undo_that_was_taken_and_that_nobody_can_ask_about_waits_for_word_of_
     assert ledger.phase == "COMPENSATED"
 
 
-def test_word_that_never_comes_is_an_incident_and_nothing_is_sent_again() -> None:
+def test_a_missing_callback_is_an_incident_and_nothing_is_resent() -> None:
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER))
     ledger.wait(DONE_WITHIN_MS + 10_000, step_ms=1_000)
     assert len(ledger.commanded()) == 1
     assert ledger.incidents() == {"undo_failed": "OPEN"}
 
 
-def test_a_remote_that_says_it_will_not_do_what_it_took_is_asked_anew() -> None:
+def test_an_accepted_undo_that_the_service_then_declines_is_retried() -> None:
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER))
     ledger.wait(3_000)
     undo(ledger, UndoStatus.FAILED, 0, Failure("Remote", "declined"), owner="callback msg_1")
@@ -329,7 +329,7 @@ def test_a_remote_that_says_it_will_not_do_what_it_took_is_asked_anew() -> None:
     assert not granted.verify_first
 
 
-def test_word_that_what_was_taken_came_to_nothing_says_nothing_of_what_was_sent_since() -> None:
+def test_the_failure_of_an_accepted_attempt_does_not_resolve_a_later_attempt() -> None:
     """Seen by the simulation (seed 8528515): the answer to the newer send was lost, the older was told to have come to
     nothing, and nobody asked before the undo was sent once more: it was done twice."""
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER, verify=True))
@@ -343,7 +343,7 @@ def test_word_that_what_was_taken_came_to_nothing_says_nothing_of_what_was_sent_
     assert ledger.of(UndoCommand)[-1].entries[0].verify_first
 
 
-def test_a_late_failure_of_an_earlier_attempt_says_nothing_of_the_one_that_was_taken() -> None:
+def test_a_late_failure_of_an_earlier_attempt_does_not_affect_the_accepted_one() -> None:
     ledger = marked(contract(undo=Idempotency.NEITHER))
     undo(ledger, UndoStatus.STARTED, 0)
     undo(ledger, UndoStatus.FAILED, 0, Failure("X", "no"))
@@ -355,7 +355,7 @@ def test_a_late_failure_of_an_earlier_attempt_says_nothing_of_the_one_that_was_t
 
 
 @pytest.mark.parametrize("kind", list(Idempotency))
-def test_each_attempt_that_a_remote_of_no_key_takes_has_a_time_of_its_own(kind: Idempotency) -> None:
+def test_each_accepted_attempt_without_idempotency_has_its_own_deadline(kind: Idempotency) -> None:
     ledger = marked(contract(undo=kind, verify=True))
     undo(ledger, UndoStatus.STARTED, 0)
     ledger.wait(40_000, until=lambda: undo_of(ledger).attempt == 1)
@@ -368,7 +368,7 @@ def test_each_attempt_that_a_remote_of_no_key_takes_has_a_time_of_its_own(kind: 
     assert (until_ms > before) is (kind is Idempotency.NEITHER)  # the others know it for the one that they have
 
 
-def test_what_is_heard_to_be_taken_when_its_lease_has_run_out_is_polled_and_not_asked_for_again() -> None:
+def test_an_attempt_reported_accepted_after_its_lease_expired_is_polled_and_not_resent() -> None:
     """Seen by the simulation (seed 1053965): the remote did the first, and then the second."""
     ledger = marked(contract(undo=Idempotency.NEITHER, verify=True))
     undo(ledger, UndoStatus.STARTED, 0)
@@ -382,7 +382,7 @@ def test_what_is_heard_to_be_taken_when_its_lease_has_run_out_is_polled_and_not_
     assert ledger.step("t").undo == before
 
 
-def test_an_undo_is_released_where_an_attempt_before_it_was_taken_meanwhile() -> None:
+def test_an_undo_is_released_if_an_earlier_attempt_was_accepted_meanwhile() -> None:
     meanwhile = UndoEvent("w", "s1", 0, 0, UndoStatus.UNKNOWN, "o", error=TAKEN)
     for polls, kind in ((False, Released), (True, Owned)):
         given = dataclasses.replace(entry("s1", verify="t", verify_first=True, polls=polls), attempt=1)
@@ -391,7 +391,7 @@ def test_an_undo_is_released_where_an_attempt_before_it_was_taken_meanwhile() ->
         assert isinstance(check_undo_ownership(command, given, "me", command.as_of + 2, facts), kind)
 
 
-def test_what_is_heard_to_be_taken_behind_the_word_that_it_came_to_nothing_is_waited_for_no_more() -> None:
+def test_an_acceptance_that_arrives_after_its_failure_callback_is_ignored() -> None:
     """Seen by the simulation (seed 1326485): the next attempt was to wait for what was over, and was asked to ask first
     about nothing, so it called; its own time was the old one's, and behind that it was called for once more."""
     ledger = marked(contract(undo=Idempotency.NEITHER, verify=True))
@@ -409,7 +409,7 @@ def test_what_is_heard_to_be_taken_behind_the_word_that_it_came_to_nothing_is_wa
     assert ledger.of(UndoCommand)[-1].entries[0].polls
 
 
-def test_a_repeat_of_the_word_that_it_came_to_nothing_spends_nothing() -> None:
+def test_a_repeated_failure_callback_uses_up_no_attempt() -> None:
     ledger = marked(contract(undo=Idempotency.NEITHER))
     undo(ledger, UndoStatus.STARTED, 0)
     for _ in range(2):
@@ -417,7 +417,7 @@ def test_a_repeat_of_the_word_that_it_came_to_nothing_spends_nothing() -> None:
         assert (undo_of(ledger).attempt, undo_of(ledger).spent) == (1, 1)
 
 
-def test_a_poll_that_was_under_way_when_the_remote_gave_up_does_not_begin_the_wait_anew() -> None:
+def test_a_poll_in_flight_when_the_service_gave_up_does_not_restart_the_wait() -> None:
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER, verify=True))
     ledger.wait(3_000)
     undo(ledger, UndoStatus.FAILED, 0, Failure("Remote", "declined"), owner="callback msg_1")
@@ -428,7 +428,7 @@ def test_a_poll_that_was_under_way_when_the_remote_gave_up_does_not_begin_the_wa
     assert (granted.attempt, granted.verify_first, granted.polls) == (2, True, False)
 
 
-def test_a_person_may_rule_while_a_remote_is_still_at_it() -> None:
+def test_an_operator_may_decide_while_an_accepted_undo_is_pending() -> None:
     ledger = accepted_undo(contract(undo=Idempotency.NEITHER))
     ledger.resolve("t", Decision.ACCEPT_LOSS)
     assert ledger.phase == "CLOSED_WITH_LOSS"
@@ -436,7 +436,7 @@ def test_a_person_may_rule_while_a_remote_is_still_at_it() -> None:
 
 @pytest.mark.failure_case("C23")
 @pytest.mark.parametrize("first", [True, False])
-def test_while_a_remote_is_at_it_still_there_is_not_yet_and_the_handler_does_not_run(first: bool) -> None:
+def test_still_there_during_a_poll_means_not_yet_and_the_handler_does_not_run(first: bool) -> None:
     given = entry("s1", verify="t", verify_first=first, polls=True)
     harness = CompensatorHarness(verifies=[IsStillThere("refund is pending")])
     harness.play(decide(run_of(given), "me", "here"))
@@ -459,7 +459,7 @@ def test_an_undo_that_compares_is_polled_by_the_comparison() -> None:
     assert outcome.status is UndoStatus.UNKNOWN
 
 
-def test_the_answer_accepted_of_a_handler_is_unknown_by_the_name_of_accepted() -> None:
+def test_a_handler_that_returns_accepted_gives_an_unknown_outcome_of_type_accepted() -> None:
     answer = undo_answer(Accepted("202, refund re_1 is pending"))
     assert answer == Uncertain(Failure(ACCEPTED, "202, refund re_1 is pending"))
 
@@ -468,7 +468,7 @@ def test_the_answer_accepted_of_a_handler_is_unknown_by_the_name_of_accepted() -
 
 
 @pytest.mark.parametrize(("now_ms", "called"), [(999, True), (1_000, False)])
-def test_an_undo_in_doubt_that_comes_after_its_key_is_forgotten_is_not_sent(now_ms: int, called: bool) -> None:
+def test_an_undo_in_doubt_is_not_sent_after_its_key_has_expired(now_ms: int, called: bool) -> None:
     given = entry("s1", not_after_ms=1_000)
     harness = CompensatorHarness(now_ms=now_ms)
     harness.play(decide(run_of(given), "me", "here"))
@@ -479,13 +479,13 @@ def test_an_undo_in_doubt_that_comes_after_its_key_is_forgotten_is_not_sent(now_
 
 
 @pytest.mark.parametrize(("now_ms", "called"), [(999, True), (1_000, False)])
-def test_a_call_is_not_sent_again_after_its_key_is_forgotten(now_ms: int, called: bool) -> None:
+def test_a_call_is_not_resent_after_its_key_has_expired(now_ms: int, called: bool) -> None:
     harness = CompensatorHarness(now_ms=now_ms)
     harness.play(decide(dataclasses.replace(resend(), not_after_ms=1_000), "me", "here"))
     assert any(isinstance(effect, CallForward) for effect in harness.effects) is called
 
 
-def test_a_command_says_until_when_what_is_sent_arrives_while_the_remote_remembers() -> None:
+def test_a_commands_deadline_lets_the_request_arrive_before_the_key_expires() -> None:
     """Seen by the simulation (seed 6045230): what was sent in time arrived when the key was forgotten: undone twice."""
     given = contract()
     assert given.undo is not None

@@ -66,7 +66,7 @@ def _contract(**more: Any) -> bytes:
         (None, MatchesNeitherImage),
     ],
 )
-def test_the_world_shows_what_was_written_or_what_was_before_or_something_else(image: Any, says: type) -> None:
+def test_the_current_value_matches_the_after_image_the_before_image_or_neither(image: Any, says: type) -> None:
     assert isinstance(compare_with_images(_step("Rome", written="Bonn", written_known=True), _contract(), image), says)
 
 
@@ -93,11 +93,11 @@ def test_without_an_after_image_only_the_before_image_can_be_recognised(image: s
 @pytest.mark.parametrize(
     ("image", "says"), [("Rome", MatchesBeforeImage), ("Bonn", MatchesAfterImage), ("Kyiv", MatchesNeitherImage)]
 )
-def test_what_a_tool_says_that_it_writes_decides_where_the_call_was_cut_off_inside(image: str, says: type) -> None:
+def test_the_declared_write_is_the_after_image_of_an_interrupted_call(image: str, says: type) -> None:
     assert isinstance(compare_with_images(_step("Rome"), _contract(writes="input.city"), image), says)
 
 
-def test_what_only_the_output_tells_does_not_decide_without_it() -> None:
+def test_a_declared_write_that_reads_the_output_needs_the_output() -> None:
     contract = _contract(writes="output.city")
     assert isinstance(compare_with_images(_step("Rome"), contract, "Bonn"), MatchesNeitherImage)
     known = _step("Rome", output={"city": "Bonn"}, output_known=True)
@@ -116,7 +116,7 @@ def test_values_are_compared_and_not_how_they_are_spelt() -> None:
     assert isinstance(compare_with_images(step, _contract(), {"b": [2, 1], "a": 1}), MatchesNeitherImage)
 
 
-def test_what_was_not_kept_is_never_taken_for_equal() -> None:
+def test_a_value_that_was_not_recorded_never_compares_equal() -> None:
     opaque = Opaque("a.Kind", "x" * 64, "text")
     assert isinstance(compare_with_images(_step(opaque), _contract(), opaque), Inconclusive)
     assert isinstance(compare_with_images(_step("Rome"), _contract(), object()), Inconclusive)
@@ -134,47 +134,47 @@ def _played(*shows: Comparison, **more: Any) -> tuple[CompensatorHarness, UndoEv
     return harness, outcome
 
 
-def test_what_we_wrote_is_put_back_and_looked_at_again() -> None:
+def test_an_unchanged_write_is_restored_and_compared_again() -> None:
     harness, outcome = _played(MatchesAfterImage(), BEFORE)
     assert [type(e) for e in harness.effects if isinstance(e, Compare | CallUndo)] == [Compare, CallUndo, Compare]
     assert (outcome.status, outcome.verified, outcome.evidence) == (UndoStatus.UNDONE, True, "as before")
 
 
-def test_where_the_world_shows_the_before_image_nothing_is_called() -> None:
+def test_nothing_is_called_if_the_current_value_is_the_before_image() -> None:
     harness, outcome = _played(BEFORE)
     assert (harness.called(), outcome.status, outcome.verified) == ([], UndoStatus.NOTHING_TO_UNDO, True)
 
 
-def test_after_a_doubt_the_before_image_means_that_the_undo_took() -> None:
+def test_after_an_unknown_attempt_the_before_image_means_that_the_undo_took_effect() -> None:
     harness, outcome = _played(BEFORE, entry={"verify_first": True})
     assert (harness.called(), outcome.status, outcome.verified) == ([], UndoStatus.UNDONE, True)
 
 
 @pytest.mark.failure_case("C29")
-def test_over_somebody_else_s_value_nothing_is_called_and_a_person_is_asked() -> None:
+def test_another_writers_value_is_not_overwritten_and_goes_to_an_operator() -> None:
     harness, outcome = _played(OTHER)
     assert (harness.called(), outcome.status, outcome.retryable) == ([], UndoStatus.FAILED, False)
     assert outcome.error == OTHER.error
 
 
-def test_what_can_t_be_read_now_is_tried_again() -> None:
+def test_a_failed_read_is_retried() -> None:
     harness, outcome = _played(Inconclusive(Failure("X", "down")))
     assert (harness.called(), outcome.status, outcome.retryable) == ([], UndoStatus.FAILED, True)
 
 
-def test_an_undo_that_says_done_and_shows_nothing_of_it_is_unknown() -> None:
+def test_a_successful_undo_whose_effect_is_not_visible_is_unknown() -> None:
     harness, outcome = _played(MatchesAfterImage(), calls=lambda _: Succeeded())
     assert (outcome.status, any(isinstance(effect, Wait) for effect in harness.effects)) == (UndoStatus.UNKNOWN, True)
     _, changed = _played(MatchesAfterImage(), OTHER)
     assert changed.status is UndoStatus.UNKNOWN
 
 
-def test_an_undo_of_unknown_end_is_left_to_the_next_attempt() -> None:
+def test_an_undo_with_an_unknown_outcome_is_left_to_the_next_attempt() -> None:
     _, outcome = _played(MatchesAfterImage(), calls=lambda _: Uncertain(Failure("X", "cut")))
     assert outcome.status is UndoStatus.UNKNOWN
 
 
-def test_a_tool_with_a_verify_is_asked_by_it_after_the_handler() -> None:
+def test_a_tool_with_a_verify_uses_it_after_the_handler() -> None:
     harness, outcome = _played(MatchesAfterImage(), entry={"verify": "tool.s1"})
     assert [type(e) for e in harness.effects].count(Compare) == 1
     assert (outcome.status, outcome.verified) == (UndoStatus.UNDONE, True)
@@ -206,7 +206,7 @@ def test_a_command_says_that_its_undo_compares() -> None:
     assert [e.compares for c in ledger.of(UndoCommand) for e in c.entries] == [True]
 
 
-def test_a_world_changed_since_is_an_incident_of_its_own_with_a_dead_letter_and_is_a_person_s_to_decide() -> None:
+def test_a_changed_value_opens_a_changed_since_incident_with_a_dead_letter() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("move", _compares())
@@ -223,7 +223,7 @@ def test_a_world_changed_since_is_an_incident_of_its_own_with_a_dead_letter_and_
     assert (ledger.phase, ledger.incidents()) == ("CLOSED_WITH_LOSS", {"changed_since": "CLOSED"})
 
 
-def test_a_retry_by_a_person_compares_again() -> None:
+def test_an_operators_retry_compares_again() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("move", _compares())
@@ -263,7 +263,7 @@ def test_an_effect_that_lands_after_nothing_was_found_is_compared_again() -> Non
             assert ledger.commanded()[-1] == [("move", 1, 0)], (call, undo)
 
 
-def test_an_undo_in_doubt_is_tried_again_at_any_remote_because_it_compares_first() -> None:
+def test_an_undo_in_doubt_is_retried_on_any_service_because_it_compares_first() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("move", _compares(Idempotency.NEITHER))

@@ -92,7 +92,7 @@ def last_undo(harness: CompensatorHarness) -> UndoEvent:
     return fact
 
 
-def test_an_undo_is_claimed_started_read_back_timed_done_recorded_settled_in_this_order() -> None:
+def test_an_undo_is_claimed_started_checked_timed_run_recorded_and_settled_in_this_order() -> None:
     harness = CompensatorHarness()
     report = harness.play(decide(run_of(entry()), "me", "c1"))
     kinds = [type(effect) for effect in harness.effects]
@@ -105,7 +105,7 @@ def test_an_undo_is_claimed_started_read_back_timed_done_recorded_settled_in_thi
 
 @pytest.mark.failure_case("C23")
 @pytest.mark.parametrize(("answer", "status"), _ANSWERS, ids=lambda value: str(value)[:24])
-def test_each_answer_of_a_handler_is_one_end_of_the_attempt(answer: CallAnswer, status: UndoStatus) -> None:
+def test_each_handler_result_maps_to_one_attempt_outcome(answer: CallAnswer, status: UndoStatus) -> None:
     harness = CompensatorHarness(calls=lambda step: answer)
     harness.play(decide(run_of(entry()), "me", "c1"))
     fact = last_undo(harness)
@@ -131,7 +131,7 @@ def test_each_answer_of_a_handler_is_one_end_of_the_attempt(answer: CallAnswer, 
         )
     ),
 )
-def test_the_handler_runs_only_for_a_claim_that_goes_an_owned_attempt_and_a_young_lease(
+def test_the_handler_runs_only_with_a_granted_claim_an_owned_attempt_and_a_fresh_lease(
     registry: str, before: str, clock_ms: int, answer: CallAnswer, verify_first: VerifyAnswer | None
 ) -> None:
     undo = entry(verify=None if verify_first is None else "v", verify_first=verify_first is not None)
@@ -171,7 +171,7 @@ def _prepare(harness: CompensatorHarness, registry: str) -> None:
 
 
 @pytest.mark.failure_case("C27")
-def test_a_registry_that_remembers_another_ledger_costs_a_start_and_never_an_undo() -> None:
+def test_stale_registry_entries_from_another_ledger_never_skip_an_undo() -> None:
     """Found by a newcomer: a Redis kept while the ledger was made anew answered "done", and nothing was undone."""
     for registry in ("done", "ended"):
         harness = CompensatorHarness()
@@ -181,7 +181,7 @@ def test_a_registry_that_remembers_another_ledger_costs_a_start_and_never_an_und
         assert harness.undo_facts() == ["s1 STARTED", "s1 UNDONE"]
 
 
-def test_what_is_done_by_the_ledger_too_is_not_done_again() -> None:
+def test_an_undo_that_the_ledger_also_shows_as_done_is_not_repeated() -> None:
     harness = CompensatorHarness(before=BEFORE["closed"])
     _prepare(harness, "done")
     harness.play(decide(run_of(entry()), "me", "c1"))
@@ -262,7 +262,7 @@ def test_an_outcome_is_written_until_it_is_acknowledged() -> None:
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_what_cannot_be_read_back_is_not_used_and_not_released(at_once: bool) -> None:
+def test_an_attempt_whose_ownership_cannot_be_checked_is_neither_run_nor_released(at_once: bool) -> None:
     harness = CompensatorHarness(reads_back=lambda facts: Unreadable("gone"))
     harness.play(decide(run_of(entry("s1"), entry("s2"), at_once=at_once), "me", "c1"))
     assert harness.called() == []
@@ -285,7 +285,7 @@ def another_ledger(facts: tuple[LedgerEvent, ...]) -> tuple[LedgerEvent, ...]:
 @pytest.mark.parametrize(
     "shown", [lambda facts: (), lambda facts: facts[:-1], another_ledger], ids=["nothing", "less", "another ledger"]
 )
-def test_nothing_is_called_unless_ones_own_started_ends_the_read_back(command: Any, shown: Any) -> None:
+def test_nothing_is_called_unless_the_ownership_check_ends_with_its_own_started_event(command: Any, shown: Any) -> None:
     before = UndoEvent("w", "s7", 0, 1, UndoStatus.STARTED, "other")
     harness = CompensatorHarness(before=[before], reads_back=shown)
     harness.play(decide(command, "me", "c1"))
@@ -306,7 +306,7 @@ FIRST_ATTEMPTS = tuple(replace(each, attempt=0) for each in RUN)
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_a_run_undoes_its_members_in_plan_order(at_once: bool) -> None:
+def test_a_batch_undoes_its_members_in_plan_order(at_once: bool) -> None:
     harness = CompensatorHarness()
     harness.play(decide(run_of(*RUN, at_once=at_once), "me", "c1"))
     assert harness.called() == ["s1", "s2", "s3"]
@@ -324,13 +324,13 @@ def _waits_between_handlers(run: UndoCommand) -> list[int]:
     return [kinds[:index].count(CallUndo) for index, kind in enumerate(kinds) if kind is AwaitSent]
 
 
-def test_a_run_started_at_once_waits_for_its_outcomes_once() -> None:
+def test_a_batch_started_at_once_waits_for_its_outcomes_once() -> None:
     assert _waits_between_handlers(run_of(*FIRST_ATTEMPTS, at_once=True)) == [3]
     assert _waits_between_handlers(run_of(*FIRST_ATTEMPTS)) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("looks", [{"verify": "v"}, {"compares": True}], ids=["verifies", "compares"])
-def test_no_undo_begins_before_the_outcome_stands_of_one_that_would_look_at_the_world_again(
+def test_the_outcome_of_an_undo_that_checks_external_state_is_written_before_the_next_undo(
     looks: dict[str, Any],
 ) -> None:
     first, second, third = FIRST_ATTEMPTS
@@ -347,7 +347,7 @@ def test_of_outcomes_sent_together_those_that_are_not_acknowledged_are_written_a
 
 
 @pytest.mark.parametrize("answer", [answer for answer, _ in _ANSWERS[2:]])
-def test_the_first_that_does_not_close_ends_the_run(answer: CallAnswer) -> None:
+def test_the_first_undo_that_does_not_close_ends_the_batch(answer: CallAnswer) -> None:
     harness = CompensatorHarness(calls=lambda step: answer if step == "s2" else Succeeded())
     harness.play(decide(run_of(*RUN), "me", "c1"))
     assert harness.called() == ["s1", "s2"]
@@ -355,7 +355,7 @@ def test_the_first_that_does_not_close_ends_the_run(answer: CallAnswer) -> None:
 
 
 @pytest.mark.parametrize("answer", [answer for answer, _ in _ANSWERS[2:]])
-def test_of_a_run_started_at_once_what_is_owned_and_not_reached_is_released(answer: CallAnswer) -> None:
+def test_a_batch_started_at_once_releases_the_owned_members_that_it_did_not_reach(answer: CallAnswer) -> None:
     harness = CompensatorHarness(calls=lambda step: answer if step == "s1" else Succeeded())
     harness.play(decide(run_of(*RUN, at_once=True), "me", "c1"))
     assert harness.called() == ["s1"]
@@ -365,7 +365,7 @@ def test_of_a_run_started_at_once_what_is_owned_and_not_reached_is_released(answ
 
 
 @pytest.mark.parametrize(("at_once", "closed"), list(product((False, True), repeat=2)))
-def test_a_run_goes_past_a_member_it_lost_only_if_that_one_is_closed(at_once: bool, closed: bool) -> None:
+def test_a_batch_continues_past_a_lost_member_only_if_that_is_closed(at_once: bool, closed: bool) -> None:
     events: list[Fact | None] = [UndoEvent("w", "s1", 0, 1, UndoStatus.STARTED, "other")]
     if closed:
         events.append(UndoEvent("w", "s1", 0, 1, UndoStatus.UNDONE, "other"))
@@ -378,7 +378,7 @@ def test_a_run_goes_past_a_member_it_lost_only_if_that_one_is_closed(at_once: bo
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_a_member_that_is_busy_ends_the_run_before_it_and_leaves_the_rest_unclaimed(at_once: bool) -> None:
+def test_a_busy_member_ends_the_batch_and_leaves_the_rest_unclaimed(at_once: bool) -> None:
     harness = CompensatorHarness()
     harness.registry.claim_now((ClaimRequest("undo-s2-0", 1, "other", LEASE_MS),))
     harness.play(decide(run_of(*RUN, at_once=at_once), "me", "c1"))
@@ -388,21 +388,21 @@ def test_a_member_that_is_busy_ends_the_run_before_it_and_leaves_the_rest_unclai
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_a_member_that_is_done_is_passed(at_once: bool) -> None:
+def test_a_member_that_is_done_is_skipped(at_once: bool) -> None:
     harness = CompensatorHarness(before=BEFORE["closed"])
     _prepare(harness, "done")
     harness.play(decide(run_of(*RUN, at_once=at_once), "me", "c1"))
     assert harness.called() == ["s2", "s3"]
 
 
-def test_a_slow_member_of_a_run_started_at_once_costs_the_others_their_lease_not_their_safety() -> None:
+def test_a_slow_member_of_a_batch_started_at_once_makes_the_others_release_their_attempts() -> None:
     harness = CompensatorHarness(call_takes_ms=LEASE_MS // 2)
     harness.play(decide(run_of(*RUN, at_once=True), "me", "c1"))
     assert harness.called() == ["s1"]
     assert harness.undo_facts()[-2:] == ["s2 RELEASED", "s3 RELEASED"]
 
 
-def test_an_unwritten_member_of_a_run_ends_it_and_what_was_started_after_it_is_released() -> None:
+def test_an_unwritten_member_ends_the_batch_and_later_started_members_are_released() -> None:
     harness = CompensatorHarness(unwritten={2: Unwritten(False)})
     harness.play(decide(run_of(*RUN, at_once=True), "me", "c1"))
     assert harness.called() == ["s1"]
@@ -414,7 +414,7 @@ def test_an_unwritten_member_of_a_run_ends_it_and_what_was_started_after_it_is_r
 
 @pytest.mark.failure_case("C26")
 @pytest.mark.parametrize(("at_once", "flush"), list(product((False, True), repeat=2)))
-def test_cut_off_after_any_effect_and_delivered_again_no_handler_runs_twice(at_once: bool, flush: bool) -> None:
+def test_no_handler_runs_twice_after_a_crash_at_any_point_and_a_redelivery(at_once: bool, flush: bool) -> None:
     command = run_of(*RUN, at_once=at_once)
     whole = CompensatorHarness()
     whole.play(decide(command, "first", "c1"))
@@ -452,7 +452,7 @@ def test_two_deliveries_interleaved_in_every_way_run_the_handler_once_with_no_re
 
 
 @pytest.mark.parametrize("decision", [Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN])
-def test_a_probe_claims_nothing_and_echoes_the_attempts_it_speaks_for(decision: Decision) -> None:
+def test_a_probe_takes_no_claim_and_names_the_attempts_that_it_covers(decision: Decision) -> None:
     harness = CompensatorHarness(probes=ProbeAnswer(decision, output_payload=b"x"), unwritten={1: Unwritten(False)})
     harness.play(decide(probe(), "me", "c1"))
     assert [type(effect) for effect in harness.effects] == [AskProbe, Write, Wait, Write]
@@ -473,7 +473,7 @@ def test_a_probe_claims_nothing_and_echoes_the_attempts_it_speaks_for(decision: 
         (Deferred("breaker"), StepStatus.NOT_EXECUTED),
     ],
 )
-def test_a_resend_is_an_attempt_of_its_own_with_one_end(answer: CallAnswer, status: StepStatus) -> None:
+def test_a_resend_is_a_separate_attempt_with_one_outcome(answer: CallAnswer, status: StepStatus) -> None:
     harness = CompensatorHarness(calls=lambda step: answer)
     harness.play(decide(resend(), "me", "c1"))
     assert harness.step_facts() == ["me STARTED", f"me {status.value}"]
@@ -486,7 +486,7 @@ def test_a_resend_is_an_attempt_of_its_own_with_one_end(answer: CallAnswer, stat
         assert (fact.output_payload, fact.undo_arguments) == (b"out", b"{}")
 
 
-def test_a_resend_that_lost_its_ground_or_its_time_is_not_executed() -> None:
+def test_a_resend_that_is_outdated_late_or_unchecked_is_not_executed() -> None:
     moved = StepEvent("w", "s1", "a9", 0, StepStatus.STARTED, "t")
     for harness in (
         CompensatorHarness(before=[moved]),
@@ -499,13 +499,13 @@ def test_a_resend_that_lost_its_ground_or_its_time_is_not_executed() -> None:
 
 
 @pytest.mark.parametrize(("certain", "facts"), [(True, []), (False, ["me NOT_EXECUTED"])])
-def test_a_resend_whose_started_is_in_doubt_ends_it_unsent(certain: bool, facts: list[str]) -> None:
+def test_a_resend_whose_started_event_is_unacknowledged_is_not_sent(certain: bool, facts: list[str]) -> None:
     harness = CompensatorHarness(unwritten={1: Unwritten(certain)})
     harness.play(decide(resend(), "me", "c1"))
     assert harness.step_facts() == facts
 
 
-def test_an_outcome_that_the_ledger_does_not_take_is_written_without_what_was_returned() -> None:
+def test_an_outcome_that_the_ledger_rejects_is_written_without_the_result() -> None:
     too_large = Unwritten(certain=True, too_large=True)
     probed = CompensatorHarness(
         probes=ProbeAnswer(Decision.PRESENT, output_payload=b"x", undo_arguments=b"{}"), unwritten={1: too_large}
@@ -523,7 +523,7 @@ def test_an_outcome_that_the_ledger_does_not_take_is_written_without_what_was_re
     assert (outcome.output_payload, outcome.undo_arguments, outcome.payload_digest) == (None, b"{}", digest(b"out"))
 
 
-def test_every_fact_names_instance_generation_attempt_and_owner() -> None:
+def test_every_event_names_workflow_run_key_version_attempt_and_owner() -> None:
     harness = CompensatorHarness()
     command = replace(run_of(entry(attempt=3, generation=2)), traceparent="00-1-2-01")
     harness.play(decide(command, "me", "c1"))

@@ -70,7 +70,7 @@ def resend(tool_name: str) -> ResendCommand:
     return ResendCommand("w", 0, 1, "pay", 5, "s", tool_name, 0, ("a1",), "key", 1_000, 100, Idempotency.KEY, 3)
 
 
-def test_what_the_modules_have_is_not_missing(tools: HandlerRegistry) -> None:
+def test_handlers_in_the_loaded_modules_are_not_reported_missing(tools: HandlerRegistry) -> None:
     assert missing_handlers([undo("w", "pay.charge"), probe("pay.charge"), resend("pay.charge")], tools) == []
 
 
@@ -84,7 +84,7 @@ def test_what_the_modules_have_is_not_missing(tools: HandlerRegistry) -> None:
         (resend("pay.old"), "the call of pay.old", "No loaded module declares the tool"),
     ],
 )
-def test_each_kind_of_handler_is_missed_by_name_and_with_the_reason(
+def test_each_kind_of_missing_handler_is_reported_by_name_and_with_the_reason(
     tools: HandlerRegistry, command: Command, name: str, why: str
 ) -> None:
     (missing,) = missing_handlers([command], tools)
@@ -100,13 +100,13 @@ def test_a_step_counts_once_however_often_its_command_was_repeated(tools: Handle
     assert "5 steps of order-0, order-1, order-2 and 2 more" in str(missing)
 
 
-def test_a_list_that_is_too_long_to_read_is_cut_and_says_so(tools: HandlerRegistry) -> None:
+def test_a_long_list_is_truncated_and_says_so(tools: HandlerRegistry) -> None:
     words = format_missing_handlers(missing_handlers([undo("w", f"pay.old{n}") for n in range(25)], tools))
     assert len(words.splitlines()) == 21
     assert words.endswith("- and 5 more handlers")
 
 
-def test_a_pool_is_needed_for_what_is_no_coroutine(tools: HandlerRegistry) -> None:
+def test_sync_handlers_need_a_process_pool(tools: HandlerRegistry) -> None:
     found = find_sync_handlers(tools)
     assert set(found) == {HandlerName("pay.charge", Role.PROBE), HandlerName("pay.charge", Role.FORWARD)}
     assert all("test_handler_inventory.py:" in place for place in found.values())

@@ -66,7 +66,7 @@ def test_ids_of_any_kind_and_number_are_bounded() -> None:
     assert answer.external_resource_ids == {str(number): str(number) for number in range(1, 100)}
 
 
-def test_an_exception_without_words_has_a_name() -> None:
+def test_an_exception_without_a_message_is_reported_by_its_name() -> None:
     class WordlessError(Exception):
         def __str__(self) -> str:
             raise SystemExit
@@ -75,7 +75,7 @@ def test_an_exception_without_words_has_a_name() -> None:
 
 
 @pytest.mark.parametrize("role", ["undo", "forward", "verify", "probe"])
-def test_what_was_not_run_or_was_cut_is_said_in_the_words_of_the_question(role: str) -> None:
+def test_an_unstarted_or_interrupted_invocation_gets_the_result_type_of_its_role(role: str) -> None:
     failure = Failure("t", "m")
     kinds: dict[str, tuple[type, ...]] = {"verify": (Inconclusive,), "probe": (ProbeAnswer,)}
     assert isinstance(uncertain(role, failure), kinds.get(role, (Uncertain,)))

@@ -138,11 +138,11 @@ def kind_of(facts: tuple[Fact | None, ...], *, own_offset: int | None = None) ->
 
 
 @pytest.mark.parametrize(("kind", "fact"), [(kind, fact) for kind, facts in KINDS.items() for fact in facts])
-def test_each_fact_before_ones_own_started_means_one_thing(kind: str, fact: Fact | None) -> None:
+def test_each_event_before_the_own_started_event_has_one_verdict(kind: str, fact: Fact | None) -> None:
     assert kind_of((fact,)) == kind
 
 
-def test_of_several_facts_the_most_careful_reading_wins_in_every_order() -> None:
+def test_the_most_cautious_verdict_of_several_events_wins_in_every_order() -> None:
     every = [(kind, fact) for kind, facts in KINDS.items() for fact in facts]
     for pair in product(every, repeat=2):
         careful = min((kind for kind, _ in pair), key=RANK.index)
@@ -150,7 +150,7 @@ def test_of_several_facts_the_most_careful_reading_wins_in_every_order() -> None
             assert kind_of(tuple(fact for _, fact in order)) == careful, pair
 
 
-def test_what_stands_after_ones_own_started_or_at_as_of_says_nothing() -> None:
+def test_events_after_the_own_started_event_or_at_as_of_are_ignored() -> None:
     for fact in (*CLOSES, *TAKES, *RELEASES):
         assert kind_of((fact,), own_offset=AS_OF + 1) == "owned"
         entries = [LedgerEvent(AS_OF, fact)]
@@ -158,12 +158,12 @@ def test_what_stands_after_ones_own_started_or_at_as_of_says_nothing() -> None:
 
 
 @pytest.mark.parametrize("fact", TRIGGERS)
-def test_where_all_is_condemned_no_repeated_trigger_releases_an_undo_for_ever(fact: Fact) -> None:
+def test_a_repeated_trigger_does_not_release_an_undo_in_a_full_rollback(fact: Fact) -> None:
     entries = [LedgerEvent(AS_OF + 1, fact)]
     assert isinstance(check_undo_ownership(replace(COMMAND, whole=True), OWN, "me", AS_OF + 2, entries), Owned)
 
 
-def test_ones_own_started_twice_on_the_ledger_is_not_a_stranger() -> None:
+def test_a_duplicate_of_the_own_started_event_is_not_a_rival() -> None:
     mine = UndoEvent("w", "s1", 1, 2, UndoStatus.STARTED, "me")
     assert kind_of((mine,)) == "owned"
 
@@ -196,7 +196,9 @@ def test_a_resend_is_void_once_the_step_moved_on(fact: Fact | None, void: bool) 
 
 
 @pytest.mark.parametrize(("first", "second"), [("cart", "item"), ("item", "cart")])
-def test_of_an_undo_and_one_that_may_cover_it_the_first_runs_unless_they_are_one_run(first: str, second: str) -> None:
+def test_of_an_undo_and_one_that_may_cover_it_only_the_first_runs_unless_they_share_a_batch(
+    first: str, second: str
+) -> None:
     entries = {
         "cart": entry("cart"),
         "item": replace(entry("item"), covered_by=("shop", "cart")),
@@ -212,7 +214,7 @@ def test_of_an_undo_and_one_that_may_cover_it_the_first_runs_unless_they_are_one
 
 
 @pytest.mark.parametrize("end", [undo_timeout(2), undo_event(UndoStatus.UNKNOWN)])
-def test_a_run_that_the_fold_took_for_stopped_does_not_go_on_behind_a_late_undone(end: Fact) -> None:
+def test_a_batch_that_the_processor_considers_stopped_does_not_continue_after_a_late_undone(end: Fact) -> None:
     """Seen by the simulation (seed 113201990): its place had been given to another workflow."""
     following = entry("s2")
 

@@ -137,7 +137,7 @@ def resend_of(tool: str) -> CallForward:
 @pytest.mark.parametrize(
     ("how", "nothing"), [("none", False), ("plain", False), ("undone", False), ("already", False), ("nothing", True)]
 )
-async def test_an_undo_that_ran_to_its_end_succeeded(handlers: Handlers, tool: str, how: str, nothing: bool) -> None:
+async def test_an_undo_that_returns_has_succeeded(handlers: Handlers, tool: str, how: str, nothing: bool) -> None:
     answer = await handlers.call_undo(undo_of(tool, how), Source())
     assert isinstance(answer, Succeeded)
     assert answer.nothing == nothing
@@ -166,7 +166,7 @@ async def test_only_a_declared_refusal_says_that_nothing_happened(
         "absent", "error value", "typed error", "class", "generator", "awaitable",
     ],
 )  # fmt: skip
-async def test_every_other_end_is_nobody_knows_and_the_worker_lives(handlers: Handlers, tool: str, how: str) -> None:
+async def test_every_other_outcome_is_unknown_and_the_worker_survives(handlers: Handlers, tool: str, how: str) -> None:
     answer = await handlers.call_undo(undo_of(tool, how), Source())
     assert isinstance(answer, Uncertain)
     assert len(answer.error.message) <= 500
@@ -175,13 +175,13 @@ async def test_every_other_end_is_nobody_knows_and_the_worker_lives(handlers: Ha
 
 
 @pytest.mark.failure_case("C21")
-async def test_a_generator_is_no_undo_that_ran(handlers: Handlers) -> None:
+async def test_a_generator_does_not_count_as_an_executed_undo(handlers: Handlers) -> None:
     assert isinstance(await handlers.call_undo(undo_of("odd.generator", "none"), Source()), Uncertain)
 
 
 @pytest.mark.failure_case("C21")
 @BOTH
-async def test_a_huge_value_is_cut(handlers: Handlers, tool: str) -> None:
+async def test_a_huge_value_is_truncated(handlers: Handlers, tool: str) -> None:
     answer = await handlers.call_undo(undo_of(tool, "huge"), Source())
     assert isinstance(answer, Succeeded)
     assert answer.output_payload is not None
@@ -189,7 +189,7 @@ async def test_a_huge_value_is_cut(handlers: Handlers, tool: str) -> None:
 
 
 @BOTH
-async def test_an_undo_has_its_key_and_its_step_at_hand(handlers: Handlers, tool: str) -> None:
+async def test_an_undo_can_read_its_key_and_its_step(handlers: Handlers, tool: str) -> None:
     answer = await handlers.call_undo(undo_of(tool, "key"), Source())
     assert isinstance(answer, Succeeded)
     assert answer.output_payload is not None
@@ -200,7 +200,7 @@ async def test_an_undo_has_its_key_and_its_step_at_hand(handlers: Handlers, tool
 
 @pytest.mark.failure_case("C21")
 @BOTH
-async def test_one_that_hangs_is_ended_at_its_lease_and_the_next_one_runs(handlers: Handlers, tool: str) -> None:
+async def test_a_hanging_handler_is_ended_at_its_lease_and_the_next_one_runs(handlers: Handlers, tool: str) -> None:
     await handlers.call_undo(undo_of(tool, "none"), Source())  # the process that another test ended is back
     answer = await handlers.call_undo(undo_of(tool, "hang", lease_ms=1_000), Source())
     assert isinstance(answer, Uncertain)
@@ -211,7 +211,7 @@ ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has th
 
 
 @ON_LINUX
-async def test_one_that_is_frozen_with_its_worker_past_its_lease_never_wakes_to_send(
+async def test_a_handler_frozen_with_its_worker_past_its_lease_is_killed_before_it_sends(
     handlers: Handlers, pool: ProcessPool
 ) -> None:
     """Seen in a killing run: it woke behind the next attempt, and refunded once more."""
@@ -228,7 +228,7 @@ async def test_one_that_is_frozen_with_its_worker_past_its_lease_never_wakes_to_
 
 
 @ON_LINUX
-async def test_the_lease_of_a_handler_that_has_ended_kills_nobody(handlers: Handlers, pool: ProcessPool) -> None:
+async def test_the_lease_of_a_finished_handler_kills_no_process(handlers: Handlers, pool: ProcessPool) -> None:
     await handlers.call_undo(undo_of("odd.plain", "none"), Source())
     (child,) = pool._children
     assert isinstance(await handlers.call_undo(undo_of("odd.plain", "none", lease_ms=1_000), Source()), Succeeded)
@@ -257,7 +257,7 @@ def _is_dead(pid: int) -> bool:
         return True
 
 
-async def test_a_fork_that_a_handler_leaves_behind_answers_no_question(handlers: Handlers) -> None:
+async def test_a_process_that_a_handler_forks_answers_no_invocation(handlers: Handlers) -> None:
     for how in ("forks", "refused", "plain", "forks", "refused", "none"):
         answer = await handlers.call_undo(undo_of("odd.plain", how), Source())
         if how == "refused":
@@ -269,7 +269,7 @@ async def test_a_fork_that_a_handler_leaves_behind_answers_no_question(handlers:
 
 
 @pytest.mark.failure_case("C21")
-async def test_a_process_that_dies_is_an_answer_and_is_replaced(handlers: Handlers, pool: ProcessPool) -> None:
+async def test_a_process_that_dies_gives_a_result_and_is_replaced(handlers: Handlers, pool: ProcessPool) -> None:
     before = pool.killed
     answer = await handlers.call_undo(undo_of("odd.plain", "die"), Source())
     assert isinstance(answer, Uncertain)
@@ -277,7 +277,7 @@ async def test_a_process_that_dies_is_an_answer_and_is_replaced(handlers: Handle
     assert isinstance(await handlers.call_undo(undo_of("odd.plain", "none"), Source()), Succeeded)
 
 
-async def test_one_that_finds_no_free_process_in_time_is_not_begun(handlers: Handlers) -> None:
+async def test_an_invocation_that_finds_no_free_process_in_time_is_not_started(handlers: Handlers) -> None:
     hanging = asyncio.create_task(handlers.call_undo(undo_of("odd.plain", "hang", lease_ms=700), Source()))
     await asyncio.sleep(0)
     answer = await handlers.call_undo(undo_of("odd.plain", "none", lease_ms=200), Source())
@@ -286,7 +286,7 @@ async def test_one_that_finds_no_free_process_in_time_is_not_begun(handlers: Han
 
 
 @BOTH
-async def test_one_whose_time_is_up_is_not_begun(handlers: Handlers, tool: str) -> None:
+async def test_an_invocation_past_its_deadline_is_not_started(handlers: Handlers, tool: str) -> None:
     answer = await handlers.call_undo(undo_of(tool, "none", begin_within_ms=0), Source())
     assert isinstance(answer, NotBegun)
 
@@ -309,7 +309,7 @@ async def test_a_coroutine_that_does_not_end_with_its_lease_ends_the_worker(tool
         watchdog.stop()
 
 
-async def test_an_undo_is_not_over_while_its_thread_runs_and_ends_the_worker_behind_its_lease(
+async def test_an_undo_whose_thread_outlives_its_lease_ends_the_worker(
     tools: HandlerRegistry,
 ) -> None:
     LET_GO.clear()
@@ -401,7 +401,7 @@ async def test_a_handler_that_is_not_there_or_cannot_take_what_was_recorded_is_n
         ("present", Inconclusive),
     ],
 )
-async def test_a_verify_says_undone_only_in_so_many_words(
+async def test_a_verify_reports_undone_only_if_it_says_so_explicitly(
     handlers: Handlers, tool: str, how: str, kind: type[object]
 ) -> None:
     assert isinstance(await handlers.ask_verify(verify_of(tool, how), Source()), kind)
@@ -420,7 +420,7 @@ async def test_a_verify_says_undone_only_in_so_many_words(
         ("undone", Decision.UNKNOWN),
     ],
 )
-async def test_a_probe_is_given_the_step_and_never_rounds(
+async def test_a_probe_gets_the_step_and_an_unclear_result_stays_unknown(
     handlers: Handlers, tools: HandlerRegistry, tool: str, how: str, decision: Decision
 ) -> None:
     declared = tools.tool(tool)
@@ -458,12 +458,12 @@ async def test_a_call_is_sent_again_with_its_own_key_from_its_record(
     assert decode_payload(answer.undo_arguments) == {"how": "again"}
 
 
-async def test_a_call_that_cannot_be_sent_again_is_not(handlers: Handlers) -> None:
+async def test_a_call_without_a_resend_handler_is_reported_as_not_deployed(handlers: Handlers) -> None:
     assert isinstance(await handlers.call_forward(resend_of("odd.bare"), Source()), NotDeployed)
     assert isinstance(await handlers.call_forward(resend_of("odd.renamed"), Source()), NotDeployed)
 
 
-async def test_a_step_that_is_gone_is_for_a_person_and_one_out_of_reach_is_for_later(handlers: Handlers) -> None:
+async def test_a_deleted_step_needs_an_operator_and_an_unreachable_one_is_retried(handlers: Handlers) -> None:
     gone = await handlers.call_forward(resend_of("odd.plain"), Source(error=StepGone("retention")))
     assert isinstance(gone, NotDeployed)
     later = await handlers.call_forward(resend_of("odd.plain"), Source(error=StepOutOfReach("no broker")))

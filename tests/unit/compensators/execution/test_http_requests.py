@@ -79,7 +79,7 @@ def ends(pipeline: MemoryPipeline) -> list[UndoEvent]:
     return [fact for fact in pipeline.all_facts() if isinstance(fact, UndoEvent) and fact.status != "STARTED"]
 
 
-def test_a_tool_that_nobody_classified_is_undone_and_verified_by_what_the_overlay_says(
+def test_an_unclassified_tool_is_undone_and_verified_as_the_override_file_says(
     pipeline: MemoryPipeline, remote: Remote
 ) -> None:
     @unclassified("shop.order")
@@ -118,7 +118,7 @@ def test_an_undo_in_code_is_verified_by_a_request(pipeline: MemoryPipeline, remo
     assert (pipeline.end(), cancelled, remote.requests) == (["COMPENSATED"], [7], ["GET /v1/orders/7"])
 
 
-def test_what_the_agent_has_undone_itself_is_not_undone_again_by_a_request_in_place_of_the_code(
+def test_a_call_that_the_agent_reverted_is_not_undone_by_a_request_that_replaces_the_code(
     pipeline: MemoryPipeline, remote: Remote
 ) -> None:
     @compensable("shop.order")
@@ -194,7 +194,7 @@ REPLIES = {
 
 
 @pytest.mark.parametrize(("options", "answer", "status"), REPLIES.values(), ids=REPLIES)
-def test_an_undo_is_sent_once_and_no_reply_is_rounded(
+def test_an_undo_is_sent_once_and_its_response_is_classified_exactly(
     pipeline: MemoryPipeline, remote: Remote, options: dict[str, Any], answer: bytes, status: str
 ) -> None:
     overlay(undo={**UNDO, **options})
@@ -204,7 +204,7 @@ def test_an_undo_is_sent_once_and_no_reply_is_rounded(
     assert (pipeline.end() == ["COMPENSATED"]) == (status == "UNDONE")
 
 
-def test_a_remote_that_takes_a_key_gets_the_same_one_again_and_only_from_the_next_attempt(
+def test_a_service_with_idempotency_keys_gets_the_same_key_again_only_on_the_next_attempt(
     pipeline: MemoryPipeline, remote: Remote
 ) -> None:
     refund = {"method": "POST", "url": "{base}/refunds", "form": {"of": "{output.id}"}, "headers": {"Key": "{key}"}}
@@ -217,7 +217,7 @@ def test_a_remote_that_takes_a_key_gets_the_same_one_again_and_only_from_the_nex
     assert remote.seen[0].body == b"of=a%26b%3Dc"
 
 
-def test_an_undo_that_was_only_taken_is_waited_for_and_not_sent_again(pipeline: MemoryPipeline, remote: Remote) -> None:
+def test_an_accepted_undo_is_awaited_and_not_resent(pipeline: MemoryPipeline, remote: Remote) -> None:
     overlay(undo=UNDO, verify=VERIFY)
     remote.answers(reply(202), reply(200, {"state": "open"}), reply(410))
     fail(pipeline)
@@ -250,7 +250,7 @@ def test_a_verify_is_not_taken_in_by_a_reply_that_is_about_something_else(
     ],
     ids=["present", "absent", "404"],
 )
-def test_a_probe_finds_out_what_became_of_a_call_and_brings_what_its_undo_needs(
+def test_a_probe_finds_the_outcome_of_a_call_and_its_undo_arguments(
     pipeline: MemoryPipeline, remote: Remote, answer: bytes, decision: Decision, undos: list[str]
 ) -> None:
     overlay(undo=UNDO, probe=PROBE, idempotency="key")
@@ -284,13 +284,13 @@ def test_a_probe_finds_out_what_became_of_a_call_and_brings_what_its_undo_needs(
         ("body.refund == `null`", {"refund": None}, True),
     ],
 )
-def test_no_condition_holds_of_a_reply_that_lacks_what_it_reads(condition: str, body: object, expected: bool) -> None:
+def test_no_condition_matches_a_reply_that_lacks_its_field(condition: str, body: object, expected: bool) -> None:
     request = parse_request_spec("probe", Role.PROBE, {"http": DELETE, "absent_when": condition})
     answer = interpret_exchange(Role.PROBE, request, Reply(200, body), {"input": {"ref": "a"}})
     assert isinstance(answer, Absent if expected else Unknown)
 
 
-def test_a_person_can_give_a_request_other_values(pipeline: MemoryPipeline, remote: Remote) -> None:
+def test_an_operator_can_edit_the_values_of_a_request(pipeline: MemoryPipeline, remote: Remote) -> None:
     overlay(undo=UNDO, verify=VERIFY)
     remote.answers(reply(204), reply(410))
     fail(pipeline, "..")
@@ -304,7 +304,7 @@ def test_a_person_can_give_a_request_other_values(pipeline: MemoryPipeline, remo
 
 
 @pytest.mark.parametrize("value", ["..", ".", "", "/", "../admin", "a/../..", "..\\a", "%2e%2e", "%252E.", "..;a", [1]])
-def test_no_value_leaves_its_place_in_the_path(value: object) -> None:
+def test_no_value_escapes_its_path_segment(value: object) -> None:
     with pytest.raises(Unfit):
         http_message({"method": "GET", "url": "/orders/{input.a}/x"}, {"input.a": value})
 
@@ -320,7 +320,7 @@ def test_no_value_leaves_its_place_in_the_path(value: object) -> None:
         (DELETE, False),
     ],
 )
-def test_nothing_is_sent_with_a_value_that_names_all_things_or_another(
+def test_no_request_is_sent_with_a_value_that_could_address_other_resources(
     pipeline: MemoryPipeline, remote: Remote, http: dict[str, Any], value: object
 ) -> None:
     overlay(undo={**UNDO, "http": {**DELETE, "url": "{base}/orders", **http}})
@@ -357,7 +357,7 @@ def test_values_are_escaped_and_break_no_header() -> None:
         [],
     ],
 )
-def test_a_compensator_sends_nothing_of_a_contract_that_no_overlay_could_say(
+def test_a_compensator_sends_nothing_for_a_contract_that_no_override_file_could_declare(
     pipeline: MemoryPipeline, remote: Remote, forged: object
 ) -> None:
     contract = contract_from("shop.order", {"effect": "compensable", "undo": UNDO})
@@ -366,7 +366,7 @@ def test_a_compensator_sends_nothing_of_a_contract_that_no_overlay_could_say(
     assert ([end.status for end in ends(pipeline)], remote.requests) == (["FAILED"], [])
 
 
-def test_a_token_that_the_remote_quotes_gets_into_no_fact_and_no_log(
+def test_a_token_that_the_service_quotes_reaches_no_event_or_log(
     pipeline: MemoryPipeline, remote: Remote, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -406,19 +406,19 @@ def exchanged(connection: Connection, *, send_within_ms: int = FAR_MS, end_withi
     return http_transport.send_http_request(connection, GET, now_ms + send_within_ms, now_ms + end_within_ms)
 
 
-def test_a_connection_that_is_refused_sent_nothing_and_silence_may_have() -> None:
+def test_a_refused_connection_sent_nothing_and_a_timeout_may_have() -> None:
     with dead_remote() as url:
         assert isinstance(exchanged(Connection(url=url)), NotSent)
     with dead_remote(listens=True) as url:
         assert exchanged(Connection(url=url), end_within_ms=20) == NoReply("TimeoutError")
 
 
-def test_nothing_is_sent_behind_its_time(remote: Remote) -> None:
+def test_nothing_is_sent_after_its_deadline(remote: Remote) -> None:
     assert isinstance(exchanged(Connection(url=remote.url), send_within_ms=0), NotSent)
     assert remote.seen == []
 
 
-def test_a_remote_that_cannot_prove_who_it_is_gets_no_token(tmp_path: Path) -> None:
+def test_a_service_with_an_untrusted_certificate_gets_no_token(tmp_path: Path) -> None:
     authority = Authority(tmp_path, "ca")
     identity, tls = authority.sign("shop"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(identity.certificate, identity.key)
@@ -437,7 +437,7 @@ def test_without_its_connection_an_undo_fails_without_effect_and_says_what_to_se
     assert "AMENDS_COMPENSATOR__CONNECTIONS__SHOP__URL" in end.error.message
 
 
-def test_a_connection_that_waiting_commands_name_is_missed_at_the_start() -> None:
+def test_a_missing_connection_that_queued_commands_need_is_reported_at_startup() -> None:
     undo, verify = "shop.order by http at shop", "shop.order by mcp at books"
     entry = UndoEntry("s", "shop.order", undo, 0, 0, "k", b"{}", 1, 1, Idempotency.NEITHER, kind="http", verify=verify)
     connections = dict.fromkeys(("shop", "books"), Connection(url="https://shop.example"))

@@ -107,7 +107,7 @@ def test_a_text_that_is_json_is_read_as_that(server: Server) -> None:
 
 
 @pytest.mark.parametrize("path", ["/mcp", "/older"])
-def test_a_reply_without_bound_is_none_and_the_call_is_not_made_again(server: Server, path: str) -> None:
+def test_an_oversized_reply_counts_as_no_reply_and_the_call_is_not_repeated(server: Server, path: str) -> None:
     assert isinstance(odd(server.connection(path), "floods"), NoReply)
     assert server.calls == ["floods"]
 

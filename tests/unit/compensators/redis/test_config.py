@@ -78,7 +78,7 @@ def test_credentials_and_files_come_from_settings_of_their_own(tmp_path: Path) -
         ("rediss://host", {"redis_cluster": True, "redis_ssl_key_password": WORD}, "not supported with a cluster"),
     ],
 )
-def test_what_does_not_fit_together_is_refused_by_name_and_without_the_secret(
+def test_inconsistent_settings_are_rejected_by_name_and_without_the_secret(
     url: str, more: dict[str, Any], words: str
 ) -> None:
     with pytest.raises(SettingsWrong, match=words) as raised:

@@ -83,7 +83,7 @@ async def test_no_more_run_at_once_than_the_bound_and_a_busy_workflow_does_not_k
         await harness.end(offset)
 
 
-async def test_a_slow_tool_holds_up_nobody_but_those_that_wait_for_it() -> None:
+async def test_a_slow_tool_delays_only_the_commands_that_wait_for_it() -> None:
     harness = DispatcherRig(concurrency_max=4, of_tool_max=2)
     slow, quick = run_of(entry("s", tool_name="slow")), run_of(entry("q", tool_name="quick"))
     await harness.put(*(delivery(key, offset, slow) for offset, key in enumerate("abcd")))
@@ -98,7 +98,7 @@ async def test_a_slow_tool_holds_up_nobody_but_those_that_wait_for_it() -> None:
     assert harness.dispatcher.open == 0
 
 
-async def test_lines_that_wait_for_a_tool_go_on_past_those_whose_partition_went() -> None:
+async def test_commands_that_wait_for_a_tool_skip_those_whose_partition_was_revoked() -> None:
     harness = DispatcherRig(of_tool_max=1)
     slow, gone = run_of(entry("s", tool_name="slow")), PartitionAssignment(0)
     await harness.put(delivery("a", 1, slow), delivery("b", 2, slow, assignment=gone), delivery("c", 3, slow))
@@ -123,7 +123,7 @@ async def test_a_command_that_was_repeated_while_it_waited_runs_once() -> None:
         assert [offset for name, offset in harness.begun if name == key] == [offsets[0], offsets[4]]
 
 
-async def test_another_attempt_and_what_nobody_can_read_are_never_taken_for_a_repetition() -> None:
+async def test_another_attempt_and_an_unreadable_command_are_never_taken_for_a_repeat() -> None:
     harness = DispatcherRig()
     first, second = run_of(entry("s1", attempt=1)), run_of(entry("s1", attempt=2))
     unreadable = [
@@ -137,7 +137,7 @@ async def test_another_attempt_and_what_nobody_can_read_are_never_taken_for_a_re
     assert len(harness.begun) == 4
 
 
-async def test_what_was_not_begun_when_its_partition_went_is_left_to_the_next_owner() -> None:
+async def test_unstarted_commands_of_a_revoked_partition_are_left_to_the_next_owner() -> None:
     harness = DispatcherRig()
     assignment = PartitionAssignment(0)
     await harness.put(delivery("a", 1, assignment=assignment), delivery("a", 2, assignment=assignment))
@@ -147,7 +147,7 @@ async def test_what_was_not_begun_when_its_partition_went_is_left_to_the_next_ow
     assert harness.dispatcher.open == 0
 
 
-async def test_a_drain_begins_nothing_waits_for_what_runs_and_cancels_the_rest() -> None:
+async def test_a_drain_starts_nothing_waits_for_running_commands_and_cancels_the_rest() -> None:
     harness = DispatcherRig()
     await harness.put(delivery("a", 1), delivery("a", 2), delivery("b", 3))
     draining = asyncio.create_task(harness.dispatcher.drain(200))

@@ -18,7 +18,7 @@ from amends.tools import HandlerRegistry, compensable
 
 
 @pytest.mark.parametrize("url", ["http://redis:6379/0", "redis:6379", "redis://:ge/heim@redis:6379/0"])
-async def test_what_is_no_url_of_a_redis_is_refused_and_its_password_is_not_shown(url: str) -> None:
+async def test_an_invalid_redis_url_is_rejected_without_showing_its_password(url: str) -> None:
     settings = CompensatorSettings.model_validate({"redis_url": url})
     with pytest.raises(SettingsWrong, match="AMENDS_COMPENSATOR__REDIS_URL") as raised:
         async with opened_registry(settings, lambda: None):
@@ -28,7 +28,7 @@ async def test_what_is_no_url_of_a_redis_is_refused_and_its_password_is_not_show
 
 
 @pytest.mark.parametrize("module", ["amends_test_nowhere", "./shop.py", ".shop"])
-def test_a_module_that_is_not_there_is_an_error_that_says_where_it_was_looked_for(module: str) -> None:
+def test_a_missing_module_is_an_error_that_names_the_search_path(module: str) -> None:
     with pytest.raises(ModulesBroken, match=r"cannot be imported: .* PYTHONPATH") as raised:
         loaded_tools(CompensatorSettings(modules=(module,)))
     assert module in str(raised.value)
@@ -81,7 +81,7 @@ def refund_here(x: int) -> None: ...
 @pytest.mark.parametrize(
     ("error", "code"), [(ReadTimedOut("the broker doesn't answer"), 75), (TopicsWrong(["there is none"]), 2)]
 )
-def test_only_where_no_broker_answers_is_starting_again_all_there_is_to_do(
+def test_only_an_unreachable_broker_exits_with_the_retry_code(
     error: Exception, code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fails(*_: object) -> None:

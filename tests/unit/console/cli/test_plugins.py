@@ -34,7 +34,7 @@ def parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("parts")
-def test_commands_of_other_parts_are_found_and_run(capsys: pytest.CaptureFixture[str]) -> None:
+def test_commands_of_other_packages_are_found_and_run(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["greet", "ann"]) == OK
     assert capsys.readouterr().out == "hello ann\n"
 
@@ -66,7 +66,7 @@ def test_an_unknown_command_is_a_wrong_use(capsys: pytest.CaptureFixture[str]) -
     assert "nope" in capsys.readouterr().err
 
 
-def test_the_console_imports_no_part_by_name() -> None:
+def test_the_console_imports_no_other_package_by_name() -> None:
     folder = Path(plugins.__file__).parents[1]
     for path in folder.rglob("*.py"):
         # The import contracts in pyproject.toml limit these imports to the processor's pure rules.

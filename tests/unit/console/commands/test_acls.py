@@ -33,7 +33,7 @@ def documents(capsys: pytest.CaptureFixture[str], *arguments: str) -> Any:
     return json.loads(run_command(capsys, *arguments, "--json"))
 
 
-def test_every_right_of_every_part_is_printed_once_as_a_command(capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_acl_of_every_role_is_printed_once_as_a_command(capsys: pytest.CaptureFixture[str]) -> None:
     lines = run_command(capsys).splitlines()
     rights = [(part, right) for part in AclRole for right in required_acls(part, SETTINGS)]
     assert len(lines) == len(rights) == len(set(lines))
@@ -65,7 +65,7 @@ def test_principals_lanes_and_the_application_id_are_those_of_the_cluster(
     }  # fmt: skip
 
 
-def test_the_engine_of_the_processors_has_a_changelog_of_its_own_and_faust_no_transactions(
+def test_each_engine_has_its_own_changelog_and_faust_needs_no_transactions(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AMENDS_PROCESSOR__ENGINE", "faust")
@@ -75,7 +75,7 @@ def test_the_engine_of_the_processors_has_a_changelog_of_its_own_and_faust_no_tr
     assert not any(row["resource"] == "transactional-id" for row in found)
 
 
-def test_only_the_topics_part_creates_and_nobody_alters_or_deletes() -> None:
+def test_only_the_topics_role_creates_and_no_role_alters_or_deletes() -> None:
     for part in AclRole:
         for right in required_acls(part, SETTINGS):
             assert (Operation.CREATE in right.operations) == (part is AclRole.TOPICS)
@@ -94,7 +94,7 @@ def test_the_start_that_changes_the_engine_needs_the_others_changelog_and_to_del
     ]
 
 
-def test_who_only_looks_writes_nothing_and_agents_write_no_lane() -> None:
+def test_read_only_roles_write_nothing_and_agents_write_no_lane() -> None:
     def writes(part: AclRole) -> set[str]:
         return {r.name for r in required_acls(part, SETTINGS) if Operation.WRITE in r.operations}
 
@@ -112,7 +112,9 @@ def test_who_only_looks_writes_nothing_and_agents_write_no_lane() -> None:
         (["--principal", "processor=x"], "PART=TYPE:NAME"),
     ],
 )
-def test_what_does_not_exist_is_refused(capsys: pytest.CaptureFixture[str], arguments: list[str], words: str) -> None:
+def test_invalid_arguments_are_a_usage_error(
+    capsys: pytest.CaptureFixture[str], arguments: list[str], words: str
+) -> None:
     assert run(["acls", *arguments]) == USAGE
     assert words in capsys.readouterr().err
 

@@ -35,13 +35,13 @@ def shown(env: dict[str, str]) -> dict[str, Setting]:
         ("geheim", HIDDEN),
     ],
 )
-def test_of_an_address_the_host_is_shown_and_no_password(url: str, expected: str) -> None:
+def test_an_address_is_shown_with_its_host_and_without_its_password(url: str, expected: str) -> None:
     setting = shown({"AMENDS_COMPENSATOR__REDIS_URL": url})["redis_url"]
     assert setting.value == expected
     assert setting.origin == "AMENDS_COMPENSATOR__REDIS_URL"
 
 
-def test_what_is_named_like_a_secret_is_hidden() -> None:
+def test_a_setting_named_like_a_secret_is_hidden() -> None:
     assert shown({"AMENDS_COMPENSATOR__TOKEN": "geheim"})["token"].value == HIDDEN
 
 

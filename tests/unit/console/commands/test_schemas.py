@@ -35,7 +35,7 @@ def amends(capsys: pytest.CaptureFixture[str]) -> Callable[..., CommandResult]:
     return call
 
 
-def test_what_is_missing_is_listed_then_registered_then_all_is_well(
+def test_missing_schemas_are_listed_and_then_registered(
     server: FakeSchemaRegistry, amends: Callable[..., CommandResult]
 ) -> None:
     code, out, _ = amends("check")
@@ -62,7 +62,7 @@ def test_programs_get_subjects_ids_and_problems(
     assert json.loads(amends("list", "--json")[1])["subjects"] == list(subjects.values())
 
 
-def test_what_does_not_fit_is_named_and_nothing_is_registered(
+def test_an_incompatible_schema_is_named_and_nothing_is_registered(
     server: FakeSchemaRegistry, amends: Callable[..., CommandResult]
 ) -> None:
     other = json.loads(schema_json(StepEvent))
@@ -76,7 +76,7 @@ def test_what_does_not_fit_is_named_and_nothing_is_registered(
         assert client.versions("amends.Timeout") == []
 
 
-def test_each_way_not_to_be_served_has_its_exit_code_and_its_words(
+def test_each_registry_failure_has_its_exit_code_and_message(
     server: FakeSchemaRegistry, amends: Callable[..., CommandResult], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.fault = (503, b"down for repair")

@@ -158,7 +158,7 @@ def test_evidence_names_every_attempt_and_is_refused_while_one_is_open_or_known_
         decide(ledger, incident, Decision.MARK_ABSENT)
 
 
-def test_of_a_call_that_a_claim_of_success_waits_for_only_evidence_decides() -> None:
+def test_only_evidence_resolves_a_call_that_a_reported_success_waits_for() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.started("x", contract_of("x"))
@@ -172,7 +172,7 @@ def test_of_a_call_that_a_claim_of_success_waits_for_only_evidence_decides() -> 
     assert (ledger.phase, ledger.incidents()) == ("SUCCEEDED", {"unknown": "CLOSED"})
 
 
-def test_each_record_that_nobody_could_read_is_ruled_on_once_even_that_of_a_start() -> None:
+def test_each_unreadable_record_is_resolved_once_even_without_a_started_workflow() -> None:
     ledger = Ledger()
     ledger.append(None, raw=b"junk", key=b"w")
     ledger.append(None, raw=b"more junk", key=b"w")
@@ -215,7 +215,7 @@ def test_the_advice_after_a_failed_undo_depends_on_its_idempotency(idempotency, 
     assert advice in incident_of(ledger, "undo_failed").detail
 
 
-def test_arguments_that_could_not_be_resolved_are_told_from_an_output_that_was_never_seen() -> None:
+def test_unresolved_arguments_are_distinguished_from_a_missing_output() -> None:
     assert "never seen" in incident_of(led_to("arguments_missing"), "arguments_missing").detail
     ledger = Ledger()
     ledger.start()
@@ -227,7 +227,7 @@ def test_arguments_that_could_not_be_resolved_are_told_from_an_output_that_was_n
     assert "never seen" not in detail
 
 
-def test_a_class_declared_without_an_undo_is_told_from_none_declared() -> None:
+def test_an_effect_class_without_an_undo_is_distinguished_from_no_effect_class() -> None:
     declared: Contract = replace(CONTRACTS["unclassified"], attributes={DECLARED: "compensable"})
     for contract, words in (
         (declared, "is declared compensable and has no undo"),

@@ -43,7 +43,7 @@ def states(ledger: Ledger) -> dict[str, UndoState]:
 
 
 @pytest.mark.failure_case("C32")
-def test_all_that_were_shown_are_tried_again_with_a_new_budget_under_keys_of_their_own() -> None:
+def test_all_shown_undos_are_retried_with_a_new_budget_and_new_keys() -> None:
     ledger = given_up(*TOOLS)
     assert [incident.tool_name for incident in shown(ledger)] == ["pay", "book", "ship"]
     ledger.append(build_retry_event(shown(ledger), REQUEST, ledger.now_ms))
@@ -56,7 +56,7 @@ def test_all_that_were_shown_are_tried_again_with_a_new_budget_under_keys_of_the
 
 
 @pytest.mark.failure_case("C32")
-def test_what_was_given_up_on_since_is_left_alone() -> None:
+def test_an_undo_that_failed_after_the_list_was_shown_is_left_alone() -> None:
     ledger = given_up("pay")
     seen = shown(ledger)
     fails(ledger, "book")
@@ -65,7 +65,7 @@ def test_what_was_given_up_on_since_is_left_alone() -> None:
 
 
 @pytest.mark.failure_case("C32")
-def test_what_died_once_more_since_it_was_shown_is_left_alone_and_a_second_click_changes_nothing() -> None:
+def test_an_undo_that_failed_again_is_left_alone_and_a_second_click_changes_nothing() -> None:
     ledger = given_up("pay", "book")
     fact = build_retry_event(shown(ledger), REQUEST, ledger.now_ms)
     ledger.append(fact)
@@ -82,7 +82,7 @@ def test_a_request_that_names_nothing_does_nothing() -> None:
     assert set(states(ledger).values()) == {UndoState.DEAD}
 
 
-def test_of_an_id_that_was_used_again_the_newest_instance_is_meant() -> None:
+def test_a_reused_id_refers_to_its_newest_run() -> None:
     ledger = given_up("pay")
     (old,) = shown(ledger)
     new = Incident("other", old.kind, old.state, 1, "", "", "w", old.workflow_offset + 9, step_id="s")

@@ -141,7 +141,7 @@ def test_a_page_outlasts_a_restart_after_its_first_incident_was_retried_and_fail
     assert notifier.told == ["+a1", "!a1"]
 
 
-def test_a_pause_pages_nobody():
+def test_a_pause_sends_no_page():
     assert Notifier(replace(A, kind="paused")).work() == []
 
 
@@ -153,7 +153,7 @@ def test_a_stored_page_whose_incident_has_left_the_topic_does_not_silence_its_ca
     assert sorted(notifier.work()) == ["+b1", "-a1"]
 
 
-def test_closed_history_is_forgotten_but_an_open_page_is_not(monkeypatch):
+def test_closed_incidents_are_evicted_but_an_open_page_is_not(monkeypatch):
     monkeypatch.setattr(backlog, "CLOSED_MAX", 10)
     notifier = Notifier(A, B)
     notifier.work()

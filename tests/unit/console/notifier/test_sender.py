@@ -30,7 +30,7 @@ A, B = opened("a"), opened("b")
 
 
 @pytest.mark.failure_case("C24")
-def test_an_undo_that_is_given_up_on_is_one_page_that_says_what_to_type_and_is_resolved_by_the_decision() -> None:
+def test_a_dead_undo_is_one_page_that_names_the_command_and_is_resolved_by_the_decision() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("charge", contract_of("charge", attempts_max=1))
@@ -47,7 +47,7 @@ def test_an_undo_that_is_given_up_on_is_one_page_that_says_what_to_type_and_is_r
     assert not resolve.triggers
 
 
-def test_a_first_start_pages_for_what_is_open_and_says_nothing_of_what_is_closed() -> None:
+def test_a_first_start_pages_for_open_incidents_and_not_for_closed_ones() -> None:
     assert Notifier(A, B, closed(A), A).work() == ["+b1"]
 
 
@@ -66,7 +66,7 @@ def test_a_stale_record_neither_reopens_nor_resolves() -> None:
     assert notifier.hears(opened("a", 30), closed(A), A) == ["+a2"]
 
 
-def test_a_stale_record_that_compaction_has_left_alone_pages_nobody() -> None:
+def test_a_stale_record_that_survived_compaction_sends_no_page() -> None:
     notifier = Notifier(A, closed(A), A)
     notifier.compact()
     notifier.start()
@@ -85,7 +85,7 @@ LIFE = (A, closed(A), opened("a", 30), closed(opened("a", 30), 40), opened("a", 
 
 @pytest.mark.failure_case("C36")
 @given(st.lists(st.sampled_from(["next", "next", "compact", "start", "work", "down", "up", 0, 1, 2, 3]), max_size=40))
-def test_whatever_is_repeated_compacted_or_restarted_pages_follow_one_another_and_end_as_the_incident_stands(
+def test_pages_stay_ordered_and_match_the_incident_despite_repeats_compaction_and_restarts(
     happenings: list[str | int],
 ) -> None:
     notifier, position = Notifier(LIFE[0]), 0
@@ -117,7 +117,7 @@ def test_an_incident_that_is_deleted_from_the_topic_is_resolved() -> None:
     assert notifier.work() == ["-a1"]
 
 
-def test_a_record_that_cannot_be_read_holds_up_no_other_and_is_told_until_one_can() -> None:
+def test_an_unreadable_record_blocks_no_other_and_is_reported_until_it_is_replaced() -> None:
     notifier = Notifier()
     notifier.write("a", b"of a newer version")
     assert notifier.hears(B) == ["+b1"]
@@ -153,7 +153,7 @@ def test_the_next_outage_of_a_tool_is_paged_though_its_version_is_lower_and_no_s
     assert Notifier().hears(*first, breaker(0, 5_000, 5), *first) == ["+t1", "-t1", "+t2"]
 
 
-def test_a_tool_that_a_person_called_mended_and_that_fails_on_is_paged_again() -> None:
+def test_a_tool_that_keeps_failing_after_a_breaker_reset_is_paged_again() -> None:
     mended = breaker(0, 100, 5, mended_by="ann")
     assert Notifier().hears(breaker(0, 100, 5), mended, breaker(0, 100, 6), mended) == ["+t1", "-t1", "+t2"]
 
@@ -203,7 +203,7 @@ def test_a_page_that_was_under_way_at_a_kill_is_sent_again_as_the_same_or_resolv
     assert notifier.work() == then
 
 
-def test_a_notifier_that_had_to_wait_for_kafka_hears_whether_the_page_is_still_its_own_before_it_sends() -> None:
+def test_a_notifier_that_waited_for_kafka_checks_that_it_still_owns_the_page_before_sending() -> None:
     notifier = Notifier(A)
     notifier.keeping_ms = 60_000
     notifier.sender.deliver()
@@ -256,7 +256,7 @@ def test_a_flood_of_causes_holds_up_none_of_another_kind() -> None:
     assert "+a1" in notifier.work(2 * GAP_MS)
 
 
-def test_a_flood_of_ends_holds_up_no_incident_that_opens() -> None:
+def test_a_flood_of_resolutions_delays_no_new_incident() -> None:
     flood = [opened(f"{number}") for number in range(100)]
     notifier = Notifier(*flood)
     notifier.work()
@@ -282,9 +282,7 @@ def test_a_flood_of_refused_pages_holds_up_no_new_one() -> None:
 
 
 @pytest.mark.parametrize(("trouble", "waits"), [("", False), ("Kafka is away", True)])
-def test_a_loop_that_stands_still_is_unhealthy_and_to_be_started_anew_unless_it_waits_for_kafka(
-    trouble: str, waits: bool
-) -> None:
+def test_a_stalled_loop_is_unhealthy_and_needs_a_restart_unless_it_waits_for_kafka(trouble: str, waits: bool) -> None:
     notifier = Notifier()
     notifier.now_ms, notifier.problem = STALL_MS, trouble
     assert (notifier.health().healthy, notifier.health().waits) == (False, waits)

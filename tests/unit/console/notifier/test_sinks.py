@@ -72,13 +72,13 @@ def test_a_webhook_is_signed_and_has_the_same_id_whenever_it_is_sent(service: Se
     assert [each["type"] for each in service.taken()] == ["page.triggered", "page.triggered", "page.resolved"]
 
 
-def test_another_opening_is_not_taken_for_a_repeat_where_pages_are_counted_anew(service: Service) -> None:
+def test_a_reopened_incident_gets_a_new_webhook_id_although_the_page_count_restarts(service: Service) -> None:
     post("webhook", TRIGGER, Page(opened("a", 30), PageStage.TRIGGERING, 1, 30_000))
     first, second = (each.headers["webhook-id"] for each in service.posted)
     assert first != second
 
 
-def test_what_an_agent_wrote_calls_no_channel_in_slack_and_what_is_too_long_keeps_what_to_do(service: Service) -> None:
+def test_agent_text_cannot_mention_a_slack_channel_and_truncation_keeps_the_advice(service: Service) -> None:
     incident = replace(TRIGGER.incident, summary="<!channel>" * 500, detail=f"Why: {'x' * 50_000} To do: look.")
     post("slack", replace(TRIGGER, incident=incident), RESOLVE)
     trigger, resolve = (each["text"] for each in service.taken())
@@ -99,7 +99,7 @@ def test_a_page_is_one_message_in_slack_however_its_text_grows_by_escaping(servi
 
 
 @pytest.mark.parametrize("name", ["a\x03touch x\n", "a\n", "--kafka=theirs:9092", "\\';id;'", "a\u202eb", "a" * 4_096])
-def test_a_workflow_id_that_a_shell_or_a_terminal_would_obey_stands_in_no_command(name: str) -> None:
+def test_a_workflow_id_that_is_unsafe_for_a_shell_or_terminal_appears_in_no_command(name: str) -> None:
     incident = replace(TRIGGER.incident, workflow_id=name, summary=name, detail=name)
     page, end = (
         replace(TRIGGER, incident=incident),
@@ -206,7 +206,7 @@ def test_no_secret_of_a_sink_is_shown_with_the_settings(
         ({"WEBHOOK_URL": "https://example.com", "WEBHOOK_SECRET": "whsec_" + "A" * 28}, "24 to 64 bytes"),
     ],
 )
-def test_settings_by_which_nobody_would_be_paged_are_refused_by_name_and_not_shown(
+def test_settings_that_would_send_no_page_are_rejected_by_name_and_not_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, given: dict[str, str], words: str
 ) -> None:
     for name, value in given.items():

@@ -93,7 +93,7 @@ def test_a_rollback_is_not_shown_as_done_because_its_workflow_has_been_evicted(b
     assert service.progress(bulk_id).states == {"maybe-written": 1}
 
 
-def test_neither_a_takeover_nor_a_click_on_the_same_preview_counts_as_the_second_person(bench, database):
+def test_neither_a_failover_nor_a_click_on_the_same_preview_counts_as_the_second_operator(bench, database):
     dying, other = bench.service(database), bench.service(database)
     bulk_id = preview_retry(bench, dying, second_person=["retry"])
     die_after_the_first_write(bench, dying, bulk_id)
@@ -106,7 +106,7 @@ def test_neither_a_takeover_nor_a_click_on_the_same_preview_counts_as_the_second
     assert (other.progress(bulk_id).states, bench.bank.refunds) == ({"done": 5}, dict.fromkeys(ORDERS, 1))
 
 
-def test_a_takeover_without_kafka_is_tried_again(bench, database):
+def test_a_failover_without_kafka_is_retried(bench, database):
     dying, other = bench.service(database), bench.service(database)
     bulk_id = preview_retry(bench, dying)
     die_after_the_first_write(bench, dying, bulk_id)
@@ -173,7 +173,7 @@ def test_a_run_that_was_edited_in_the_database_writes_nothing(bench, database, c
     assert len(authors(bench)) == 2
 
 
-def test_of_simultaneous_clicks_and_takeovers_one_wins(bench, database):
+def test_of_simultaneous_clicks_and_failovers_one_wins(bench, database):
     bulk_id, now_ms = preview_retry(bench, bench.service(database)), bench.pipeline.now_ms
     stores = [BulkStore(database) for _ in range(8)]
     with ThreadPoolExecutor(8) as pool:

@@ -4,7 +4,7 @@ from amends.console.rewind.controls import AloneLimits
 from amends.console.rewind.model import Impact, Rewind, Selection, Totals
 
 
-def test_the_reason_for_a_second_person_names_every_currency_above_its_limit():
+def test_the_reason_for_a_second_operator_names_every_currency_above_its_limit():
     impact = Impact(to_undo=Totals(1, 3, {"EUR": "5", "INR": "81500", "USD": "7200000"}))
     rewind = Rewind("rw1", Selection(), "ann", 0, count=1, impact=impact)
     assert AloneLimits(10, {"USD": Decimal(50)}).explain(rewind, "ann", []) == (

@@ -223,7 +223,7 @@ class TestTwoPeople:
             bench.run(name)
         return bench.rewinds(**limit)
 
-    def test_even_a_trial_waits_for_another_person(self, bench, service):
+    def test_even_a_trial_waits_for_a_second_operator(self, bench, service):
         preview = bench.preview(service)
         assert preview.second_person
         with pytest.raises(Refused, match="not a person"):
@@ -238,7 +238,7 @@ class TestTwoPeople:
         assert [(each.by, each.attributes["confirmed_by"]) for each in bench.decisions()] == [("ann", "bob")]
 
     @BOTH
-    def test_the_audit_trail_names_both_people_whoever_continues(self, bench, service):
+    def test_the_audit_trail_names_both_operators_whichever_continues(self, bench, service):
         preview = bench.preview(service)
         for by in ("ann", "bob"):
             bench.rewind(service, preview, by, limit=1)

@@ -47,7 +47,7 @@ def echo(workflow_id: str, folded_to: int, phase: Phase = Phase.RUNNING, **more:
     return WorkflowEcho(workflow_id, 0, 0, phase, folded_to, **more)
 
 
-def test_a_zombies_older_word_never_wins() -> None:
+def test_a_zombies_older_status_never_wins() -> None:
     table = LatestByKey(WorkflowEcho)
     table.apply_record(on_topic(echo("a", 10, Phase.COMPENSATED), "a"))
     table.apply_record(on_topic(echo("a", 7, Phase.RUNNING), "a"))
@@ -93,7 +93,7 @@ def test_a_zombie_does_not_open_a_breaker_again() -> None:
     assert shown_after(OUTAGE, ITS_END, OUTAGE) == [(0, IncidentState.CLOSED)]
 
 
-def test_a_tombstone_takes_the_row_away() -> None:
+def test_a_tombstone_removes_the_row() -> None:
     table = LatestByKey(WorkflowEcho)
     table.apply_record(on_topic(echo("a", 1), "a"))
     table.apply_record(OnTopic(b"a", None))
@@ -106,7 +106,7 @@ def test_an_archived_status_is_not_a_row() -> None:
     assert table.rows() == []
 
 
-def test_a_record_nobody_can_read_hides_no_other() -> None:
+def test_an_unreadable_record_hides_no_other() -> None:
     table = LatestByKey(WorkflowEcho)
     table.apply_record(OnTopic(b"b", b"garbage", offset=4))
     table.apply_record(on_topic(least(DeadLetter), "c"))
@@ -136,7 +136,7 @@ def test_workflows_are_filtered(wanted: WorkflowFilter, expected: set[str]) -> N
     assert {row.workflow_id for row in rows if wanted.wants(row)} == expected
 
 
-def test_incidents_of_a_workflow_are_counted_as_they_stand_now() -> None:
+def test_incidents_of_a_workflow_are_counted_by_their_current_state() -> None:
     opened = dataclasses.replace(least(Incident), workflow_id="a", workflow_offset=0, state=IncidentState.OPEN)
     of_an_older_instance = dataclasses.replace(opened, workflow_offset=7)
     closed = dataclasses.replace(opened, state=IncidentState.CLOSED)
@@ -159,20 +159,20 @@ def test_an_incident_is_found_by_how_its_id_begins_and_a_whole_id_is_never_ambig
     assert by_prefix(rows, "x") == []
 
 
-def test_a_dead_undo_is_a_row_with_its_letter() -> None:
+def test_a_dead_undo_is_a_row_with_its_dead_letter() -> None:
     letter = full(DeadLetter)
     row = dead_letter_row(dataclasses.replace(on_topic(letter, "order-1"), partition=3, offset=9), "payments")
     assert (row.id, row.letter, row.reason, row.original) == ("payments:3:9", letter, letter.reason, letter.original)
 
 
-def test_a_record_nobody_could_read_is_a_row_with_its_bytes_and_errors() -> None:
+def test_an_unreadable_record_is_a_row_with_its_bytes_and_errors() -> None:
     headers = [("__dlq.errors.message", b"not Avro"), ("__dlq.errors.offset", b"17"), ("other", b"x")]
     row = dead_letter_row(OnTopic(b"\xff", b"junk", headers=headers), "ledger")
     assert (row.letter, row.original, row.reason) == (None, b"junk", "not Avro")
     assert row.errors == (("message", "not Avro"), ("offset", "17"))
 
 
-def test_what_comes_from_a_record_cannot_move_the_cursor_of_the_reader() -> None:
+def test_text_from_a_record_cannot_move_the_terminal_cursor() -> None:
     assert escape_lines("a\x1b[2Jb\nc\r") == "a\\x1b[2Jb\nc\\x0d"
 
 
@@ -181,5 +181,5 @@ def test_every_row_is_json(record: Record) -> None:
     assert json.loads(json.dumps(as_json(record))) == as_json(record)
 
 
-def test_bytes_are_shown_as_what_they_say() -> None:
+def test_bytes_are_shown_as_json_text_or_hex() -> None:
     assert as_json({"a": b'{"b": 1}', "c": b"text", "d": b"\xff"}) == {"a": {"b": 1}, "c": "text", "d": {"hex": "ff"}}

@@ -85,7 +85,7 @@ STARTED = workflow(WorkflowStatus.STARTED)
         ([("1", StepStatus.STARTED), ("1", StepStatus.NOT_EXECUTED)], "absent"),
     ],
 )
-def test_a_step_is_what_its_attempts_join_to(ends: list[tuple[str, StepStatus]], expected: str) -> None:
+def test_a_steps_status_combines_its_attempts(ends: list[tuple[str, StepStatus]], expected: str) -> None:
     told = story(STARTED, *(step(status, attempt=attempt) for attempt, status in ends))
     assert [row.status for row in told.steps] == [expected]
 
@@ -101,7 +101,7 @@ def test_an_attempt_that_timed_out_is_unknown() -> None:
     assert story(STARTED, step(StepStatus.STARTED), lost).steps[0].status == "unknown"
 
 
-def test_a_condemned_step_stands_as_open_until_its_undo_closes() -> None:
+def test_a_step_marked_for_compensation_is_open_until_its_undo_closes() -> None:
     facts: list[Fact | None] = [STARTED, step(StepStatus.SUCCEEDED), workflow(WorkflowStatus.FAILED)]
     turned = echo(Phase.TURNED, 1)
     assert "not undone yet" in story(*facts, status=turned).open[0]
@@ -116,7 +116,7 @@ def test_a_condemned_step_stands_as_open_until_its_undo_closes() -> None:
     assert told.steps[0].undo == "undone, verified"
 
 
-def test_what_a_turn_left_alone_is_no_open_matter_and_a_vacant_workflow_says_what_to_do() -> None:
+def test_steps_that_a_rollback_kept_are_not_open_and_a_workflow_without_an_agent_gets_advice() -> None:
     status = replace(echo(Phase.RUNNING, 1), turns=(EndedEpoch(0, 2),), vacant_since_ms=5)
     facts = (
         STARTED,
@@ -141,7 +141,7 @@ def test_an_undo_that_the_processor_does_not_count_is_not_shown_as_closed() -> N
     assert (told.steps[0].undo_closed, len(told.open)) == (False, 1)
 
 
-def test_open_incidents_of_this_workflow_are_what_is_to_be_done() -> None:
+def test_the_open_incidents_of_the_workflow_are_its_next_actions() -> None:
     def incident(number: int, state: IncidentState, workflow_id: str = "order-1") -> Incident:
         return Incident(f"{number}" * 8, "dead", state, 1, f"look {number}", "", workflow_id, 0)
 
@@ -155,14 +155,14 @@ def test_open_incidents_of_this_workflow_are_what_is_to_be_done() -> None:
     assert "amends incidents show 11111111" in told.to_do[0]
 
 
-def test_what_waits_for_a_person_says_for_which_incident() -> None:
+def test_a_step_that_waits_for_an_operator_names_its_incident() -> None:
     asked = Incident("7" * 32, "dead", IncidentState.OPEN, 1, "", "", "order-1", 0, step_id="charge-step")
     facts = (STARTED, step(StepStatus.SUCCEEDED), workflow(WorkflowStatus.FAILED))
     told = story(*facts, status=echo(Phase.TURNED, 1), incidents=(asked,))
     assert told.open[0].endswith("not undone yet; incident 77777777")
 
 
-def test_an_older_instance_of_the_same_id_is_left_out() -> None:
+def test_an_older_run_of_the_same_id_is_left_out() -> None:
     again = workflow(WorkflowStatus.STARTED)
     old, new = step(StepStatus.SUCCEEDED, name="old", workflow_offset=0), step(StepStatus.STARTED, workflow_offset=2)
     for status in (echo(Phase.RUNNING, 0, offset=2), None):
@@ -184,11 +184,11 @@ def test_a_proposal_that_was_repeated_is_one_line() -> None:
     assert "timeout proposed" in told.moments[1].what
 
 
-def test_a_record_nobody_could_read_stands_in_the_time_line() -> None:
+def test_an_unreadable_record_appears_in_the_timeline() -> None:
     assert "unreadable record" in story(STARTED, None).moments[1].what
 
 
-def test_the_time_line_says_who_did_what() -> None:
+def test_the_timeline_says_who_did_what() -> None:
     told = story(
         workflow(WorkflowStatus.STARTED, agent_id="fulfilment"),
         step(StepStatus.SUCCEEDED, agent_id="fulfilment", external_resource_ids={"payment_intent": "pi_1"}),
@@ -205,7 +205,7 @@ def test_the_time_line_says_who_did_what() -> None:
     ]
 
 
-def test_without_a_word_of_the_fold_it_asks_for_a_processor() -> None:
+def test_without_a_status_record_the_report_asks_for_a_processor() -> None:
     assert "check that a processor is running" in story(STARTED).to_do[0]
 
 
@@ -214,7 +214,7 @@ ANY_FACT = any_record(StepEvent, WorkflowEvent, UndoEvent, Resolution, Timeout, 
 
 @settings(max_examples=200)
 @given(st.lists(ANY_FACT, max_size=6), st.none() | any_record(WorkflowEcho), st.lists(any_record(Incident), max_size=2))
-def test_any_facts_make_a_story(facts: list[Any], status: WorkflowEcho | None, incidents: list[Incident]) -> None:
+def test_any_events_give_a_report(facts: list[Any], status: WorkflowEcho | None, incidents: list[Incident]) -> None:
     story = build_workflow_report(
         "order-1", status, [LedgerEntry(offset, offset, fact) for offset, fact in enumerate(facts)], incidents
     )
@@ -225,7 +225,7 @@ def test_any_facts_make_a_story(facts: list[Any], status: WorkflowEcho | None, i
 
 @settings(max_examples=200)
 @given(ANY_FACT)
-def test_every_fact_has_words(fact: Any) -> None:
+def test_every_event_has_a_description(fact: Any) -> None:
     _, what = event_text.describe_ledger_event(fact, {})
     assert what
 
@@ -243,7 +243,7 @@ def test_two_calls_of_one_tool_are_told_apart_and_a_single_one_bears_no_id() -> 
     ]
 
 
-def test_a_story_names_parent_and_children_and_what_those_answered() -> None:
+def test_a_report_names_the_parent_the_children_and_their_outcomes() -> None:
     told = story(
         workflow(WorkflowStatus.STARTED, parent_workflow_id="cart-9"),
         workflow(WorkflowStatus.CHILD_STARTED, child_workflow_id="shipping-1"),

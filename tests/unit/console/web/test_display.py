@@ -80,5 +80,5 @@ def test_a_payload_is_not_indented_if_that_would_multiply_its_size():
     ("duration_ms", "text"),
     [(1_500, "1.5 s"), (120_000, "2 minutes"), (5_430_000, "1 hour 30 minutes"), (172_800_000, "2 days")],
 )
-def test_a_long_duration_in_a_message_is_in_words(duration_ms, text):
+def test_a_long_duration_in_a_message_is_human_readable(duration_ms, text):
     assert spell_duration(duration_ms) == text

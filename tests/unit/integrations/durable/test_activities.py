@@ -235,7 +235,7 @@ def unreachable(_):
 
 
 @pytest.mark.parametrize("ask", [unreachable, lambda _: None], ids=["unreachable", "not found"])
-def test_silence_opens_an_incident_and_undoes_nothing(engine, ask):
+def test_missed_heartbeats_open_an_incident_and_undo_nothing(engine, ask):
     engine.run("keyed", "1")
     engine.box.advance("1h")
     asyncio.run(Watcher("engine/", ask).check())
@@ -319,7 +319,7 @@ def test_a_flaky_activity_without_a_contract_does_not_trouble_a_success(engine):
     assert (engine.box.phase(ID), engine.incidents()) == ("SUCCEEDED", [])
 
 
-def test_blocked_and_stray_activities_do_not_run(engine):
+def test_blocked_activities_and_those_outside_a_workflow_do_not_run(engine):
     with pytest.raises(Rejected, match="blocked"):
         Engine(engine.box, unclassified="block").run("other", "1")
     with pytest.raises(OutsideWorkflow):

@@ -31,19 +31,19 @@ def asked(code: int) -> None:
     require_acls(cast(AdminClient, Admin(code)), [NEEDED])
 
 
-def test_of_a_topic_that_is_not_there_nothing_is_said(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_missing_topic_is_skipped_silently(caplog: pytest.LogCaptureFixture) -> None:
     """The check of topics says that it is missing: that rights on it are not judged would lead nowhere."""
     with caplog.at_level("INFO"):
         asked(KafkaError.UNKNOWN_TOPIC_OR_PART)
     assert caplog.text == ""
 
 
-def test_what_the_brokers_do_not_tell_is_not_judged_and_said_so(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_check_that_the_brokers_do_not_answer_is_skipped_and_logged(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level("INFO"):
         asked(KafkaError._TRANSPORT)
     assert "skipping the ACL check for topic amends.ledger" in caplog.text
 
 
-def test_a_right_that_is_not_granted_is_refused_by_name() -> None:
+def test_a_missing_acl_is_an_error_that_names_it() -> None:
     with pytest.raises(AccessRefused, match=r"topic amends\.ledger: "):
         asked(KafkaError.TOPIC_AUTHORIZATION_FAILED)

@@ -26,13 +26,13 @@ needs_nobody_there = pytest.mark.skipif(someone_listens(), reason="somebody list
 
 
 @needs_nobody_there
-def test_servers_that_nobody_named_and_nobody_runs_are_an_error_that_names_the_setting() -> None:
+def test_an_unreachable_default_broker_is_an_error_that_names_the_setting() -> None:
     with pytest.raises(SettingsWrong) as raised:
         load_kafka_settings(env={})
     assert WORDS in str(raised.value)
 
 
-def test_servers_that_somebody_runs_at_the_default_are_taken() -> None:
+def test_a_reachable_default_broker_is_used() -> None:
     with socket.socket() as server:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -44,7 +44,7 @@ def test_servers_that_somebody_runs_at_the_default_are_taken() -> None:
         assert load_kafka_settings(env={}).bootstrap_servers == "127.0.0.1:9092"
 
 
-def test_servers_that_somebody_named_are_not_asked_here(tmp_path: Path) -> None:
+def test_a_configured_broker_is_not_checked(tmp_path: Path) -> None:
     named = load_kafka_settings(env={"AMENDS_KAFKA__BOOTSTRAP_SERVERS": "127.0.0.1:9092"})
     assert named.bootstrap_servers == "127.0.0.1:9092"
     assert load_kafka_settings("127.0.0.1:1", env={}).bootstrap_servers == "127.0.0.1:1"
@@ -55,7 +55,7 @@ def test_servers_that_somebody_named_are_not_asked_here(tmp_path: Path) -> None:
 
 @needs_nobody_there
 @pytest.mark.parametrize("command", [["processor"], ["compensator", "shop"], ["topics", "create"]])
-def test_each_part_says_so_before_it_waits_for_anything(command: list[str], tmp_path: Path) -> None:
+def test_each_command_reports_a_missing_broker_before_it_waits(command: list[str], tmp_path: Path) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AMENDS_")}
     run = subprocess.run(
         [sys.executable, "-m", "amends.console.main", *command],

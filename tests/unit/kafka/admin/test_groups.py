@@ -19,7 +19,7 @@ from amends.local.servers.readiness import wait_for
 from amends.local.supervision.child_process import free_port
 
 
-def test_brokers_that_are_away_are_asked_until_the_end_and_nobody_is_said_to_have_refused() -> None:
+def test_unreachable_brokers_are_retried_until_the_deadline_and_reported_as_a_timeout() -> None:
     settings = KafkaSettings(bootstrap_servers=f"127.0.0.1:{free_port()}")
     began_at = time.monotonic()
     with pytest.raises(ReadTimedOut, match=r"cannot delete (the offsets of )?group amends-processor"):
@@ -27,7 +27,7 @@ def test_brokers_that_are_away_are_asked_until_the_end_and_nobody_is_said_to_hav
     assert time.monotonic() - began_at >= 1.0
 
 
-def test_a_client_that_aborts_under_a_question_leaves_it_unanswered_and_shows_no_secret(
+def test_a_client_that_aborts_during_a_query_times_out_and_shows_no_secret(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     login = {"sasl.mechanism": "PLAIN", "sasl.username": "amends", "sasl.password": "hunter2"}
@@ -51,7 +51,7 @@ def _asking() -> list[psutil.Process]:
     return [each for each in found if each.info["ppid"] == own and str(SCRIPT) in (each.info["cmdline"] or ())]
 
 
-def test_nobody_asks_a_coordinator_by_an_admin_client_in_a_process_that_is_to_live() -> None:
+def test_group_admin_calls_are_made_only_in_a_subprocess() -> None:
     """librdkafka#4605: a connection that breaks under such a question aborts the process."""
     question = re.compile(r"\.((describe|delete)_consumer_groups|(list|alter)_consumer_group_offsets)\(")
     paths = (path for part in PARTS for path in portion(part).rglob("*.py"))

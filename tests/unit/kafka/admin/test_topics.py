@@ -46,7 +46,7 @@ def test_a_broker_that_refuses_has_answered() -> None:
     ("fault", "refusal"),
     [(ReadTimedOut("no answer"), BrokerAwayError), (KafkaFault("not allowed"), TopicsRefusedError)],
 )
-def test_a_processor_that_can_not_look_at_its_topics_ends_with_a_word_and_a_code(
+def test_a_processor_that_cannot_check_its_topics_exits_with_a_message_and_a_code(
     fault: KafkaFault, refusal: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fails(*_: object) -> None:

@@ -31,7 +31,7 @@ def nothing_was_heard() -> Iterator[None]:
     auth_failure_tracker.forget()
 
 
-def test_a_refusal_counts_for_a_while_and_a_broker_that_is_away_is_none() -> None:
+def test_an_auth_failure_is_reported_for_a_while_and_an_unreachable_broker_is_not_one() -> None:
     clock = Clock()
     heard = AuthFailureTracker(clock)
     heard.observe(AWAY)
@@ -45,7 +45,7 @@ def test_a_refusal_counts_for_a_while_and_a_broker_that_is_away_is_none() -> Non
     assert heard.message() == ""
 
 
-def test_it_is_said_again_now_and_then_however_often_it_is_heard(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_repeated_auth_failure_is_logged_at_intervals(caplog: pytest.LogCaptureFixture) -> None:
     clock = Clock()
     heard = AuthFailureTracker(clock)
     with caplog.at_level(logging.ERROR):
@@ -55,7 +55,7 @@ def test_it_is_said_again_now_and_then_however_often_it_is_heard(caplog: pytest.
     assert [record.message.count("Topic authorization failed") for record in caplog.records] == [1, 1]
 
 
-def test_a_processor_that_is_turned_away_is_not_healthy_though_nothing_waits() -> None:
+def test_a_processor_with_an_auth_failure_is_unhealthy_even_without_lag() -> None:
     health = ProcessorHealth(lambda: Progress(turns=1, lag=0), 10_000, lambda: 0)
     assert health().healthy
     auth_failure_tracker.observe(REFUSED)

@@ -19,7 +19,7 @@ def test_every_status_is_returned_and_nothing_is_sent_again(status):
 
 
 @pytest.mark.parametrize(("bytes_max", "body", "is_cut"), [(None, b"abc", False), (3, b"abc", False), (2, b"ab", True)])
-def test_a_long_body_is_cut_and_marked(bytes_max, body, is_cut):
+def test_a_long_body_is_truncated_and_marked(bytes_max, body, is_cut):
     with http_remote() as remote:
         remote.answers(reply(200, body=b"abc"))
         response = send_request(remote.url, timeout_s=60, bytes_max=bytes_max)

@@ -26,7 +26,7 @@ def filled(first: int, end: int) -> PartitionIndex:
     return index
 
 
-def test_reading_begins_with_the_first_offset_that_somebody_waits_for() -> None:
+def test_reading_begins_at_the_first_awaited_offset() -> None:
     index = PartitionIndex()
     waiting(index, 70, 90)
     waiting(index, 50, 80)
@@ -34,7 +34,7 @@ def test_reading_begins_with_the_first_offset_that_somebody_waits_for() -> None:
     assert (index.begins_at, index.next_offset) == (50, 50)
 
 
-def test_what_is_held_is_kept_where_a_later_read_joins_it_and_dropped_where_a_gap_would_be() -> None:
+def test_cached_records_are_kept_for_an_adjoining_read_and_dropped_before_a_gap() -> None:
     index = filled(10, 15)
     waiting(index, 12, 20)
     index.seek_to_waiters()
@@ -45,7 +45,7 @@ def test_what_is_held_is_kept_where_a_later_read_joins_it_and_dropped_where_a_ga
     assert (index.begins_at, index.next_offset, held(index)) == (16, 16, [])
 
 
-def test_nobody_waits_for_all_that_another_wants_from_long_ago() -> None:
+def test_a_read_of_old_offsets_does_not_delay_recent_reads() -> None:
     index = PartitionIndex()
     waiting(index, 0, 10**6)
     waiting(index, 10**6 - 5, 10**6)
@@ -53,14 +53,14 @@ def test_nobody_waits_for_all_that_another_wants_from_long_ago() -> None:
     assert index.next_offset == 10**6 - LOOKBACK_MAX_RECORDS
 
 
-def test_what_is_held_of_long_ago_is_kept_for_who_still_wants_it() -> None:
+def test_old_cached_records_are_kept_while_a_reader_needs_them() -> None:
     index = filled(10, 15)
     waiting(index, 12, 10**6)
     index.seek_to_waiters()
     assert (index.begins_at, index.next_offset) == (10, 15)
 
 
-def test_a_record_that_leaves_one_out_begins_the_index_anew() -> None:
+def test_an_offset_gap_restarts_the_index() -> None:
     index = PartitionIndex()
     index.restart_at(10)
     for offset in (10, 11, 14, 15):
@@ -68,7 +68,7 @@ def test_a_record_that_leaves_one_out_begins_the_index_anew() -> None:
     assert (index.begins_at, index.next_offset, held(index)) == (14, 16, [14, 15])
 
 
-def test_what_is_held_of_a_ledger_that_was_let_go_counts_once_its_last_record_came_again() -> None:
+def test_cached_records_count_again_once_tailing_resumes_with_the_same_last_record() -> None:
     index = filled(10, 15)
     index.let_go()
     assert (index.resumes_at, index.reached(12)) == (14, False)
@@ -78,7 +78,7 @@ def test_what_is_held_of_a_ledger_that_was_let_go_counts_once_its_last_record_ca
     assert held(index) == [10, 11, 12, 13, 14, 15]
 
 
-def test_nothing_is_held_of_a_ledger_that_was_made_anew_while_it_was_let_go() -> None:
+def test_the_cache_is_dropped_if_the_ledger_was_recreated_while_not_tailed() -> None:
     index = filled(10, 15)
     index.let_go()
     index.add(Record("amends.ledger", 0, 14, 0, b"k", b"another"), 0)
@@ -86,13 +86,13 @@ def test_nothing_is_held_of_a_ledger_that_was_made_anew_while_it_was_let_go() ->
     assert (index.begins_at, held(index)) == (14, [14, 15])
 
 
-def test_a_ledger_that_ends_before_what_is_held_is_followed_from_its_end() -> None:
+def test_a_ledger_that_ends_before_the_cached_records_is_followed_from_its_end() -> None:
     index = filled(10, 15)
     index.resume_within(0, 12)
     assert (index.begins_at, index.resumes_at, held(index)) == (12, 12, [])
 
 
-def test_what_the_client_had_fetched_before_it_was_sent_elsewhere_is_not_taken_again() -> None:
+def test_records_fetched_before_a_seek_are_not_added_again() -> None:
     index = PartitionIndex()
     index.restart_at(20)
     for offset in (18, 19, 20, 21, 20, 21, 22):

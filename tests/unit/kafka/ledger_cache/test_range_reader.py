@@ -22,7 +22,7 @@ def test_ranges_that_overlap_or_nearly_touch_are_joined_and_others_are_not() -> 
     assert group_nearby_ranges([far, elsewhere, near, inside, first]) == [[first, inside, near], [far], [elsewhere]]
 
 
-def test_no_range_is_lost_and_no_more_is_read_in_vain_than_a_seek_is_worth() -> None:
+def test_no_range_is_lost_and_no_gap_costs_more_than_a_seek() -> None:
     seed = random.randrange(10**9)
     print("seed", seed)
     chance = random.Random(seed)
@@ -38,13 +38,13 @@ def test_no_range_is_lost_and_no_more_is_read_in_vain_than_a_seek_is_worth() -> 
             assert max(asked) - min(asked) + 1 - len(asked) <= GAP_MAX_RECORDS * (len(group) - 1)
 
 
-def test_at_once_one_stretch_of_each_partition_is_read() -> None:
+def test_each_round_reads_one_offset_range_per_partition() -> None:
     groups = [[wanted(0, 0, 1)], [wanted(0, 9_000, 9_001)], [wanted(2, 5, 6)]]
     read = [[(stretch.partition, stretch.begins_at) for stretch in stretches] for stretches in rounds(groups)]
     assert read == [[(0, 0), (2, 5)], [(0, 9_000)]]
 
 
-def test_a_range_of_which_a_record_is_missing_is_refused_and_one_behind_it_is_answered() -> None:
+def test_a_range_with_a_missing_record_fails_and_a_later_one_is_answered() -> None:
     broken, whole, unread = wanted(0, 10, 13), wanted(0, 13, 15), wanted(0, 14, 20)
     stretch = MergedRange([broken, whole, unread])
     for offset in (10, 11, 13, 14, 15):

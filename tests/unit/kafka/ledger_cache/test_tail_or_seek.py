@@ -33,12 +33,12 @@ def steadily(gap: int, count: int, gap_ms: int = 0) -> list[Read]:
 
 
 @pytest.mark.parametrize("gap", [0, 1, 10, 20, 40, 100, 10_000])
-def test_at_a_steady_rate_the_cheaper_way_is_taken(gap: int) -> None:
+def test_at_a_steady_rate_the_cheaper_strategy_is_chosen(gap: int) -> None:
     chosen, followed, sought = costs(steadily(gap, 1_000))
     assert chosen <= min(followed, sought) + 4 * SEEK_COST_RECORDS
 
 
-def test_whatever_is_read_when_the_choice_costs_little_more_than_the_better_way() -> None:
+def test_any_read_pattern_costs_at_most_about_twice_the_better_strategy() -> None:
     """Rates change at any time, also against us: never more than twice the better way, and its credit."""
     seed = random.randrange(10**9)
     print("seed", seed)
@@ -59,14 +59,14 @@ def any_reads(chance: random.Random) -> Iterator[Read]:
             offset += 4
 
 
-def test_a_lane_that_was_silent_follows_from_its_second_read_on() -> None:
+def test_a_lane_that_was_idle_tails_from_its_second_read() -> None:
     worth = after_read(after_read(None, 0, 5, 0), 1_000_000, 1_000_010, 3_600_000)
     assert not worth.should_keep_tailing(1_000_012, 3_600_000)
     worth = after_read(worth, 1_000_005, 1_000_020, 3_600_004)  # of the same time, as commands of one failure are
     assert worth.should_keep_tailing(1_000_020 + SEEK_COST_RECORDS, 3_600_004)
 
 
-def test_what_a_lane_that_falls_silent_reads_in_vain_is_bounded_in_facts_and_in_time() -> None:
+def test_wasted_reads_of_an_idle_lane_are_bounded_in_records_and_in_time() -> None:
     worth = None
     for first, last, at_ms in steadily(0, 10_000):
         worth = after_read(worth, first, last, at_ms)
@@ -77,7 +77,7 @@ def test_what_a_lane_that_falls_silent_reads_in_vain_is_bounded_in_facts_and_in_
     assert not worth.should_keep_tailing(worth.asked_to, (most + 1) * QUIET_MS)
 
 
-def test_reads_that_come_out_of_order_count_as_reads_of_what_was_asked_for() -> None:
+def test_out_of_order_reads_still_earn_credit() -> None:
     reads = [(n * 3, n * 3 + 10, 0) for n in range(20)]
     random.Random(1).shuffle(reads)
     worth = None

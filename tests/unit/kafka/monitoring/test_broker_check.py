@@ -33,7 +33,7 @@ def brokers() -> Brokers:
     return Brokers()
 
 
-def test_a_part_whose_brokers_are_silent_is_unhealthy_and_need_not_be_started_anew(brokers: Brokers) -> None:
+def test_a_component_whose_brokers_do_not_answer_is_unhealthy_but_needs_no_restart(brokers: Brokers) -> None:
     reach = BrokerMonitor(brokers, now_ms=brokers.clock)
     judged = reach.judging(lambda: WELL)
     brokers.now_ms += SILENT_MAX_MS - 1
@@ -47,7 +47,7 @@ def test_a_part_whose_brokers_are_silent_is_unhealthy_and_need_not_be_started_an
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_an_answer_ends_the_silence(brokers: Brokers, answers: bool) -> None:
+def test_a_broker_response_restores_health(brokers: Brokers, answers: bool) -> None:
     brokers.answer = answers
     reach = BrokerMonitor(brokers, now_ms=brokers.clock, every_s=60)
     brokers.now_ms += SILENT_MAX_MS
@@ -57,7 +57,7 @@ def test_an_answer_ends_the_silence(brokers: Brokers, answers: bool) -> None:
     assert reach.judging(lambda: WELL)().healthy is answers
 
 
-def test_what_is_wrong_with_the_part_itself_comes_before_the_brokers_silence(brokers: Brokers) -> None:
+def test_the_components_own_problem_is_reported_before_unresponsive_brokers(brokers: Brokers) -> None:
     reach = BrokerMonitor(brokers, now_ms=brokers.clock)
     brokers.now_ms += SILENT_MAX_MS
     seen = reach.judging(lambda: Health(False, "its loop has not come round", {}))()

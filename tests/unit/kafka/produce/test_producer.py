@@ -24,23 +24,23 @@ def answers(
     return [answer.offset if isinstance(answer, Ack) else None for answer in given]
 
 
-def test_a_record_stands_where_the_broker_says() -> None:
+def test_a_record_has_the_offset_that_the_broker_reports() -> None:
     assert answers(0, 1, 2, 7) == [0, 1, 2, 7]
 
 
-def test_a_batch_without_a_place_is_uncertain_to_its_last_record() -> None:
+def test_every_record_of_a_batch_without_an_offset_is_uncertain() -> None:
     assert answers(-1, 0, 1, 2, 3) == [None] * 5
 
 
-def test_the_next_batch_stands_where_the_broker_says_again() -> None:
+def test_the_next_batch_has_the_reported_offsets_again() -> None:
     assert answers(-1, 0, 1, 3, 4) == [None, None, None, 3, 4]
 
 
-def test_two_batches_without_a_place_are_uncertain_to_their_last_record() -> None:
+def test_every_record_of_two_batches_without_an_offset_is_uncertain() -> None:
     assert answers(-1, 0, 1, -1, 0, 40) == [None, None, None, None, None, 40]
 
 
-def test_a_batch_of_one_without_a_place_does_not_cast_doubt_on_the_next_record() -> None:
+def test_a_single_record_without_an_offset_does_not_make_the_next_one_uncertain() -> None:
     assert answers(-1, 1, 2) == [None, 1, 2]
 
 

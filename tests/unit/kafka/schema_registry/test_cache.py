@@ -130,7 +130,7 @@ def test_an_incompatible_schema_refuses_the_start_with_subject_and_field(
     assert "delete it from the subject" in str(refused.value)
 
 
-def test_a_registry_that_is_away_refuses_no_start_and_is_asked_until_it_answers(
+def test_an_unreachable_registry_does_not_block_the_start_and_is_retried_until_it_answers(
     server: FakeSchemaRegistry, made: Made
 ) -> None:
     registered(server)
@@ -145,7 +145,7 @@ def test_a_registry_that_is_away_refuses_no_start_and_is_asked_until_it_answers(
     assert registry.state.message == ""
 
 
-def test_nothing_that_listens_is_away_too(made: Made) -> None:
+def test_a_closed_port_counts_as_unreachable(made: Made) -> None:
     registry = made(url=("http://127.0.0.1:9",)).start()
     assert "is unreachable" in registry.state.message
 
@@ -158,12 +158,12 @@ def test_a_registry_that_never_answers_holds_a_start_up_for_a_bounded_time(made:
         assert time.monotonic() - begun < 10
 
 
-def test_the_next_address_is_asked_where_one_is_away(server: FakeSchemaRegistry, made: Made) -> None:
+def test_the_next_address_is_tried_if_one_is_unreachable(server: FakeSchemaRegistry, made: Made) -> None:
     registered(server)
     assert made(url=("http://127.0.0.1:9", server.url)).start().state.known
 
 
-def test_schemas_that_are_missing_when_it_comes_back_are_told_and_waited_for(
+def test_schemas_that_are_missing_after_an_outage_are_reported_and_awaited(
     server: FakeSchemaRegistry, made: Made
 ) -> None:
     server.fault = (500, b"")
@@ -187,7 +187,7 @@ def test_a_wrong_password_refuses_the_start_and_is_shown_nowhere(
     assert SECRET not in f"{refused.value}{caplog.text}{settings_of(server, **more)!r}"
 
 
-def test_what_is_no_registry_refuses_the_start(server: FakeSchemaRegistry, made: Made) -> None:
+def test_a_server_that_is_not_a_registry_fails_the_start(server: FakeSchemaRegistry, made: Made) -> None:
     with pytest.raises(SettingsWrong, match="no registry at this path"):
         made(url=(f"{server.url}/wrong",)).start()
     server.fault = (200, b"<html>hello</html>")
@@ -217,7 +217,7 @@ CALLS: list[Callable[[SchemaRegistryClient], object]] = [
 
 
 @pytest.mark.parametrize("status", [200, 302, 400, 404, 409])
-def test_an_answer_of_whatever_shape_is_taken_or_an_error_of_ours(server: FakeSchemaRegistry, status: int) -> None:
+def test_any_response_is_accepted_or_raises_an_amends_error(server: FakeSchemaRegistry, status: int) -> None:
     with SchemaRegistryClient(settings_of(server)) as client:
         for body in ODD_ANSWERS:
             server.fault = (status, body)
@@ -249,9 +249,7 @@ def test_an_answer_of_another_shape_names_what_was_asked_for_and_the_setting_to_
 
 
 @pytest.mark.parametrize("body", ODD_ANSWERS)
-def test_a_start_is_refused_by_whatever_answers_in_another_shape(
-    server: FakeSchemaRegistry, made: Made, body: bytes
-) -> None:
+def test_a_malformed_response_fails_the_start(server: FakeSchemaRegistry, made: Made, body: bytes) -> None:
     server.fault = (200, body)
     with pytest.raises(SettingsWrong, match="AMENDS_SCHEMA_REGISTRY__URL"):
         made(auto_register=True).start()
@@ -270,7 +268,9 @@ def test_a_registry_that_says_404_without_a_code_of_its_own_does_not_have_it(
     assert made(auto_register=True).start().state.known
 
 
-def test_a_404_of_what_is_no_registry_is_no_answer_about_schemas(server: FakeSchemaRegistry, made: Made) -> None:
+def test_a_404_from_another_kind_of_server_does_not_mean_a_missing_schema(
+    server: FakeSchemaRegistry, made: Made
+) -> None:
     for body in (
         b"404 page not found",
         b'{"error_code": 404, "message": "HTTP 404 Not Found"}',
@@ -302,7 +302,7 @@ os.waitpid(child, 0)
 """
 
 
-def test_a_forked_child_goes_on_asking_a_registry_that_was_away(server: FakeSchemaRegistry) -> None:
+def test_a_forked_child_keeps_retrying_an_unreachable_registry(server: FakeSchemaRegistry) -> None:
     registered(server)
     server.fault = (503, b"")
     env = {
@@ -392,9 +392,7 @@ def test_our_own_ids_are_read_in_an_outage(server: FakeSchemaRegistry, made: Mad
     assert decode(value) == full(StepEvent)
 
 
-def test_an_id_that_it_does_not_have_is_unreadable_at_once_and_not_asked_for_again(
-    server: FakeSchemaRegistry, made: Made
-) -> None:
+def test_an_unknown_id_is_unreadable_at_once_and_not_requested_again(server: FakeSchemaRegistry, made: Made) -> None:
     registered(server)
     made(again_ms=60_000, unknown_within_ms=20_000).start()
     server.asked.clear()
@@ -404,7 +402,7 @@ def test_an_id_that_it_does_not_have_is_unreadable_at_once_and_not_asked_for_aga
     assert server.asked == ["GET /schemas/ids/4711"] * 2, "twice: its servers may learn one after another"
 
 
-def test_a_process_that_never_heard_from_it_gives_up_instead_of_taking_a_fleet_for_strangers(
+def test_a_process_that_never_reached_the_registry_gives_up_on_an_unknown_id(
     server: FakeSchemaRegistry, made: Made
 ) -> None:
     registered(server)
@@ -429,7 +427,7 @@ def test_a_process_that_has_its_ids_does_not_give_up(server: FakeSchemaRegistry,
     assert messages == []
 
 
-def test_a_gateways_page_in_place_of_an_answer_makes_no_record_unreadable_before_its_time(
+def test_a_gateway_error_page_makes_no_record_unreadable_before_the_deadline(
     server: FakeSchemaRegistry, made: Made
 ) -> None:
     registered(server)
@@ -459,7 +457,7 @@ def test_an_answer_that_is_no_schema_of_ours_makes_the_record_unreadable(
         decode(frame(4711) + b"\x02a")
 
 
-def test_calls_that_are_refused_name_who_must_act(server: FakeSchemaRegistry) -> None:
+def test_a_403_is_a_rejection_and_a_429_is_an_outage(server: FakeSchemaRegistry) -> None:
     with SchemaRegistryClient(settings_of(server)) as client:
         server.fault = (403, b"")
         with pytest.raises(SchemaRegistryRefused, match="HTTP 403"):

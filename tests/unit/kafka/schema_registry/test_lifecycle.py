@@ -39,7 +39,7 @@ def is_framed() -> bool:
     return framed_id(encode_value(full(StepEvent))) is not None
 
 
-def test_none_is_opened_where_none_is_set(server: FakeSchemaRegistry, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_registry_is_opened_unless_configured(server: FakeSchemaRegistry, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("AMENDS_SCHEMA_REGISTRY__URL")
     assert open_schema_registry() is None
     assert with_schema_registry(healthy)() == healthy()
@@ -57,7 +57,7 @@ def test_it_is_opened_once_until_it_is_closed(server: FakeSchemaRegistry) -> Non
     assert not is_framed()
 
 
-def test_one_that_only_reads_asks_nothing_until_it_is_to_write(server: FakeSchemaRegistry) -> None:
+def test_a_read_only_registry_sends_no_request_until_it_must_write(server: FakeSchemaRegistry) -> None:
     opened = open_schema_registry(learns=False)
     assert opened is not None
     assert (server.asked, is_framed()) == ([], False)
@@ -65,14 +65,16 @@ def test_one_that_only_reads_asks_nothing_until_it_is_to_write(server: FakeSchem
     assert is_framed()
 
 
-def test_one_that_refuses_is_not_opened(server: FakeSchemaRegistry, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_registry_that_rejects_the_start_is_not_opened(
+    server: FakeSchemaRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__AUTO_REGISTER", "false")
     with pytest.raises(SettingsWrong):
         open_schema_registry()
     assert with_schema_registry(healthy)() == healthy()
 
 
-def test_health_and_metrics_tell_how_it_stands_and_nobody_is_unhealthy_for_it(server: FakeSchemaRegistry) -> None:
+def test_health_and_metrics_show_the_registry_state_and_an_outage_is_not_unhealthy(server: FakeSchemaRegistry) -> None:
     server.fault = (503, b"away")
     opened = open_schema_registry()
     assert opened is not None

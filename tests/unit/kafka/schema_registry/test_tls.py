@@ -50,13 +50,13 @@ def start(server: FakeSchemaRegistry, **more: Any) -> None:
     SchemaRegistry(SchemaRegistrySettings(url=(server.url,), auto_register=True, **more)).start().stop()
 
 
-def test_a_registry_of_a_trusted_authority_is_spoken_to(authority: Authority) -> None:
+def test_a_registry_with_a_trusted_certificate_is_used(authority: Authority) -> None:
     with FakeSchemaRegistry(tls=context(authority.sign("registry"))) as server:
         start(server, ssl_ca_location=str(authority.file))
         assert server.asked
 
 
-def test_one_that_nobody_trusts_is_refused_and_the_setting_named(authority: Authority, tmp_path: Path) -> None:
+def test_an_untrusted_certificate_is_rejected_and_the_setting_named(authority: Authority, tmp_path: Path) -> None:
     stranger = Authority(tmp_path, "stranger")
     with FakeSchemaRegistry(tls=context(authority.sign("registry"))) as server:
         for more in ({}, {"ssl_ca_location": str(stranger.file)}):
@@ -77,7 +77,9 @@ def test_a_certificate_that_expired_or_is_of_another_host_is_refused_with_the_re
             start(server, ssl_ca_location=str(authority.file))
 
 
-def test_we_say_who_we_are_where_it_asks(authority: Authority, us: Identity, asked_who: FakeSchemaRegistry) -> None:
+def test_a_client_certificate_is_presented_if_required(
+    authority: Authority, us: Identity, asked_who: FakeSchemaRegistry
+) -> None:
     start(
         asked_who,
         ssl_ca_location=str(authority.file),
@@ -88,9 +90,7 @@ def test_we_say_who_we_are_where_it_asks(authority: Authority, us: Identity, ask
     assert asked_who.asked
 
 
-def test_where_it_asks_and_we_have_nothing_to_show_the_settings_are_named(
-    authority: Authority, asked_who: FakeSchemaRegistry
-) -> None:
+def test_a_missing_client_certificate_names_the_settings(authority: Authority, asked_who: FakeSchemaRegistry) -> None:
     registry = SchemaRegistry(SchemaRegistrySettings(url=(asked_who.url,), ssl_ca_location=str(authority.file)))
     message = ""
     try:
@@ -102,7 +102,7 @@ def test_where_it_asks_and_we_have_nothing_to_show_the_settings_are_named(
     assert asked_who.asked == []
 
 
-def test_a_port_without_tls_is_told(authority: Authority) -> None:
+def test_a_port_without_tls_is_reported(authority: Authority) -> None:
     with FakeSchemaRegistry() as server:
         url = server.url.replace("http:", "https:")
         registry = SchemaRegistry(SchemaRegistrySettings(url=(url,), ssl_ca_location=str(authority.file)))
@@ -142,7 +142,7 @@ def test_files_that_do_not_fit_are_named_and_the_keys_password_is_not(us: Identi
         ({"URL": "http://h", "UNKNOWN_WITHIN_MS": "60000"}, "AMENDS_SCHEMA_REGISTRY__UNKNOWN_WITHIN_MS"),
     ],
 )
-def test_settings_that_can_t_be_meant_are_refused_without_their_secrets(given: dict[str, str], words: str) -> None:
+def test_invalid_settings_are_rejected_without_their_secrets(given: dict[str, str], words: str) -> None:
     env = {f"AMENDS_SCHEMA_REGISTRY__{name}": value for name, value in given.items()}
     with pytest.raises(SettingsWrong, match=words) as refused:
         load_settings(SchemaRegistrySettings, SECTION, env)

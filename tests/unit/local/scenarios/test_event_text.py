@@ -28,7 +28,7 @@ def words(narrator: Narrator, record: object) -> str:
     return "" if line is None else line.what
 
 
-def test_an_undo_is_named_by_its_tool_whoever_tells_of_it() -> None:
+def test_an_undo_is_named_by_its_tool_in_every_event() -> None:
     narrator = Narrator()
     assert "payments.charge" in words(narrator, StepEvent("o-1", "s", "a1", 0, StepStatus.STARTED, "payments.charge"))
     assert (
@@ -39,14 +39,14 @@ def test_an_undo_is_named_by_its_tool_whoever_tells_of_it() -> None:
     assert words(narrator, timeout) == "the lease of the undo of payments.charge has expired without a result"
 
 
-def test_a_second_start_of_one_attempt_is_told_as_what_it_is() -> None:
+def test_a_second_start_of_one_attempt_is_described_as_skipped() -> None:
     narrator = Narrator()
     words(narrator, UndoEvent("o-1", "s", 0, 0, UndoStatus.STARTED, "first", tool_name="payments.charge"))
     again = words(narrator, UndoEvent("o-1", "s", 0, 0, UndoStatus.STARTED, "second", tool_name="payments.charge"))
     assert again == "skips an undo of payments.charge that another compensator has started"
 
 
-def test_a_timeout_is_told_once_however_often_it_is_proposed() -> None:
+def test_a_timeout_is_printed_once_however_often_it_is_proposed() -> None:
     narrator = Narrator()
     told = [words(narrator, Timeout("o-1", TimeoutKind.HEARTBEAT, 0, 3, due)) for due in (100, 200)]
     assert told == ["the agent's heartbeat lease has expired", ""]
@@ -56,7 +56,7 @@ def test_a_heartbeat_is_not_worth_a_line() -> None:
     assert words(Narrator(), StepEvent("o-1", "s", "a1", 0, StepStatus.HEARTBEAT, "payments.charge")) == ""
 
 
-def test_an_older_echo_changes_nothing() -> None:
+def test_an_older_status_record_changes_nothing() -> None:
     narrator = Narrator()
     narrator.see(echo(Phase.COMPENSATED, 9))
     assert words(narrator, echo(Phase.RUNNING, 3)) == ""
@@ -64,7 +64,7 @@ def test_an_older_echo_changes_nothing() -> None:
     assert narrator.settled("o-1")
 
 
-def test_a_workflow_is_settled_when_closed_or_when_a_person_was_asked() -> None:
+def test_a_workflow_is_settled_when_it_is_closed_or_has_an_open_incident() -> None:
     narrator = Narrator()
     narrator.see(echo(Phase.TURNED, 2))
     assert not narrator.settled("o-1")
@@ -83,7 +83,7 @@ def test_dead_letters_are_kept() -> None:
     assert narrator.dead_letters == [letter]
 
 
-def test_each_scene_says_what_must_have_become_of_a_failed_order() -> None:
+def test_each_scenario_states_the_expected_outcome_of_a_failed_order() -> None:
     label, order = FORWARD[2], FORWARD[3]
     killed = DEMO_SCENARIOS["killed"].expected(AgentOutcome(AgentExit.KILLED, label, "hang_after_effect"))
     assert killed == {"charge": "undone", "reservation": "undone", "label": "undone"}
@@ -97,7 +97,7 @@ def test_each_scene_says_what_must_have_become_of_a_failed_order() -> None:
     assert DEMO_SCENARIOS["clean"].expected(AgentOutcome(AgentExit.DONE))["order"] == "standing"
 
 
-def test_a_seed_is_a_scene_and_seeds_reach_every_call() -> None:
+def test_a_seed_gives_a_scenario_and_seeds_reach_every_call() -> None:
     assert random_kill_scenario(7) == random_kill_scenario(7)
     reached = {(fault.call, fault.fault) for seed in range(300) for fault in random_kill_scenario(seed).faults}
     assert {(call, hang) for call in BY_NAME for hang in ("hang_before_effect", "hang_after_effect")} < reached

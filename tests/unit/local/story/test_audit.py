@@ -18,7 +18,7 @@ def label(undone: int) -> ServiceEffect:
     return ServiceEffect("label", "lbl_1", "o-1", undone)
 
 
-def test_a_world_as_expected_has_no_problems() -> None:
+def test_the_expected_effects_give_no_problems() -> None:
     assert audit_effects([charge(1), label(1)], UNDONE) == []
     assert audit_effects([charge(1)], UNDONE) == []
     assert audit_effects([charge(0)], KEPT) == []
@@ -36,11 +36,11 @@ def test_a_world_as_expected_has_no_problems() -> None:
         ([charge(1), ServiceEffect("mail", "mail_1", "o-1", 0)], "unexpected: mail mail_1"),
     ],
 )
-def test_each_wrong_is_named(things: list[ServiceEffect], problem: str) -> None:
+def test_each_problem_is_named(things: list[ServiceEffect], problem: str) -> None:
     problems = audit_effects(things, UNDONE)
     assert len(problems) == 1
     assert problems[0].startswith(problem)
 
 
-def test_undoing_what_should_stand_is_a_wrong() -> None:
+def test_undoing_an_effect_that_should_be_kept_is_a_problem() -> None:
     assert audit_effects([charge(1)], KEPT)[0].startswith("wrongly undone")

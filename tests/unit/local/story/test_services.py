@@ -168,7 +168,7 @@ def test_a_key_of_another_call_is_refused(warehouse_url: str) -> None:
         call("POST", f"{warehouse_url}/reservations", RESERVE, key="k")
 
 
-def test_the_gate_passes_calls_on_and_can_hold_the_answer_of_one(gate_url: str, warehouse_url: str) -> None:
+def test_the_fault_proxy_forwards_calls_and_can_hold_a_response(gate_url: str, warehouse_url: str) -> None:
     call("POST", f"{gate_url}/reservations", RESERVE, key="k-1")
     call("POST", f"{gate_url}/faults", {"call": "POST /reservations", "fault": "hang_after_effect"})
     thread, raised = call_in_thread("POST", f"{gate_url}/reservations", RESERVE, key="k-2")

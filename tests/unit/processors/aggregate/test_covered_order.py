@@ -48,36 +48,36 @@ def undo_all(on: Ledger, chance: random.Random) -> dict[str, int]:
     ("calls", "item"),
     [(("product", "cart"), ITEM), (("product", "cart"), ITEM_WITHOUT_UNDO), (("cart", "product"), ITEM_WITHOUT_UNDO)],
 )
-def test_what_a_covered_step_was_built_on_waits_for_the_covering_undo(calls: tuple[str, ...], item: Contract) -> None:
+def test_the_dependency_of_a_covered_step_waits_for_the_covering_undo(calls: tuple[str, ...], item: Contract) -> None:
     on = shopped("other", *calls, "item cart product", item=item)
     assert commanded(on) == [["cart"], ["other"]]
     on.undone("cart")
     assert commanded(on)[-1] == ["product"]
 
 
-def test_it_waits_for_the_undo_that_covers_in_turn() -> None:
+def test_the_dependency_waits_for_the_outermost_covering_undo() -> None:
     on = shopped("product", "shop", "cart shop", "item cart product")
     assert commanded(on) == [["shop"]]
 
 
-def test_no_run_goes_on_with_what_waits_for_a_covering_undo() -> None:
+def test_no_batch_includes_a_step_that_waits_for_a_covering_undo() -> None:
     on = shopped("product", "cart", "item cart product", "review product")
     assert commanded(on) == [["review", "cart"]]
 
 
-def test_a_covered_step_goes_alone_where_it_was_built_on_what_the_covering_undo_waits_for() -> None:
+def test_a_covered_step_is_undone_alone_if_the_covering_undo_waits_for_its_dependency() -> None:
     on = shopped("cart", "item1 cart", "voucher cart", "item2 cart voucher")
     assert commanded(on) == [["item2", "voucher", "cart"]]
     assert not on.of(UndoCommand)[0].at_once, "with the cart STARTED, the item would hold the voucher no more"
 
 
-def test_without_an_undo_of_its_own_it_goes_with_the_covering_undo_behind_that() -> None:
+def test_a_covered_step_without_an_undo_goes_with_the_covering_undo_after_its_dependency() -> None:
     on = shopped("product", "cart", "voucher cart product", "item cart voucher", item=ITEM_WITHOUT_UNDO)
     gone = undo_all(on, random.Random(0))
     assert sorted(gone, key=gone.__getitem__) == ["voucher", "cart", "item", "product"]
 
 
-def test_it_does_not_go_alone_while_its_agent_may_have_undone_what_covers_it() -> None:
+def test_a_covered_step_is_not_undone_alone_while_the_agent_may_have_reverted_the_covering_step() -> None:
     on = ledger()
     on.start()
     book(on, "b1", "bk-1", booking(covers=("item",)))
@@ -91,20 +91,20 @@ def test_it_does_not_go_alone_while_its_agent_may_have_undone_what_covers_it() -
     assert commanded(on) == []
 
 
-def test_a_covering_undo_that_waits_for_a_person_keeps_nothing_back() -> None:
+def test_a_covering_undo_that_waits_for_an_operator_blocks_nothing() -> None:
     on = shopped("product", "cart", "item cart product", undo=Idempotency.NEITHER)
     on.undo("cart", UndoStatus.STARTED)
     on.undo("cart", UndoStatus.UNKNOWN)
     assert (commanded(on), on.incidents()) == ([["cart"], ["product"]], {"undo_failed": "OPEN"})
 
 
-def test_many_that_are_kept_back_hide_no_other_of_their_tool() -> None:
+def test_many_blocked_undos_do_not_hide_a_ready_one_of_the_same_tool() -> None:
     many = range(1, EXAMINED_MAX + 1)
     on = shopped("product0", *(f"product{n}" for n in many), "cart", *(f"item{n} cart product{n}" for n in many))
     assert commanded(on) == [["cart"], ["product0"]]
 
 
-def test_an_undo_names_what_may_turn_out_to_cover_it() -> None:
+def test_an_undo_command_names_the_steps_that_may_turn_out_to_cover_it() -> None:
     """The command of the item is under way when the cart is heard of: the read back lets one of the two run."""
     on = ledger()
     on.start()
@@ -116,7 +116,7 @@ def test_an_undo_names_what_may_turn_out_to_cover_it() -> None:
     assert named == [("item", ("cart",)), ("cart", ())]
 
 
-def test_nothing_goes_alone_while_an_undo_further_up_may_be_taking_it() -> None:
+def test_no_step_is_undone_alone_while_an_outer_covering_undo_may_be_reverting_it() -> None:
     on = shopped("shop", "cart shop", "product")
     on.undo("shop", UndoStatus.STARTED)
     did(on, "item", ["cart", "product"])
@@ -125,7 +125,7 @@ def test_nothing_goes_alone_while_an_undo_further_up_may_be_taking_it() -> None:
     assert not any("item" in run for run in commanded(on))
 
 
-def test_what_only_some_sends_name_waits_for_the_covering_undo_and_is_in_doubt_where_that_may_have_taken() -> None:
+def test_a_step_covered_in_only_some_sends_waits_for_the_covering_undo_and_shares_its_doubt() -> None:
     on, item = shopped("cart"), contract_of("item", call=Idempotency.KEY)
     on.undo("cart", UndoStatus.STARTED)
     begin(on, "item", ["x-1"], contract=item)
@@ -137,7 +137,7 @@ def test_what_only_some_sends_name_waits_for_the_covering_undo_and_is_in_doubt_w
     assert (commanded(on), on.incidents()) == ([["cart"]], {"undo_failed": "OPEN"})
 
 
-def test_the_covering_undo_waits_until_an_unanswered_undo_of_what_it_covers_has_settled() -> None:
+def test_the_covering_undo_waits_until_an_unknown_undo_of_a_covered_step_has_settled() -> None:
     on = shopped("cart", "product", "item cart product", item=contract_of("item", undo=Idempotency.NEITHER))
     on.undo("item", UndoStatus.STARTED)
     on.wait(6_000)
@@ -161,7 +161,7 @@ def drawn_calls(chance: random.Random) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_nothing_is_gone_before_what_was_built_on_it_whatever_covers_what(seed: int) -> None:
+def test_no_step_is_reverted_before_its_dependents_under_any_coverage(seed: int) -> None:
     chance = random.Random(seed)
     calls = drawn_calls(chance)
     gone = undo_all(shopped(*calls), chance)
@@ -179,7 +179,7 @@ def test_covering_undos_never_wait_for_one_another(seed: int) -> None:
     assert len(undo_all(shopped(*calls, *items, item=ITEM_WITHOUT_UNDO), chance)) == len(calls) + len(items), seed
 
 
-def test_nobody_is_paged_for_what_the_second_of_two_covering_undos_covers() -> None:
+def test_a_step_covered_by_the_second_of_two_covering_undos_opens_no_incident() -> None:
     assert shopped("cart1", "cart2", "item cart2", item=ITEM_WITHOUT_UNDO).incidents() == {}
 
 

@@ -48,14 +48,14 @@ def is_path(made: DependencyGraph, base: int, later: int) -> bool:
     return False
 
 
-def test_a_step_that_uses_what_another_made_was_built_on_it() -> None:
+def test_a_step_that_uses_another_steps_output_depends_on_it() -> None:
     made = built(step(0, ("x",), ("id",)), step(1, ("y",)), step(2, ("id",)))
     assert is_path(made, 0, 2)
     assert not is_path(made, 0, 1)
     assert ready(made) == {1, 2}
 
 
-def test_a_maker_that_started_later_is_no_base() -> None:
+def test_a_step_does_not_depend_on_one_that_started_later() -> None:
     made = built(step(0, ("id",), touches=("k",)), step(1, ("y",), ("other",), touches=("l",)))
     assert ready(made) == {0, 1}
 
@@ -72,14 +72,14 @@ def test_a_shared_id_orders_unless_both_declare_what_they_touch() -> None:
     assert ready(built(step(0, ("c",), touches=("k",)), step(1, ("c",), touches=("l",)))) == {0, 1}
 
 
-def test_what_is_told_counts() -> None:
+def test_a_declared_dependency_counts() -> None:
     made = built(step(0, ("a",)), step(1, ("b",)), told={1: (0,)})
     assert is_path(made, 0, 1)
     assert ready(made) == {1}
 
 
 @pytest.mark.parametrize("flow", [None, (), (UNKNOWN_ID,), ("x", UNKNOWN_ID)])
-def test_a_step_of_which_nobody_can_tell_is_in_order_with_all(flow: tuple[str, ...] | None) -> None:
+def test_a_step_with_unknown_data_flow_is_ordered_with_all_others(flow: tuple[str, ...] | None) -> None:
     made = built(step(0, ("a",)), step(1, flow), step(2, ("b",)))
     assert is_path(made, 0, 1)
     assert is_path(made, 1, 2)
@@ -87,7 +87,7 @@ def test_a_step_of_which_nobody_can_tell_is_in_order_with_all(flow: tuple[str, .
 
 
 @pytest.mark.parametrize("makes", [None, (UNKNOWN_ID,)])
-def test_a_step_whose_output_nobody_knows_comes_before_all_that_is_later(makes: tuple[str, ...] | None) -> None:
+def test_a_step_with_unknown_output_is_ordered_before_all_later_steps(makes: tuple[str, ...] | None) -> None:
     made = built(step(0, ("a",)), step(1, ("b",), makes), step(2, ("c",)), step(3, ("d",)))
     assert is_path(made, 1, 2)
     assert is_path(made, 1, 3)
@@ -95,7 +95,7 @@ def test_a_step_whose_output_nobody_knows_comes_before_all_that_is_later(makes: 
     assert not is_path(made, 2, 3)
 
 
-def test_a_step_that_did_not_happen_orders_nobody() -> None:
+def test_a_step_that_did_not_happen_orders_no_others() -> None:
     made = built(step(0, ("a",)), step(1, None, state=AttemptState.FAILED), step(2, ("b",)))
     assert not is_path(made, 0, 2)
 
@@ -157,7 +157,7 @@ def reached(edges: set[tuple[int, int]], base: int) -> set[int]:
 
 
 @pytest.mark.parametrize("seed", range(150))
-def test_ready_is_what_plain_search_finds_whatever_changes(seed: int) -> None:
+def test_ready_steps_match_a_plain_search_after_any_change(seed: int) -> None:
     chance = random.Random(seed)
     steps: dict[int, Step] = {}
     told: dict[int, tuple[int, ...]] = {}

@@ -19,7 +19,7 @@ def heard(gaps: list[int], from_ms: int = 1) -> IdleGaps:
 
 
 @given(st.lists(st.integers(LEASE_MS // 2 + 1, LEASE_MS - 1), max_size=50))
-def test_who_writes_more_seldom_than_half_a_lease_puts_off_nobodys_end_for_ever(gaps: list[int]) -> None:
+def test_sparse_writes_do_not_postpone_a_heartbeat_timeout_indefinitely(gaps: list[int]) -> None:
     """Found by the simulation: Carries, or another's heartbeats, in such a rhythm kept a dead agent RUNNING."""
     assert heard(gaps).heartbeat_due_ms(1, LEASE_MS) <= 1 + 2 * LEASE_MS
 
@@ -30,7 +30,7 @@ def test_an_outage_is_added_whole(gaps: list[int]) -> None:
 
 
 @given(st.lists(st.integers(-LEASE_MS, 3 * LEASE_MS), min_size=1, max_size=30), st.data())
-def test_who_begins_to_read_anywhere_measures_the_same_from_there_on(steps: list[int], data: st.DataObject) -> None:
+def test_a_reader_that_starts_at_any_offset_computes_the_same_deadline(steps: list[int], data: st.DataObject) -> None:
     """Clocks that go back, too. Seen by the simulation (seed 8065454): what was folded again from a later place held an
     agent's silence for 4 ms shorter than the first fold, and accepted another Timeout."""
     times = [10**9]
@@ -47,7 +47,7 @@ def test_who_begins_to_read_anywhere_measures_the_same_from_there_on(steps: list
 
 
 @given(st.lists(st.integers(1, 3 * LEASE_MS), min_size=1, max_size=30), st.data())
-def test_a_fold_that_begins_late_learns_of_a_carry_what_was_before(gaps: list[int], data: st.DataObject) -> None:
+def test_a_replay_that_starts_late_learns_earlier_gaps_from_a_snapshot(gaps: list[int], data: st.DataObject) -> None:
     whole = heard(gaps)
     first = data.draw(st.integers(0, len(gaps)), label="the ledger begins at")
     late = heard(gaps[first:], from_ms=1 + sum(gaps[:first]))
@@ -56,14 +56,14 @@ def test_a_fold_that_begins_late_learns_of_a_carry_what_was_before(gaps: list[in
 
 
 @given(st.lists(st.integers(1, 3 * LEASE_MS), min_size=1, max_size=30), st.data())
-def test_what_waited_is_judged_by_what_stands_before_it(gaps: list[int], data: st.DataObject) -> None:
+def test_a_delayed_event_is_evaluated_with_only_the_gaps_before_it(gaps: list[int], data: st.DataObject) -> None:
     count = data.draw(st.integers(0, len(gaps)), label="records before it")
     before = heard(gaps[:count])
     found = heard(gaps).heartbeat_due_ms(1, LEASE_MS, before.last_at_ms)
     assert found == before.heartbeat_due_ms(1, LEASE_MS)
 
 
-def test_a_timeout_that_waited_is_judged_as_at_once_though_append_times_jitter_behind_it() -> None:
+def test_a_delayed_timeout_is_evaluated_the_same_despite_later_append_time_jitter() -> None:
     idle_gaps = IdleGaps(10_000)
     idle_gaps.record(13_004)
     at_once = idle_gaps.heartbeat_due_ms(7_000, 6_000, 13_004)

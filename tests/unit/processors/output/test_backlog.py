@@ -112,7 +112,7 @@ def test_the_series_are_limited_without_losing_an_incident():
     assert (len(counts), sum(counts)) == (SERIES_MAX + 1, 1_000)
 
 
-def test_a_finished_rollback_is_released_from_memory_although_nobody_has_read_the_totals(monkeypatch):
+def test_a_finished_rollback_is_released_from_memory_although_the_totals_were_never_read(monkeypatch):
     monkeypatch.setattr(workflow_store, "HOT_MAX", 0)
     ledger = Ledger()
     fail(ledger, "released-before-a-scrape")

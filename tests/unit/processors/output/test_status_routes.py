@@ -53,7 +53,7 @@ def begun(shard=5):
     return ledger
 
 
-def test_a_status_goes_to_the_shard_of_its_agent_and_later_to_everybody():
+def test_a_status_goes_to_the_shard_of_its_agent_and_later_to_the_shared_topic():
     ledger = Ledger(CONFIG)
     ledger.append(started(5))
     assert len({record.value for record in ledger.raw}) == 1
@@ -74,7 +74,7 @@ def test_a_processor_without_the_topic_publishes_at_once():
     assert routes(ledger) == ["now"]
 
 
-def test_an_older_agent_that_resumes_hears_everything_at_once_and_so_does_the_first_agent():
+def test_an_older_agent_that_resumes_gets_every_status_at_once_and_so_does_the_first_agent():
     ledger = begun()
     ledger.append(started(None, "older"))
     assert routes(ledger) == [5, "now"]
@@ -83,7 +83,7 @@ def test_an_older_agent_that_resumes_hears_everything_at_once_and_so_does_the_fi
     assert routes(ledger) == [5, "now"]
 
 
-def test_both_agents_of_a_resumed_workflow_hear_of_a_rollback_after_a_failover():
+def test_both_agents_of_a_resumed_workflow_learn_of_a_rollback_after_a_failover():
     ledger = begun()
     ledger.append(started(2, "second"))
     assert routes(ledger) == [5, 2, "now"]
@@ -93,7 +93,7 @@ def test_both_agents_of_a_resumed_workflow_hear_of_a_rollback_after_a_failover()
     assert routes(ledger) == [5, 2, "now"]
 
 
-def test_a_displaced_shard_is_told_once():
+def test_a_displaced_shard_is_notified_once():
     ledger = begun()
     for shard in range(SUBSCRIBED_MAX):
         ledger.raw.clear()
@@ -111,7 +111,7 @@ def test_a_duplicate_id_is_answered_on_its_own_shard():
     assert routes(ledger) == [5, "guest 2", "now"]
 
 
-def test_a_query_is_answered_until_the_rollback_is_over_and_displaces_nobody():
+def test_a_query_is_answered_until_the_rollback_is_over_and_displaces_no_shard():
     ledger = begun()
     ledger.did("pay", contract_of("pay"))
     ledger.append(request())

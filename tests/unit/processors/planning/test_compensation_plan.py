@@ -23,7 +23,7 @@ from amends.schemas.rules.data_flow import RULES, values_in
 
 
 @pytest.mark.failure_case("C28")
-def test_what_has_nothing_to_do_with_one_another_is_commanded_side_by_side() -> None:
+def test_independent_steps_are_undone_in_parallel() -> None:
     on = ledger()
     on.start()
     for name in ("a", "b", "c"):
@@ -32,7 +32,7 @@ def test_what_has_nothing_to_do_with_one_another_is_commanded_side_by_side() -> 
     assert commanded(on) == [["c"], ["b"], ["a"]]
 
 
-def test_a_chain_is_one_run_and_its_base_waits() -> None:
+def test_a_dependency_chain_is_one_batch_with_the_dependency_last() -> None:
     on = ledger()
     on.start()
     did(on, "base", ["x-1"], ["made-1"])
@@ -42,7 +42,7 @@ def test_a_chain_is_one_run_and_its_base_waits() -> None:
     assert commanded(on) == [["built", "base"], ["apart"]]
 
 
-def test_lanes_work_at_once_where_nothing_orders_them_and_in_order_where_it_does() -> None:
+def test_lanes_run_in_parallel_unless_a_dependency_orders_them() -> None:
     on = ledger()
     on.start()
     did(on, "base", ["x-1"], ["made-1"])
@@ -54,7 +54,7 @@ def test_lanes_work_at_once_where_nothing_orders_them_and_in_order_where_it_does
     assert commanded(on)[2:] == [["base"]]
 
 
-def test_a_base_of_two_waits_for_both() -> None:
+def test_a_step_with_two_dependents_waits_for_both() -> None:
     on = ledger()
     on.start()
     did(on, "base", ["x-1"], ["made-1"], contract=dataclasses.replace(contract_of("base"), resources=("input.k",)))
@@ -70,7 +70,7 @@ def test_a_base_of_two_waits_for_both() -> None:
 
 
 @pytest.mark.parametrize("later", [{"uses": ["base-1"]}, {"uses": ["x-1"], "after": ("base",)}, {"data_flow": 0}])
-def test_a_call_that_is_sent_again_is_built_on_what_any_of_its_sends_names(later: dict[str, Any]) -> None:
+def test_a_resent_call_has_the_dependencies_of_all_its_sends(later: dict[str, Any]) -> None:
     """Seen by the simulation (seed 415887): who resumed knew the id that the process before it had not been told."""
     on = ledger()
     on.start()
@@ -83,7 +83,7 @@ def test_a_call_that_is_sent_again_is_built_on_what_any_of_its_sends_names(later
     assert commanded(on) == [["x", "base"]]
 
 
-def test_what_is_told_is_kept_to() -> None:
+def test_a_declared_dependency_is_respected() -> None:
     on = ledger()
     on.start()
     did(on, "a", ["x-1"])
@@ -93,7 +93,7 @@ def test_what_is_told_is_kept_to() -> None:
 
 
 @pytest.mark.parametrize("is_ordered_before", [False, True])
-def test_what_is_told_is_kept_to_by_a_call_that_was_asked_for_before_its_base(is_ordered_before: bool) -> None:
+def test_a_declared_dependency_is_respected_if_the_call_was_requested_before_it(is_ordered_before: bool) -> None:
     """Seen by the simulation (seed 113241823): steps are numbered when they are first seen, not when they start."""
     on = ledger()
     on.start()
@@ -115,7 +115,7 @@ def test_what_is_told_is_kept_to_by_a_call_that_was_asked_for_before_its_base(is
 
 
 @pytest.mark.parametrize("uses", [(), ("*",)])
-def test_a_step_that_names_nothing_or_too_much_keeps_to_lifo(uses: tuple[str, ...]) -> None:
+def test_a_step_that_names_no_ids_or_too_many_falls_back_to_lifo(uses: tuple[str, ...]) -> None:
     on = ledger()
     on.start()
     did(on, "a", ["x-1"])
@@ -126,7 +126,7 @@ def test_a_step_that_names_nothing_or_too_much_keeps_to_lifo(uses: tuple[str, ..
     assert commanded(on) == [["c", "b", "a"]]
 
 
-def test_a_workflow_may_want_one_after_the_other() -> None:
+def test_a_policy_can_make_undos_sequential() -> None:
     on = ledger()
     policy = encode_policy(Policy(parallel_undos=False))
     on.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=30_000, policy=policy))
@@ -153,7 +153,7 @@ def test_the_order_is_the_same_after_a_restart() -> None:
 
 
 @pytest.mark.failure_case("C24")
-def test_an_undo_that_waits_for_its_backoff_holds_only_what_it_was_built_on() -> None:
+def test_an_undo_in_backoff_blocks_only_its_dependencies() -> None:
     on = ledger()
     on.start()
     did(on, "base", ["x-1"], ["made-1"])
@@ -169,7 +169,7 @@ def test_an_undo_that_waits_for_its_backoff_holds_only_what_it_was_built_on() ->
     assert commanded(on)[-1] == ["base"]
 
 
-def test_a_call_that_is_open_holds_only_what_it_names() -> None:
+def test_an_open_call_blocks_only_the_steps_that_it_names() -> None:
     on = ledger()
     on.start()
     did(on, "base", ["x-1"], ["made-1"])
@@ -181,7 +181,7 @@ def test_a_call_that_is_open_holds_only_what_it_names() -> None:
     assert commanded(on)[-1] == ["base"]
 
 
-def test_an_undo_is_told_of_the_send_that_was_made_though_a_later_one_named_more() -> None:
+def test_an_undo_refers_to_the_executed_send_although_a_later_one_named_more_ids() -> None:
     on = ledger()
     intent = on.start() + 1
     declared = begin(on, "a", ["x-1"], contract=contract_of("a", call=Idempotency.NATURAL))
@@ -192,7 +192,7 @@ def test_an_undo_is_told_of_the_send_that_was_made_though_a_later_one_named_more
     assert [entry.started_offset for command in on.of(UndoCommand) for entry in command.entries] == [intent]
 
 
-def test_what_is_given_up_on_blocks_nobody() -> None:
+def test_a_step_that_cannot_be_undone_blocks_no_other() -> None:
     on = ledger()
     on.start()
     did(on, "base", ["x-1"], ["made-1"])
@@ -201,7 +201,7 @@ def test_what_is_given_up_on_blocks_nobody() -> None:
     assert commanded(on) == [["base"]]
 
 
-def test_no_more_than_the_bounds_are_under_way_of_a_tool_and_of_a_lane() -> None:
+def test_running_undos_stay_within_the_tool_and_lane_limits() -> None:
     on = ledger()
     on.start()
     same = contract_of("same")
@@ -255,7 +255,7 @@ def test_a_window_that_has_closed_is_an_incident_and_never_automatic() -> None:
 
 
 @pytest.mark.failure_case("C30")
-def test_a_person_knows_before_the_window_closes_and_the_undo_may_still_come() -> None:
+def test_an_incident_warns_before_the_window_closes_and_the_undo_can_still_run() -> None:
     on = ledger()
     on.start()
     did(on, "first", ["a-1"], contract=with_window("first", 40_000))
@@ -281,7 +281,7 @@ def test_an_undo_that_waited_until_its_window_closed_is_an_incident_and_no_longe
     assert commanded(on) == []
 
 
-def test_an_attempt_under_way_when_the_window_closes_is_let_end() -> None:
+def test_an_attempt_in_progress_when_the_window_closes_may_finish() -> None:
     on = ledger()
     on.start()
     did(on, "first", ["a-1"], contract=with_window("first", 10_000))
@@ -304,7 +304,7 @@ def cart(on: Ledger, *, item: Contract | None = None, undo: Idempotency = Idempo
 
 
 @pytest.mark.parametrize("declared", [contract_of("item"), contract_of("item", undo=None)])
-def test_one_undo_covers_later_steps_that_name_what_its_step_made(declared: Contract) -> None:
+def test_one_undo_covers_later_steps_that_use_its_steps_output(declared: Contract) -> None:
     on = ledger()
     cart(on, item=declared)
     fail(on)
@@ -319,7 +319,7 @@ def test_one_undo_covers_later_steps_that_name_what_its_step_made(declared: Cont
         assert "cart" in undo.evidence
 
 
-def test_what_is_covered_is_undone_alone_once_the_covering_undo_is_given_up_on() -> None:
+def test_a_covered_step_is_undone_alone_once_the_covering_undo_is_given_up() -> None:
     on = ledger()
     cart(on)
     fail(on)
@@ -329,7 +329,7 @@ def test_what_is_covered_is_undone_alone_once_the_covering_undo_is_given_up_on()
     assert commanded(on)[-1] == ["i2", "i1"]
 
 
-def test_what_is_covered_and_has_no_undo_is_an_incident_once_the_covering_undo_is_given_up_on() -> None:
+def test_a_covered_step_without_an_undo_is_an_incident_once_the_covering_undo_is_given_up() -> None:
     on = ledger()
     cart(on, item=contract_of("item", undo=None))
     fail(on)
@@ -339,7 +339,7 @@ def test_what_is_covered_and_has_no_undo_is_an_incident_once_the_covering_undo_i
     assert on.incidents() == {"undo_failed": "OPEN", "no_undo": "OPEN"}
 
 
-def test_what_is_covered_waits_for_a_person_where_the_covering_undo_may_have_taken() -> None:
+def test_a_covered_step_waits_for_an_operator_if_the_covering_undo_may_have_taken_effect() -> None:
     on = ledger()
     cart(on, undo=Idempotency.NEITHER)
     fail(on)
@@ -356,7 +356,9 @@ def test_what_is_covered_waits_for_a_person_where_the_covering_undo_may_have_tak
 
 
 @pytest.mark.parametrize("is_known", [True, False])
-def test_what_is_covered_is_gone_where_the_covering_undo_took_before_it_found_nothing(*, is_known: bool) -> None:
+def test_a_covered_step_is_closed_if_the_covering_undo_found_nothing_after_an_unknown_attempt(
+    *, is_known: bool
+) -> None:
     on = ledger()
     cart(on)
     fail(on)
@@ -373,7 +375,7 @@ def test_what_is_covered_is_gone_where_the_covering_undo_took_before_it_found_no
     assert on.phase == "COMPENSATED"
 
 
-def test_what_is_covered_is_undone_alone_once_a_person_accepts_that_the_covering_undo_did_not_take() -> None:
+def test_a_covered_step_is_undone_alone_once_an_operator_accepts_the_loss_of_the_covering_undo() -> None:
     on = ledger()
     cart(on, undo=Idempotency.NEITHER)
     fail(on)
@@ -391,7 +393,7 @@ def in_doubt(on: Ledger) -> None:
     on.undo("cart", UndoStatus.UNKNOWN)
 
 
-def test_a_person_knows_before_the_window_of_what_is_covered_closes_where_the_covering_undo_waits_for_him() -> None:
+def test_a_covered_steps_window_warns_while_the_covering_undo_waits_for_an_operator() -> None:
     on = ledger()
     cart(on, item=with_window("item", 60_000), undo=Idempotency.NEITHER)
     fail(on)
@@ -404,7 +406,7 @@ def test_a_person_knows_before_the_window_of_what_is_covered_closes_where_the_co
 
 
 @pytest.mark.parametrize("failed_after_ms", [0, 11_000])
-def test_the_closed_window_of_what_is_covered_is_told_and_the_covering_undo_still_settles_it(
+def test_a_covered_steps_closed_window_is_reported_and_the_covering_undo_still_closes_it(
     failed_after_ms: int,
 ) -> None:
     on = ledger()
@@ -420,7 +422,7 @@ def test_the_closed_window_of_what_is_covered_is_told_and_the_covering_undo_stil
     assert on.phase == "COMPENSATED"
 
 
-def test_nobody_is_warned_of_the_window_of_what_is_covered_while_the_covering_undo_is_to_run() -> None:
+def test_a_covered_steps_window_does_not_warn_while_the_covering_undo_is_due() -> None:
     on = ledger()
     cart(on, item=with_window("item", 10_000))
     fail(on)
@@ -463,7 +465,7 @@ def test_a_call_that_was_sent_before_the_covering_step_too_is_undone_once(first_
     assert (commanded(on), on.phase) == ([["cart"]], "COMPENSATED")
 
 
-def test_the_covering_undo_waits_until_nothing_of_what_is_covered_can_land_any_more() -> None:
+def test_the_covering_undo_waits_until_no_covered_call_can_still_land() -> None:
     """Seen by the simulation: an item that was put in twice landed once more behind the undo of its cart."""
     on = ledger()
     on.start()
@@ -494,7 +496,7 @@ def turned_twice(on: Ledger) -> None:
     assert commanded(on) == [["cart"]]
 
 
-def test_what_is_covered_stays_so_where_its_own_undo_was_begun_and_let_go() -> None:
+def test_a_covered_step_stays_covered_if_its_own_undo_was_started_and_released() -> None:
     """Seen by the simulation (seeds 20007870, 20052814): the item was undone once more, alone."""
     on = ledger()
     turned_twice(on)
@@ -505,7 +507,7 @@ def test_what_is_covered_stays_so_where_its_own_undo_was_begun_and_let_go() -> N
     assert on.phase == "COMPENSATED"
 
 
-def test_what_is_covered_is_gone_where_its_own_undo_is_let_go_behind_the_covering_one() -> None:
+def test_a_covered_step_is_closed_if_its_own_undo_is_released_after_the_covering_one() -> None:
     on = ledger()
     turned_twice(on)
     on.undo("i1", UndoStatus.STARTED)
@@ -516,7 +518,7 @@ def test_what_is_covered_is_gone_where_its_own_undo_is_let_go_behind_the_coverin
     assert on.phase == "COMPENSATED"
 
 
-def test_what_is_covered_is_undone_alone_where_its_own_undo_may_have_taken() -> None:
+def test_a_covered_step_is_undone_alone_if_its_own_undo_may_have_taken_effect() -> None:
     on = ledger()
     turned_twice(on)
     on.undo("i1", UndoStatus.STARTED)
@@ -525,7 +527,7 @@ def test_what_is_covered_is_undone_alone_where_its_own_undo_may_have_taken() -> 
     assert commanded(on)[-1] == ["i1", "cart"]
 
 
-def test_what_a_person_has_tried_again_waits_for_the_covering_undo_that_is_under_way() -> None:
+def test_an_operators_retry_waits_for_the_covering_undo_in_progress() -> None:
     on = ledger()
     turned_twice(on)
     on.undo("i1", UndoStatus.UNKNOWN)
@@ -537,7 +539,7 @@ def test_what_a_person_has_tried_again_waits_for_the_covering_undo_that_is_under
     assert (commanded(on), on.phase) == ([], "COMPENSATED")
 
 
-def test_what_is_covered_by_what_is_covered_is_closed_with_both() -> None:
+def test_a_transitively_covered_step_is_closed_with_both_covering_steps() -> None:
     on = ledger()
     on.start()
     did(on, "shop", ["s-1"], ["shop-1"], contract=covering("shop", "cart"))
@@ -568,7 +570,7 @@ def raced(item: Contract, *, ends_first: bool = True) -> Ledger:
 
 @pytest.mark.parametrize("ends_first", [True, False])
 @pytest.mark.parametrize("undo", [Idempotency.KEY, Idempotency.NEITHER])
-def test_a_call_that_raced_its_covering_undo_is_undone_only_if_a_person_says_so(
+def test_a_call_that_raced_its_covering_undo_is_undone_only_on_an_operators_decision(
     undo: Idempotency, *, ends_first: bool
 ) -> None:
     on = raced(contract_of("item", undo=undo), ends_first=ends_first)
@@ -578,13 +580,13 @@ def test_a_call_that_raced_its_covering_undo_is_undone_only_if_a_person_says_so(
 
 
 @pytest.mark.parametrize("item", [contract_of("item", verify=True), contract_of("item", undo=Idempotency.NATURAL)])
-def test_a_call_that_raced_its_covering_undo_needs_no_person_where_a_second_undo_can_do_no_harm(item: Contract) -> None:
+def test_a_call_that_raced_its_covering_undo_needs_no_operator_if_a_second_undo_is_harmless(item: Contract) -> None:
     on = raced(item)
     asks_first = {entry.verify_first for command in on.of(UndoCommand) for entry in command.entries}
     assert (asks_first, on.incidents()) == ({item.verify is not None}, {})
 
 
-def test_a_call_between_two_attempts_of_its_covering_undo_is_in_doubt_where_the_first_may_have_taken() -> None:
+def test_a_call_between_two_attempts_of_its_covering_undo_is_in_doubt_if_the_first_is_unknown() -> None:
     on = ledger()
     on.start()
     did(on, "cart", ["c-1"], ["cart-1"], contract=covering("cart", "item"))
@@ -597,7 +599,7 @@ def test_a_call_between_two_attempts_of_its_covering_undo_is_in_doubt_where_the_
     assert (on.phase, on.incidents()) == ("TURNED", {"undo_failed": "OPEN"})
 
 
-def test_a_call_that_began_behind_its_covering_undo_is_undone_alone() -> None:
+def test_a_call_that_began_after_its_covering_undo_is_undone_alone() -> None:
     on = ledger()
     turned_twice(on)
     on.undone("cart")
@@ -605,7 +607,7 @@ def test_a_call_that_began_behind_its_covering_undo_is_undone_alone() -> None:
     assert (commanded(on)[-1], on.incidents()) == (["i2"], {})
 
 
-def test_no_undo_of_another_covers_what_is_irreversible() -> None:
+def test_no_undo_covers_an_irreversible_call() -> None:
     on = ledger()
     on.start()
     did(on, "cart", ["c-1"], ["cart-1"], contract=covering("cart", "item"))
@@ -615,7 +617,7 @@ def test_no_undo_of_another_covers_what_is_irreversible() -> None:
     assert on.incidents() == {"irreversible": "OPEN"}
 
 
-def test_a_call_is_covered_only_where_each_of_its_sends_named_what_the_covering_step_made() -> None:
+def test_a_call_is_covered_only_if_each_of_its_sends_uses_the_covering_steps_output() -> None:
     """Seen by the simulation (seed 20006936): what took effect was the send of a process that did not know the cart."""
     on = ledger()
     on.start()
@@ -629,7 +631,7 @@ def test_a_call_is_covered_only_where_each_of_its_sends_named_what_the_covering_
     assert commanded(on) == [["i1", "cart"]]
 
 
-def test_what_has_nothing_to_do_with_the_covering_step_is_not_covered() -> None:
+def test_a_step_unrelated_to_the_covering_step_is_not_covered() -> None:
     on = ledger()
     on.start()
     did(on, "cart", ["c-1"], ["cart-1"], contract=covering("cart", "item"))
@@ -657,7 +659,7 @@ def test_a_step_that_the_agent_undid_itself_is_not_undone_again() -> None:
     assert "by the agent" in undo.evidence
 
 
-def test_what_is_covered_is_undone_with_what_the_agent_undid_itself() -> None:
+def test_a_covered_step_counts_as_undone_if_the_agent_reverted_the_covering_step() -> None:
     on = ledger()
     on.start()
     book(on, "b1", "bk-1", booking(covers=("item",)))
@@ -672,7 +674,7 @@ def test_what_is_covered_is_undone_with_what_the_agent_undid_itself() -> None:
 
 
 @pytest.mark.parametrize(("later_ms", "incidents"), [(999, {"undo_failed": "OPEN"}), (1_000, {})])
-def test_a_call_of_unknown_end_is_gone_with_what_the_agent_undid_only_if_it_had_settled(
+def test_an_unknown_call_is_covered_by_the_agents_revert_only_if_it_had_settled(
     later_ms: int, incidents: dict[str, str]
 ) -> None:
     on = ledger()
@@ -687,7 +689,7 @@ def test_a_call_of_unknown_end_is_gone_with_what_the_agent_undid_only_if_it_had_
     assert (commanded(on), on.incidents()) == ([], incidents)
 
 
-def test_what_the_agent_undid_with_a_step_before_the_savepoint_is_not_undone_again() -> None:
+def test_a_step_that_the_agent_reverted_with_one_before_the_savepoint_is_not_undone_again() -> None:
     """Seen by the simulation (529 and 549, usurped, covering, taking back and savepoints)."""
     on = ledger()
     on.start()
@@ -705,7 +707,7 @@ def test_what_the_agent_undid_with_a_step_before_the_savepoint_is_not_undone_aga
 
 
 @pytest.mark.failure_case("C7")
-def test_a_cancellation_of_unknown_end_is_found_out_about_first() -> None:
+def test_a_cancellation_with_an_unknown_outcome_is_probed_first() -> None:
     on = ledger()
     on.start()
     book(on, "b1", "bk-1")
@@ -720,7 +722,7 @@ def test_a_cancellation_of_unknown_end_is_found_out_about_first() -> None:
     assert on.phase == "COMPENSATED"
 
 
-def test_a_cancellation_that_nobody_knows_of_holds_its_booking_until_a_person_decides() -> None:
+def test_an_unknown_cancellation_blocks_its_booking_until_an_operator_decides() -> None:
     on = ledger()
     on.start()
     book(on, "b1", "bk-1")
@@ -737,7 +739,7 @@ def test_a_cancellation_that_nobody_knows_of_holds_its_booking_until_a_person_de
 @pytest.mark.parametrize(
     ("end", "phase"), [(StepStatus.SUCCEEDED, "COMPENSATED"), (StepStatus.UNKNOWN, "CLOSED_WITH_LOSS")]
 )
-def test_a_cancellation_that_a_person_lets_stand_has_undone_its_booking(end: StepStatus, phase: str) -> None:
+def test_a_cancellation_that_an_operator_keeps_counts_as_the_undo_of_its_booking(end: StepStatus, phase: str) -> None:
     on = ledger()
     on.start()
     book(on, "b1", "bk-1")
@@ -752,7 +754,7 @@ def test_a_cancellation_that_a_person_lets_stand_has_undone_its_booking(end: Ste
     assert on.phase == phase
 
 
-def test_a_cancellation_that_nobody_knows_of_holds_its_booking_while_it_is_sent_again() -> None:
+def test_an_unknown_cancellation_blocks_its_booking_while_it_is_resent() -> None:
     on = ledger()
     on.start()
     book(on, "b1", "bk-1")
@@ -766,7 +768,7 @@ def test_a_cancellation_that_nobody_knows_of_holds_its_booking_while_it_is_sent_
     assert (commanded(on), on.phase) == ([], "COMPENSATED")
 
 
-def test_with_a_cancellation_that_nobody_knows_of_the_loss_of_what_it_covers_is_accepted() -> None:
+def test_accepting_the_loss_of_an_unknown_cancellation_includes_the_covered_steps() -> None:
     on = ledger()
     on.start()
     book(on, "b1", "bk-1", booking(covers=("item",)))
@@ -780,7 +782,7 @@ def test_with_a_cancellation_that_nobody_knows_of_the_loss_of_what_it_covers_is_
     assert on.phase == "CLOSED_WITH_LOSS"
 
 
-def test_a_loss_that_was_accepted_is_one_whoever_sends_the_call_again_under_its_key() -> None:
+def test_an_accepted_loss_holds_if_another_process_resends_the_call_under_its_key() -> None:
     """Seen by the simulation (seed 20032508): a cancellation nobody knew of, and another process that called again."""
     on = ledger()
     on.start()
@@ -799,7 +801,7 @@ def test_a_loss_that_was_accepted_is_one_whoever_sends_the_call_again_under_its_
     assert on.phase == "CLOSED_WITH_LOSS"
 
 
-def test_a_cancellation_that_first_came_to_nothing_has_undone_what_was_booked_before_it_was_sent_again() -> None:
+def test_a_failed_cancellation_that_is_resent_undoes_a_booking_made_in_between() -> None:
     on = ledger()
     on.start()
     begin(on, "c1", ["bk-0"], contract=CANCEL)
@@ -813,7 +815,7 @@ def test_a_cancellation_that_first_came_to_nothing_has_undone_what_was_booked_be
 
 
 @pytest.mark.parametrize("refused_first", [False, True])
-def test_a_booking_is_not_closed_by_a_send_of_a_cancellation_that_came_to_nothing(*, refused_first: bool) -> None:
+def test_a_booking_is_not_closed_by_a_failed_send_of_a_cancellation(*, refused_first: bool) -> None:
     """Seen by the simulation (seed 106055790): two processes, each with a booking of its own, under one step."""
     on = ledger()
     on.start()
@@ -832,7 +834,7 @@ def test_a_booking_is_not_closed_by_a_send_of_a_cancellation_that_came_to_nothin
 
 
 @pytest.mark.parametrize("turned_first", [False, True])
-def test_a_person_decides_on_a_booking_that_only_one_send_of_a_cancellation_named(*, turned_first: bool) -> None:
+def test_an_operator_decides_on_a_booking_that_only_one_send_of_a_cancellation_named(*, turned_first: bool) -> None:
     """Under one key the remote may have answered the second send with what it did for the first."""
     on = ledger()
     on.start()
@@ -849,7 +851,7 @@ def test_a_person_decides_on_a_booking_that_only_one_send_of_a_cancellation_name
     assert (commanded(on), on.incidents()["undo_failed"]) == ([], "OPEN")
 
 
-def test_nothing_is_undone_that_may_be_gone_with_what_the_agent_cancelled_before_its_savepoint() -> None:
+def test_a_step_is_not_undone_if_the_agent_may_have_cancelled_its_kept_covering_step() -> None:
     on = ledger()
     on.start(lease_ms=600_000)
     book(on, "b1", "bk-1", booking(covers=("item",)))
@@ -874,7 +876,7 @@ def nested(on: Ledger) -> None:
 
 
 @pytest.mark.parametrize(("end", "undone"), [(StepStatus.SUCCEEDED, []), (StepStatus.FAILED, [["item"]])])
-def test_what_a_kept_booking_covers_waits_to_hear_of_its_cancellation_and_of_no_earlier_one(
+def test_steps_that_a_kept_booking_covers_wait_for_its_cancellation_and_not_an_earlier_one(
     end: StepStatus, undone: list[list[str]]
 ) -> None:
     on = ledger()
@@ -887,7 +889,7 @@ def test_what_a_kept_booking_covers_waits_to_hear_of_its_cancellation_and_of_no_
     assert (commanded(on), "undo_failed" in on.incidents()) == (undone, False)
 
 
-def test_the_loss_that_is_accepted_with_a_cancellation_reaches_all_that_is_covered_in_turn() -> None:
+def test_accepting_the_loss_of_a_cancellation_includes_transitively_covered_steps() -> None:
     on = ledger()
     on.start()
     nested(on)
@@ -898,7 +900,7 @@ def test_the_loss_that_is_accepted_with_a_cancellation_reaches_all_that_is_cover
     assert (commanded(on), on.phase) == ([], "CLOSED_WITH_LOSS")
 
 
-def test_a_turn_costs_the_same_for_each_cancelled_booking_however_many_share_their_account() -> None:
+def test_a_rollback_costs_the_same_per_cancelled_booking_however_many_share_an_account() -> None:
     def cost(count: int) -> float:
         on, calls = ledger(), Calls()
         on.start()
@@ -926,7 +928,7 @@ def test_one_cancellation_undoes_one_of_several_under_one_id() -> None:
 
 
 @pytest.mark.failure_case("C7")
-def test_a_booking_that_comes_to_light_after_its_cancellation_is_not_undone_again() -> None:
+def test_a_booking_discovered_after_its_cancellation_is_not_undone_again() -> None:
     on = ledger()
     on.start()
     declared = dataclasses.replace(booking(), probe=contract_of("book", probe=True).probe)
@@ -958,7 +960,7 @@ def random_graph(chance: random.Random, on: Ledger) -> dict[str, set[str]]:
 
 @pytest.mark.failure_case("C28")
 @pytest.mark.parametrize("seed", range(60))
-def test_no_undo_is_commanded_before_all_that_was_built_on_it_is_closed_or_a_persons(seed: int) -> None:
+def test_no_undo_is_commanded_before_its_dependents_are_closed_or_left_to_an_operator(seed: int) -> None:
     chance = random.Random(seed)
     on = ledger()
     on.start()
@@ -1001,7 +1003,7 @@ def test_no_undo_is_commanded_before_all_that_was_built_on_it_is_closed_or_a_per
 
 @pytest.mark.failure_case("C42")
 @pytest.mark.parametrize("shape", ["chain", "apart", "hub"])
-def test_a_fact_of_the_plan_costs_the_same_among_two_thousand_steps(shape: str) -> None:
+def test_planning_an_event_costs_the_same_among_two_thousand_steps(shape: str) -> None:
     def cost(size: int) -> float:
         on = ledger()
         on.start()

@@ -44,7 +44,7 @@ SEALED = record(COMMIT_MARKER_KEY, b"", StateVersion(1, 3))
         "and was sealed", "the end of a sealed checkpoint", "sealed by the one after", "no mark", "nothing",
     ],
 )  # fmt: skip
-def test_under_faust_the_record_is_dropped_once_that_is_sealed(tail: list[Record], left: bool | None) -> None:
+def test_under_faust_the_record_is_dropped_once_the_drop_is_committed(tail: list[Record], left: bool | None) -> None:
     assert tail_shows_abandoned(tail, FAUST, is_all=False) is left
     assert tail_shows_abandoned(tail, FAUST, is_all=True) is bool(left), "where there is no more, nothing said so"
 
@@ -59,5 +59,5 @@ def test_under_faust_the_record_is_dropped_once_that_is_sealed(tail: list[Record
         ([], None),
     ],
 )
-def test_under_transactions_the_last_record_tells(tail: list[Record], left: bool | None) -> None:
+def test_under_transactions_the_last_record_decides(tail: list[Record], left: bool | None) -> None:
     assert tail_shows_abandoned(tail, TRANSACTIONS, is_all=False) is left

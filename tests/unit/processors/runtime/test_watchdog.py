@@ -20,7 +20,7 @@ def verdicts(*looks: tuple[int, Progress]) -> list[str | None]:
 
 
 @pytest.mark.failure_case("C38")
-def test_facts_that_wait_while_none_is_folded_end_the_process() -> None:
+def test_waiting_events_without_progress_end_the_process() -> None:
     first, last = verdicts((0, Progress(1, folded=5, lag=3)), (10_000, Progress(2, folded=5, lag=3)))
     assert first is None
     assert last is not None
@@ -35,7 +35,7 @@ def test_a_broker_that_cannot_be_asked_is_no_reason_to_end() -> None:
     assert verdicts((0, Progress(1, lag=None)), (60_000, Progress(2, lag=None)))[-1] is None
 
 
-def test_folding_under_lag_is_progress() -> None:
+def test_applying_events_under_lag_is_progress() -> None:
     looks = [(n * 5_000, Progress(n, folded=n, lag=100)) for n in range(10)]
     assert verdicts(*looks) == [None] * 10
 
@@ -45,13 +45,13 @@ def test_restoring_is_progress() -> None:
     assert verdicts(*looks) == [None] * 10
 
 
-def test_a_loop_that_never_comes_round_ends_the_process_whatever_the_lag() -> None:
+def test_a_stuck_loop_ends_the_process_whatever_the_lag() -> None:
     last = verdicts((0, Progress(7, lag=0)), (10_000, Progress(7, lag=0)))[-1]
     assert last is not None
     assert "never returned" in last
 
 
-def test_a_checkpoint_that_never_ends_ends_the_process_though_facts_are_folded() -> None:
+def test_a_checkpoint_that_never_ends_stops_the_process_although_events_are_applied() -> None:
     looks = [(n * 1_000, Progress(n, folded=n, kept=n, committing=((0, n), (3, 7)))) for n in range(11)]
     *before, last = verdicts(*looks)
     assert before == [None] * 10
@@ -118,7 +118,7 @@ def test_a_processor_that_has_not_begun_is_not_healthy() -> None:
     assert not ProcessorHealth(Progress, STALL_MS, lambda: 0)().healthy
 
 
-def test_a_partition_that_stands_still_among_others_that_move_ends_the_process() -> None:
+def test_one_stalled_partition_among_moving_ones_ends_the_process() -> None:
     looks = [
         (n * 1_000, Progress(n, folded=n, lag=9, partitions=(0, 1), waiting=((0, n, 6), (1, 7, 3)))) for n in range(11)
     ]
@@ -128,7 +128,7 @@ def test_a_partition_that_stands_still_among_others_that_move_ends_the_process()
     assert "no event was applied in partitions [1] for 10000 ms" in last
 
 
-def test_a_partition_where_nothing_waits_or_of_which_nobody_knows_may_stand() -> None:
+def test_a_partition_with_no_lag_or_unknown_lag_may_be_idle() -> None:
     idle = [(n * 1_000, Progress(n, folded=n, lag=6, waiting=((0, n, 6), (1, 7, 0)))) for n in range(20)]
     assert verdicts(*idle) == [None] * 20
     away = [(n * 1_000, Progress(n, folded=n, lag=6, waiting=((1, 7, 3),) if n % 9 else ())) for n in range(20)]

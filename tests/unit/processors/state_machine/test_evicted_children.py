@@ -49,7 +49,7 @@ def shipped(made: ParentChildCluster) -> int:
     return made.starts["d"]
 
 
-def test_a_repeated_start_of_a_forgotten_child_does_not_hide_it_from_its_parent() -> None:
+def test_a_repeated_start_of_an_evicted_child_does_not_hide_it_from_its_parent() -> None:
     """Seen by the simulation (seed 301332): the repeat began an instance without steps, and that answered."""
     made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
@@ -62,7 +62,7 @@ def test_a_repeated_start_of_a_forgotten_child_does_not_hide_it_from_its_parent(
     assert made.phase("p") == "COMPENSATED"
 
 
-def test_what_its_parent_asked_of_a_child_is_kept_while_a_fact_of_its_grace_waits() -> None:
+def test_a_parents_request_is_kept_while_an_event_from_its_grace_period_waits() -> None:
     """Seen by the simulation (seed 20020027): a processor that came late looked for the child twice, forgot in between
     that it had been asked for, and the child began as if nobody had."""
     made = ParentChildCluster(TERMS)
@@ -83,7 +83,7 @@ def test_what_its_parent_asked_of_a_child_is_kept_while_a_fact_of_its_grace_wait
     assert made.held("d") is None
 
 
-def test_a_child_begun_long_after_it_was_announced_is_turned() -> None:
+def test_a_child_started_long_after_its_announcement_is_rolled_back() -> None:
     """Seen by the simulation (seed 999): what its parent asked meanwhile may be forgotten."""
     made = ParentChildCluster(TERMS)
     made.start("p")
@@ -100,7 +100,7 @@ def test_a_child_begun_long_after_it_was_announced_is_turned() -> None:
     assert (made.undone, made.phase("d")) == (["ship"], "COMPENSATED")
 
 
-def test_a_child_resumed_long_after_that_was_announced_is_turned() -> None:
+def test_a_child_resumed_long_after_its_announcement_is_rolled_back() -> None:
     made = ParentChildCluster(TERMS)
     made.start("p")
     made.child("p", "d")
@@ -119,7 +119,7 @@ def test_a_child_resumed_long_after_that_was_announced_is_turned() -> None:
 
 
 @pytest.mark.parametrize("is_asked", [False, True])
-def test_a_resume_that_is_redriven_behind_a_later_one_turns_nothing(is_asked: bool) -> None:
+def test_a_resume_that_is_redriven_after_a_later_one_starts_no_rollback(is_asked: bool) -> None:
     """Found by review: nobody could read it at the time; written anew, it was late, or met what its parent had asked
     of it, and turned the child that another process went on with."""
     made = ParentChildCluster(TERMS)
@@ -156,7 +156,7 @@ def test_a_resume_that_is_redriven_behind_a_later_one_turns_nothing(is_asked: bo
     assert (made.phase("p"), made.phase("d"), made.undone) == ("COMPENSATED", "COMPENSATED", ["ship"])
 
 
-def test_a_repeat_of_a_resume_that_is_remembered_no_more_turns_nothing() -> None:
+def test_a_repeat_of_a_resume_that_is_no_longer_remembered_starts_no_rollback() -> None:
     made = ParentChildCluster(TERMS)
     made.start("p")
     made.child("p", "d")
@@ -174,7 +174,7 @@ def test_a_repeat_of_a_resume_that_is_remembered_no_more_turns_nothing() -> None
     assert list(held.header.parent_link.announced) == sorted(held.header.parent_link.announced)
 
 
-def test_a_repeat_of_the_start_of_a_child_that_lives_long_turns_nothing() -> None:
+def test_a_repeated_start_of_a_long_lived_child_starts_no_rollback() -> None:
     made = ParentChildCluster(TERMS)
     made.start("p")
     made.child("p", "d")
@@ -185,7 +185,7 @@ def test_a_repeat_of_the_start_of_a_child_that_lives_long_turns_nothing() -> Non
     assert made.phase("d") == "RUNNING"
 
 
-def test_a_repeated_start_of_a_forgotten_child_does_not_name_the_next_one() -> None:
+def test_a_repeated_start_of_an_evicted_child_is_not_taken_for_the_next_one() -> None:
     """Seen by the simulation (seed 154): the second child of the id answered for both."""
     made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
@@ -200,14 +200,14 @@ def test_a_repeated_start_of_a_forgotten_child_does_not_name_the_next_one() -> N
     assert made.phase("p") == "COMPENSATED"
 
 
-def test_a_child_born_turned_is_turned_when_a_late_fact_has_it_folded_again() -> None:
+def test_a_child_rolled_back_at_its_start_is_rolled_back_again_when_a_late_event_replays_it() -> None:
     made = born_turned_and_forgotten()
     made.did("d", "ship", SHIP)
     made.settle()
     assert (made.undone, made.phase("d")) == (["ship"], "COMPENSATED")
 
 
-def test_a_new_life_of_a_parent_wakes_no_child_of_the_one_before() -> None:
+def test_a_new_run_of_a_parent_revives_no_child_of_the_previous_run() -> None:
     """Seen by the simulation (seed 301479): looked for on the ledger, the child of the first life, of which nothing was
     left, came up RUNNING, and the second life's child resumed it."""
     made = born_turned_and_forgotten()
@@ -224,7 +224,7 @@ def test_a_new_life_of_a_parent_wakes_no_child_of_the_one_before() -> None:
     assert (made.phase("p"), made.phase("d")) == ("COMPENSATED", "COMPENSATED")
 
 
-def test_a_forgotten_child_that_is_asked_again_answers_as_it_was_closed() -> None:
+def test_an_evicted_child_answers_a_repeated_request_with_its_closing_status() -> None:
     """Seen by the simulation (seed 402398): asked again by a zombie, it was taken for one that never began, and its
     parent, closed with a loss, was told that all was undone."""
     made, _ = parent_with_child()
@@ -244,7 +244,7 @@ def test_a_forgotten_child_that_is_asked_again_answers_as_it_was_closed() -> Non
     assert made.held("p") is made.held("d") is None, "their grace is over, as it was"
 
 
-def test_a_start_that_was_refused_hides_no_child_that_began_soon_after_it() -> None:
+def test_a_rejected_start_hides_no_child_that_began_soon_after_it() -> None:
     """Found by review: read from where the parent announced the child, the STARTED that an earlier life had refused
     began an instance, and the child's own start resumed that."""
     made = ParentChildCluster(TERMS)
@@ -267,7 +267,7 @@ def test_a_start_that_was_refused_hides_no_child_that_began_soon_after_it() -> N
     assert held.header.started_offset == begun
 
 
-def test_a_start_that_was_refused_hides_no_child_that_is_looked_for() -> None:
+def test_a_rejected_start_hides_no_child_that_a_replay_searches_for() -> None:
     """Found by review: the life that refused it stands before what is read, so it seemed to begin an instance, and the
     child's own start to resume that; the parent was told COMPENSATED of a child without steps."""
     made = ParentChildCluster(PartitionConfig(grace_ms=LONG_MS))
@@ -292,7 +292,7 @@ def test_a_start_that_was_refused_hides_no_child_that_is_looked_for() -> None:
     assert (held.header.started_offset, held.header.phase) == (begun, Phase.COMPENSATED)
 
 
-def test_forgotten_children_are_folded_again_together() -> None:
+def test_evicted_children_are_replayed_together() -> None:
     """Found by review: each was read for alone once more from where it was announced, a hundred passes for a hundred,
     and whoever was wanted meanwhile waited for all of them."""
     made = ParentChildCluster(TERMS)
@@ -352,7 +352,7 @@ def _read(partition: Partition, ledger: list[StoredRecord]) -> int:
 
 
 @pytest.mark.parametrize("begins", [False, True])
-def test_a_child_that_begins_while_it_is_looked_for_is_turned_where_it_began(begins: bool) -> None:
+def test_a_child_that_starts_during_the_search_for_it_is_rolled_back_from_its_start(begins: bool) -> None:
     """Seen by the simulation (seeds 1001156, 1003162, 1025103): asked for under its second announcement, it was resumed
     under that while the ledger was read for it, and was turned when that was read; what it did meanwhile counted."""
     made = ParentChildCluster(TERMS)
@@ -380,7 +380,7 @@ def test_a_child_that_begins_while_it_is_looked_for_is_turned_where_it_began(beg
             assert (held.header, held.steps) == (told.header, told.steps), (reads_at, dies_at)
 
 
-def test_a_start_that_comes_again_asks_nothing_twice() -> None:
+def test_a_repeated_start_does_not_duplicate_the_parents_request() -> None:
     """Seen by the simulation (seed 441049): each STARTED of a child added the request that it was born under."""
     made = ParentChildCluster(TERMS)
     made.start("p")
@@ -400,7 +400,7 @@ def test_a_start_that_comes_again_asks_nothing_twice() -> None:
 
 
 @pytest.mark.parametrize("second_life", [False, True])
-def test_a_request_for_a_child_that_is_held_waits_for_none_that_is_looked_for(second_life: bool) -> None:
+def test_a_request_for_a_child_in_memory_does_not_wait_for_the_search_for_another(second_life: bool) -> None:
     """Seen by the simulation (seeds 1188720, 1201662, 1202778, 1222522): it waited, the child's own facts did not, and
     behind those it was taken for known: the child was turned by a later repeat, or never."""
     made = ParentChildCluster(TERMS)
@@ -430,7 +430,7 @@ def test_a_request_for_a_child_that_is_held_waits_for_none_that_is_looked_for(se
 
 @pytest.mark.parametrize("asked_again", [False, True])
 @pytest.mark.parametrize("resumed", [(1,), (2,), (3,), (1, 2), (0, 3), (3, 1)], ids=str)
-def test_a_request_that_waits_is_not_overtaken_by_its_resumption(resumed: tuple[int, ...], asked_again: bool) -> None:
+def test_a_waiting_request_is_not_overtaken_by_the_childs_resume(resumed: tuple[int, ...], asked_again: bool) -> None:
     """Seen by the simulation (seed 108093511): it waited behind another request, the child was resumed under its
     announcement meanwhile, and it was taken for known: the child was turned by a later repeat."""
     made = ParentChildCluster(TERMS)

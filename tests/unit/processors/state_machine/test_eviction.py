@@ -34,7 +34,7 @@ def content(workflow: Workflow) -> tuple[Header, dict[int, object]]:
 # --- instances --------------------------------------------------------------------------------------------------------
 
 
-def test_a_start_within_the_grace_is_told_of_the_workflow_that_is_there() -> None:
+def test_a_start_within_the_grace_period_gets_the_status_of_the_existing_workflow() -> None:
     ledger = succeeded()
     ledger.now_ms += GRACE_MS
     asked = ledger.start()
@@ -43,7 +43,7 @@ def test_a_start_within_the_grace_is_told_of_the_workflow_that_is_there() -> Non
 
 
 @pytest.mark.parametrize("dropped", [False, True])
-def test_a_start_after_the_grace_begins_an_instance_of_its_own(dropped: bool) -> None:
+def test_a_start_after_the_grace_period_begins_a_new_run(dropped: bool) -> None:
     ledger = succeeded()
     ledger.now_ms += GRACE_MS + 1
     if dropped:
@@ -55,7 +55,7 @@ def test_a_start_after_the_grace_begins_an_instance_of_its_own(dropped: bool) ->
     assert (echo.workflow_offset, echo.phase) == (start, "RUNNING")
 
 
-def test_a_fact_belongs_to_the_instance_it_names() -> None:
+def test_an_event_belongs_to_the_run_that_it_names() -> None:
     ledger = succeeded()
     ledger.now_ms += GRACE_MS + 1
     second = ledger.start()
@@ -66,7 +66,7 @@ def test_a_fact_belongs_to_the_instance_it_names() -> None:
     assert [step.step_id for step in ledger.workflow.steps] == ["stock"]
 
 
-def test_a_fact_that_names_none_belongs_to_the_newest_and_after_the_grace_to_none() -> None:
+def test_an_event_that_names_no_run_goes_to_the_newest_or_is_an_orphan_after_the_grace_period() -> None:
     ledger = succeeded()
     ledger.now_ms += GRACE_MS
     ledger.ended("late", StepStatus.FAILED)
@@ -77,7 +77,7 @@ def test_a_fact_that_names_none_belongs_to_the_newest_and_after_the_grace_to_non
     assert ledger.incidents() == {"stray": "OPEN"}
 
 
-def test_the_grace_counts_the_same_whether_the_state_was_dropped_or_not() -> None:
+def test_the_grace_period_is_the_same_whether_or_not_the_state_was_evicted() -> None:
     held, dropped = succeeded(), succeeded()
     for ledger in (held, dropped):
         ledger.now_ms += GRACE_MS + 1
@@ -90,7 +90,7 @@ def test_the_grace_counts_the_same_whether_the_state_was_dropped_or_not() -> Non
         assert [step.step_id for step in ledger.workflow.steps] == ["pay"]
 
 
-def test_the_echo_of_an_id_is_that_of_its_newest_instance() -> None:
+def test_the_status_record_of_an_id_is_that_of_its_newest_run() -> None:
     ledger = succeeded()
     ledger.now_ms += GRACE_MS + 1
     second = ledger.start()
@@ -103,7 +103,7 @@ def test_the_echo_of_an_id_is_that_of_its_newest_instance() -> None:
 # --- forgetting -------------------------------------------------------------------------------------------------------
 
 
-def test_a_closed_workflow_is_dropped_after_its_grace_with_tombstones() -> None:
+def test_a_closed_workflow_is_evicted_with_tombstones_after_its_grace_period() -> None:
     ledger = succeeded()
     ledger.checkpoint()
     assert [key for key in ledger.changelog if key.startswith(b"w")]
@@ -116,7 +116,7 @@ def test_a_closed_workflow_is_dropped_after_its_grace_with_tombstones() -> None:
     assert (tombstone.topic, tombstone.key, tombstone.value) == ("amends.workflows", b"w", None)
 
 
-def test_a_workflow_with_an_open_incident_is_not_dropped() -> None:
+def test_a_workflow_with_an_open_incident_is_not_evicted() -> None:
     ledger = succeeded()
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.FAILED, workflow_offset=0))
     assert ledger.incidents() == {"failed_after_success": "OPEN"}
@@ -125,7 +125,7 @@ def test_a_workflow_with_an_open_incident_is_not_dropped() -> None:
     assert ledger.partition.workflow("w") is not None
 
 
-def test_an_open_workflow_is_not_dropped() -> None:
+def test_an_open_workflow_is_not_evicted() -> None:
     ledger = Ledger(TERMS)
     ledger.start(lease_ms=100 * GRACE_MS)
     ledger.now_ms += 10 * GRACE_MS
@@ -133,7 +133,7 @@ def test_an_open_workflow_is_not_dropped() -> None:
     assert ledger.phase == "RUNNING"
 
 
-def test_what_is_restored_is_dropped_too() -> None:
+def test_restored_workflows_are_evicted_too() -> None:
     ledger = succeeded()
     ledger.crash()
     ledger.now_ms += GRACE_MS + 1
@@ -158,7 +158,7 @@ def test_slots_stay_few_while_workflows_pass_by() -> None:
     assert len(ledger.changelog) <= 104
 
 
-def test_what_is_held_stays_flat_over_a_hundred_thousand_facts() -> None:
+def test_memory_stays_flat_over_a_hundred_thousand_events() -> None:
     """Of 50,000 short workflows, one each 10 ms, with a grace of a second."""
     partition, most, kept = Partition(0, PartitionConfig(grace_ms=1_000)), 0, set[bytes]()
     for number in range(50_000):
@@ -182,7 +182,7 @@ def test_what_is_held_stays_flat_over_a_hundred_thousand_facts() -> None:
 # --- folding again ----------------------------------------------------------------------------------------------------
 
 
-def test_a_person_undoes_an_old_success_that_was_forgotten() -> None:
+def test_an_operator_can_undo_an_evicted_success() -> None:
     ledger = forgotten()
     ledger.append(rolled_back(0))
     assert ledger.commanded() == [[("pay", 0, 0)]]
@@ -196,7 +196,7 @@ def test_a_person_undoes_an_old_success_that_was_forgotten() -> None:
     assert ledger.partition.workflow("w") is None
 
 
-def test_what_is_folded_again_is_what_was_dropped() -> None:
+def test_replayed_state_equals_the_evicted_state() -> None:
     ledger = succeeded()
     before = content(ledger.workflow)
     ledger.now_ms += GRACE_MS + 1
@@ -219,7 +219,7 @@ def test_what_is_folded_again_is_what_was_dropped() -> None:
     assert again[1] == before[1]
 
 
-def test_facts_that_come_while_it_is_folded_again_wait_and_keep_their_order() -> None:
+def test_events_that_arrive_during_a_replay_wait_and_keep_their_order() -> None:
     ledger = forgotten()
     ledger.refolds = False
     ledger.append(rolled_back(0))
@@ -236,7 +236,7 @@ def test_facts_that_come_while_it_is_folded_again_wait_and_keep_their_order() ->
 
 
 @pytest.mark.parametrize("checkpoint", [False, True])
-def test_a_new_owner_begins_anew_what_was_being_folded_again(checkpoint: bool) -> None:
+def test_a_new_owner_restarts_an_unfinished_replay(checkpoint: bool) -> None:
     ledger = forgotten()
     ledger.checkpoint()
     ledger._committed = ledger.partition.folded_to
@@ -254,7 +254,7 @@ def test_a_new_owner_begins_anew_what_was_being_folded_again(checkpoint: bool) -
 
 
 @pytest.mark.parametrize("checkpoint", [False, True])
-def test_an_instance_that_begins_while_an_older_one_is_folded_again_is_not_lost(checkpoint: bool) -> None:
+def test_a_run_that_begins_while_an_older_one_is_replayed_is_not_lost(checkpoint: bool) -> None:
     ledger = forgotten()
     ledger.checkpoint()
     ledger._committed = ledger.partition.folded_to
@@ -270,7 +270,7 @@ def test_an_instance_that_begins_while_an_older_one_is_folded_again_is_not_lost(
     assert ledger.of(WorkflowEcho)[-1].workflow_offset == second
 
 
-def test_two_forgotten_instances_of_one_id_are_folded_again_one_after_the_other() -> None:
+def test_two_evicted_runs_of_one_id_are_replayed_one_after_the_other() -> None:
     ledger = forgotten()
     second = ledger.start()
     ledger.did("stock", PAY, workflow_offset=second)
@@ -287,7 +287,7 @@ def test_two_forgotten_instances_of_one_id_are_folded_again_one_after_the_other(
     assert sorted(e.step_id for c in ledger.of(UndoCommand) for e in c.entries) == ["pay", "stock"]
 
 
-def test_a_start_that_the_ledger_no_longer_holds_is_an_incident_and_nothing_is_folded() -> None:
+def test_a_start_that_the_ledger_no_longer_holds_is_an_incident_and_nothing_is_replayed() -> None:
     ledger = forgotten()
     ledger.ledger_start = 1
     ledger.append(rolled_back(0))
@@ -299,7 +299,7 @@ def test_a_start_that_the_ledger_no_longer_holds_is_an_incident_and_nothing_is_f
     assert len(ledger.of(Incident)) == 1
 
 
-def test_a_start_that_is_none_is_a_stray_and_no_workflow() -> None:
+def test_an_event_that_names_a_wrong_start_offset_is_an_orphan_and_creates_no_workflow() -> None:
     ledger = forgotten()
     ledger.append(rolled_back(1))
     assert ledger.incidents() == {"stray": "OPEN"}
@@ -307,7 +307,7 @@ def test_a_start_that_is_none_is_a_stray_and_no_workflow() -> None:
     assert [key for key in ledger.changelog if b"@1" in key and key.startswith(b"w")] == []
 
 
-def test_a_timeout_that_a_silence_refused_stays_refused_when_it_is_folded_again() -> None:
+def test_a_timeout_rejected_because_of_an_idle_gap_stays_rejected_in_a_replay() -> None:
     ledger = Ledger(TERMS)
     start = ledger.start()
     ledger.did("pay", PAY, workflow_offset=start)
@@ -326,7 +326,7 @@ def test_a_timeout_that_a_silence_refused_stays_refused_when_it_is_folded_again(
 
 
 @pytest.mark.failure_case("C39")
-def test_state_that_0_1_0_kept_is_restored_and_dropped_in_its_time() -> None:
+def test_state_from_0_1_0_is_restored_and_evicted_on_time() -> None:
     ledger = succeeded()
     ledger.checkpoint()
     key = changelog.header_key(b"w", 0)
@@ -344,7 +344,7 @@ def test_state_that_0_1_0_kept_is_restored_and_dropped_in_its_time() -> None:
     assert [key for key in ledger.changelog if key.startswith(b"w")] == []
 
 
-def test_a_new_owner_keeps_anew_what_is_being_folded_again_with_its_first_checkpoint() -> None:
+def test_a_new_owner_rewrites_a_pending_replay_in_its_first_checkpoint() -> None:
     """No offset shows a replay's progress, so another owner's progress must not be mixed with it."""
     key, partition = changelog.header_key(b"w", 3), Partition(0, TERMS)
     parked = changelog.encode_pending_replay(PendingReplay(3, 9))

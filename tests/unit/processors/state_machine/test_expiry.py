@@ -40,7 +40,7 @@ def quotes(ledger):
 
 
 @pytest.mark.parametrize("retention_ms", [2 * HOUR_MS, 7 * DAY_MS, 30 * DAY_MS])
-def test_a_quiet_partition_forgets_a_workflow_within_the_retention_but_only_once_it_has_closed(retention_ms):
+def test_a_quiet_partition_evicts_a_workflow_within_the_retention_but_only_once_it_has_closed(retention_ms):
     ledger = abandoned_undo(retention_ms)
     stay_quiet(ledger, retention_ms)
     assert quotes(ledger)

@@ -66,7 +66,7 @@ def echo_of(ledger: Ledger) -> tuple[int, str] | None:
     return None if last.value is None else (echo.workflow_offset, echo.phase.value)
 
 
-def test_a_start_that_waited_meets_the_instance_of_its_time_though_the_grace_is_over_by_now() -> None:
+def test_a_delayed_start_finds_the_run_of_its_time_although_the_grace_period_has_ended() -> None:
     ledger = forgotten()
     ledger.refolds = False
     ledger.append(late(0))
@@ -82,7 +82,7 @@ def test_a_start_that_waited_meets_the_instance_of_its_time_though_the_grace_is_
     assert (echo.workflow_offset, echo.answers_offset, echo.phase) == (second, asked, "SUCCEEDED")
 
 
-def test_a_fact_of_a_later_forgotten_instance_is_not_lost(passes: Passes) -> None:
+def test_an_event_of_a_later_evicted_run_is_not_lost(passes: Passes) -> None:
     ledger, second = two_forgotten()
     passes.hold(ledger)
     ledger.append(late(0))
@@ -91,7 +91,7 @@ def test_a_fact_of_a_later_forgotten_instance_is_not_lost(passes: Passes) -> Non
     assert [command.workflow_offset for command in ledger.of(UndoCommand)] == [second]
 
 
-def test_a_start_behind_the_newest_is_not_overtaken_while_an_older_one_is_folded_again(passes: Passes) -> None:
+def test_a_start_after_the_newest_run_is_not_overtaken_while_an_older_one_is_replayed(passes: Passes) -> None:
     ledger = forgotten()
     second = len(ledger.entries)
     succeeded(ledger, "stock")
@@ -104,7 +104,7 @@ def test_a_start_behind_the_newest_is_not_overtaken_while_an_older_one_is_folded
     assert (ledger.workflow.header.started_offset, ledger.phase) == (third, "RUNNING")
 
 
-def test_a_refused_start_that_is_placed_again_begins_nothing(passes: Passes) -> None:
+def test_a_rejected_start_that_is_routed_again_begins_no_run(passes: Passes) -> None:
     ledger = forgotten()
     ledger.ledger_start = len(ledger.entries)
     succeeded(ledger)
@@ -119,7 +119,7 @@ def test_a_refused_start_that_is_placed_again_begins_nothing(passes: Passes) -> 
 
 
 @pytest.mark.parametrize("undone", [False, True])
-def test_an_instance_folded_again_second_knows_of_the_one_that_began_meanwhile(passes: Passes, undone: bool) -> None:
+def test_a_run_that_is_replayed_second_sees_the_run_that_began_meanwhile(passes: Passes, undone: bool) -> None:
     ledger, second = two_forgotten()
     passes.hold(ledger)
     ledger.append(late(0))
@@ -131,7 +131,7 @@ def test_an_instance_folded_again_second_knows_of_the_one_that_began_meanwhile(p
     assert echo_of(ledger) == (third, "RUNNING")
 
 
-def test_a_child_that_was_refused_stays_so_when_a_waiting_start_supersedes_who_refused_it(passes: Passes) -> None:
+def test_a_rejected_child_stays_rejected_when_a_waiting_start_supersedes_the_blocking_run(passes: Passes) -> None:
     ledger = Ledger(TERMS)
     first = ledger.start(lease_ms=100 * GRACE_MS)
     ledger.now_ms += 2 * GRACE_MS
@@ -155,7 +155,7 @@ def test_a_child_that_was_refused_stays_so_when_a_waiting_start_supersedes_who_r
 
 
 @pytest.mark.parametrize("readable", [True, False])
-def test_what_names_no_start_and_waits_is_not_lost_when_the_newest_is_opened_again(
+def test_a_waiting_event_without_a_start_offset_is_not_lost_when_the_newest_run_reopens(
     passes: Passes, readable: bool
 ) -> None:
     ledger = forgotten()
@@ -173,7 +173,7 @@ def test_what_names_no_start_and_waits_is_not_lost_when_the_newest_is_opened_aga
     assert ledger.incidents() == {"stray" if readable else "unreadable": "OPEN"}
 
 
-def test_what_names_no_start_and_was_folded_is_no_stray_afterwards(passes: Passes) -> None:
+def test_an_applied_event_without_a_start_offset_does_not_become_an_orphan_later(passes: Passes) -> None:
     ledger = forgotten()
     ledger.ledger_start = len(ledger.entries)
     succeeded(ledger)
@@ -186,7 +186,7 @@ def test_what_names_no_start_and_was_folded_is_no_stray_afterwards(passes: Passe
     assert ledger.incidents() == {"start_gone": "OPEN"}
 
 
-def test_a_resume_begins_nothing_while_a_start_that_is_none_is_looked_for(passes: Passes) -> None:
+def test_a_resume_begins_no_run_while_a_wrong_start_offset_is_searched_for(passes: Passes) -> None:
     ledger = Ledger(TERMS)
     start = ledger.start()
     ledger.did("pay", PAY, workflow_offset=start)
@@ -198,7 +198,7 @@ def test_a_resume_begins_nothing_while_a_start_that_is_none_is_looked_for(passes
     assert echo_of(ledger) == (start, "RUNNING")
 
 
-def test_a_stray_is_told_of_though_the_pass_has_opened_its_workflow_again_behind_it(passes: Passes) -> None:
+def test_an_orphan_event_is_reported_although_the_replay_later_reopens_its_workflow(passes: Passes) -> None:
     ledger = forgotten()
     passes.hold(ledger)
     ledger.append(late(0))
@@ -209,7 +209,7 @@ def test_a_stray_is_told_of_though_the_pass_has_opened_its_workflow_again_behind
 
 
 @pytest.mark.parametrize(("asked_for", "phase"), [("20", "TURNED"), ("15", "RUNNING")])
-def test_a_child_passes_no_fence_while_a_request_that_may_mean_it_waits(
+def test_a_child_passes_no_fence_while_a_request_that_may_concern_it_waits(
     passes: Passes, asked_for: str, phase: str
 ) -> None:
     """Seen by the simulation (seed 117442914): it was told to go on, and made a call that can't be undone."""
@@ -298,7 +298,7 @@ def _outcome(ledger: Ledger) -> tuple[object, ...]:
     )
 
 
-def test_what_is_held_follows_from_the_ledger_whenever_passes_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_state_depends_only_on_the_ledger_and_not_on_the_timing_of_replays(monkeypatch: pytest.MonkeyPatch) -> None:
     for seed in range(LEDGERS):
         chance = Random(seed)
         monkeypatch.setattr(pending_replay, "WAITING_MAX", chance.choice((1_000, 1, 0)))

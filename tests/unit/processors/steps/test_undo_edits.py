@@ -37,7 +37,7 @@ def reason(ledger: Ledger) -> str:
     return next(t.reason for t in ledger.step("x").incidents if t.closed_at_ms is None)
 
 
-def test_an_edit_is_tried_in_a_new_generation_under_a_key_of_its_own_with_a_new_budget() -> None:
+def test_an_edit_is_tried_under_a_new_key_version_with_a_new_budget() -> None:
     ledger = given_up(attempts=2)
     at = edit(ledger, version=1)
     (entry,) = ledger.of(UndoCommand)[-1].entries
@@ -106,7 +106,7 @@ def test_arguments_in_a_record_that_cannot_be_kept_leave_the_workflow_with_an_in
     assert ledger.incidents() == {"undo_failed": "OPEN", "unreadable": "OPEN"}
 
 
-def test_an_edit_is_refused_while_an_attempt_with_the_old_arguments_may_have_taken() -> None:
+def test_an_edit_is_rejected_while_an_attempt_with_the_old_arguments_may_have_taken_effect() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x", undo=Idempotency.NEITHER), undo_arguments=OLD)
@@ -132,7 +132,7 @@ def test_an_attempt_that_began_when_its_window_had_closed_forbids_other_argument
         assert (undo_arguments_for(ledger.step("x")) == OLD) is begins
 
 
-def test_arguments_that_were_missing_are_given_by_a_person() -> None:
+def test_an_operator_can_supply_missing_arguments() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.started("x", contract_of("x"), undo_arguments=None)
@@ -146,7 +146,7 @@ def test_arguments_that_were_missing_are_given_by_a_person() -> None:
 
 
 @pytest.mark.parametrize("effect", [Effect.IRREVERSIBLE, Effect.UNCLASSIFIED])
-def test_no_edit_has_a_machine_undo_what_only_a_person_may(effect: Effect) -> None:
+def test_an_edit_cannot_trigger_an_undo_that_only_an_operator_may_do(effect: Effect) -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x", effect=effect), undo_arguments=OLD)
@@ -156,14 +156,14 @@ def test_no_edit_has_a_machine_undo_what_only_a_person_may(effect: Effect) -> No
     assert "does not allow edits" in reason(ledger)
 
 
-def test_only_a_person_edits() -> None:
+def test_only_an_operator_can_edit() -> None:
     ledger = given_up()
     edit(ledger, writer=Party.COMPENSATOR)
     assert undo_arguments_for(ledger.step("x")) == OLD
     assert "only an operator" in reason(ledger)
 
 
-def test_what_a_call_says_later_does_not_replace_what_a_person_gave() -> None:
+def test_later_events_of_a_call_do_not_replace_edited_arguments() -> None:
     ledger = given_up(contract_of("x", call=Idempotency.KEY))
     edit(ledger)
     ledger.started("x", contract_of("x", call=Idempotency.KEY), attempt="p2", undo_arguments=OLD)
@@ -172,7 +172,7 @@ def test_what_a_call_says_later_does_not_replace_what_a_person_gave() -> None:
     assert undo_arguments_for(ledger.step("x")) == NEW
 
 
-def test_what_a_person_gave_stays_with_its_undo_though_its_call_is_heard_again_behind_the_end() -> None:
+def test_edited_arguments_stay_with_their_undo_if_the_calls_outcome_is_repeated_afterwards() -> None:
     """Seen by the simulation (seeds 2101537, 2105168): the call's own arguments stood beside the name of who had given
     others."""
     ledger = given_up(contract_of("x", call=Idempotency.KEY))
@@ -187,7 +187,7 @@ def test_what_a_person_gave_stays_with_its_undo_though_its_call_is_heard_again_b
     assert found.edited_arguments.encode() == NEW
 
 
-def test_the_undo_of_an_effect_that_comes_to_light_later_runs_with_what_its_own_call_says() -> None:
+def test_the_undo_of_an_effect_discovered_later_uses_its_own_calls_arguments() -> None:
     ledger = given_up()
     edit(ledger)
     ledger.undone("x", generation=1)
@@ -199,7 +199,7 @@ def test_the_undo_of_an_effect_that_comes_to_light_later_runs_with_what_its_own_
     assert (entry.generation, entry.arguments) == (2, later)
 
 
-def test_an_edit_is_kept_by_a_restart_and_by_a_second_fold() -> None:
+def test_an_edit_survives_a_restart_and_a_replay() -> None:
     ledger = given_up()
     edit(ledger)
     step = ledger.step("x")

@@ -59,13 +59,13 @@ def test_an_undo_is_given_up_on_when_its_time_is_over_however_many_attempts_are_
     assert "the time allowed for retries ended after " in letter.reason
 
 
-def test_what_could_only_be_tried_again_behind_the_end_is_given_up_on_at_once() -> None:
+def test_an_undo_whose_next_try_would_be_after_the_deadline_is_given_up_at_once() -> None:
     ledger = turned(pay(backoff_ms=WITHIN_MS))
     tries(ledger)
     assert state(ledger) is UndoState.DEAD
 
 
-def test_what_waits_for_whatever_reason_is_given_up_on_when_the_time_is_over_and_not_begun_then() -> None:
+def test_a_waiting_undo_is_given_up_at_the_deadline_and_not_started_afterwards() -> None:
     ledger = turned(pay())
     tries(ledger)
     at_ms = ledger.now_ms
@@ -86,7 +86,7 @@ def test_an_attempt_under_way_at_the_end_may_still_undo_it() -> None:
     assert ledger.phase == "COMPENSATED"
 
 
-def test_a_persons_retry_grants_the_time_anew() -> None:
+def test_an_operators_retry_restarts_the_time_limit() -> None:
     ledger = turned(pay())
     tries(ledger)
     ledger.wait(WITHIN_MS * 2)
@@ -99,7 +99,7 @@ def test_a_persons_retry_grants_the_time_anew() -> None:
     assert state(ledger) is UndoState.DEAD
 
 
-def test_the_time_begins_anew_behind_what_a_remote_took_to_do_it_later() -> None:
+def test_the_time_limit_restarts_after_an_accepted_attempt() -> None:
     contract = pay(verify=True)
     assert contract.undo is not None
     ledger = turned(replace(contract, undo=replace(contract.undo, accepted_ms=WITHIN_MS * 3)))
@@ -135,7 +135,7 @@ def test_without_a_time_only_attempts_count() -> None:
 
 
 @pytest.mark.parametrize("is_taken", [False, True], ids=["unanswered", "taken for later"])
-def test_a_persons_retry_waits_for_an_undo_that_may_still_land_where_a_second_would_be_done_too(is_taken: bool) -> None:
+def test_an_operators_retry_waits_for_a_non_idempotent_undo_that_may_still_land(is_taken: bool) -> None:
     contract = contract_of("pay", undo=Idempotency.NEITHER, verify=True, attempts_max=1)
     assert contract.undo is not None
     ledger = turned(contract)

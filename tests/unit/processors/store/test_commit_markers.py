@@ -36,7 +36,7 @@ def restored(*log: Record) -> ResolvedChangelog:
     return restoring.ended()
 
 
-def test_a_mark_is_read_as_it_was_written() -> None:
+def test_a_version_stamp_is_read_as_it_was_written() -> None:
     written = mark(7, era=2, writer=2**62 - 1)
     assert read_stamp([("other", b"x"), *written.headers()]) == written
 
@@ -47,7 +47,7 @@ def test_a_record_of_another_program_is_refused(headers: list[tuple[str, bytes]]
         read_stamp(headers)
 
 
-def test_nothing_counts_before_a_seal_stands() -> None:
+def test_nothing_counts_before_the_first_commit_marker() -> None:
     found = restored((b"a", b"1", mark(3)))
     assert found.state == {}
     assert found.committed_version is None
@@ -58,19 +58,19 @@ def test_records_of_a_checkpoint_that_was_not_finished_do_not_count() -> None:
     assert restored((b"a", b"1", mark(3)), seal(3), (b"a", b"2", mark(5))).state == {b"a": b"1"}
 
 
-def test_they_count_once_a_later_seal_covers_them() -> None:
+def test_unfinished_records_count_once_a_later_commit_marker_covers_them() -> None:
     log = [(b"a", b"1", mark(3)), seal(3), (b"a", b"2", mark(5)), (b"b", b"1", mark(8)), seal(8)]
     assert restored(*log).state == {b"a": b"2", b"b": b"1"}
 
 
-def test_what_was_not_finished_is_known_with_the_value_that_counts() -> None:
+def test_uncommitted_keys_are_listed_with_their_committed_values() -> None:
     log = [(b"a", b"1", mark(3)), seal(3), (b"a", b"2", mark(5)), (b"b", b"1", mark(4)), (b"b", b"2", mark(5))]
     assert restored(*log).contested == {b"a": b"1", b"b": None}
     assert restored(*log, seal(5)).contested == {}
     assert restored(*log, seal(3, era=1)).contested == {}, "a new era outranks it"
 
 
-def test_half_of_a_state_that_no_fact_changed_is_gone_once_the_next_owner_has_written_over_it() -> None:
+def test_a_half_written_replay_is_gone_once_the_next_owner_has_overwritten_it() -> None:
     """A workflow that was folded again is written, half of it, by one who dies; the next owner knows nothing of it."""
     log = [(b"parked", b"w", mark(3)), seal(3), (b"header", b"w", mark(5))]
     over = [(key, value, mark(8, writer=2)) for key, value in restored(*log).contested.items()]
@@ -78,7 +78,7 @@ def test_half_of_a_state_that_no_fact_changed_is_gone_once_the_next_owner_has_wr
     assert restored(*log, *over, seal(8, writer=2)).state == {b"parked": b"w"}
 
 
-def test_what_a_process_that_was_replaced_writes_late_and_beyond_does_not_win_over_what_the_owner_wrote() -> None:
+def test_a_replaced_process_cannot_win_with_a_late_write_of_a_higher_version() -> None:
     """Both fold a workflow again. The one that sleeps was further on; its half comes once the owner is beyond, too."""
     log = [(b"w", b"parked", mark(3)), seal(3), (b"w", b"parked", mark(4, writer=2)), seal(4, writer=2)]
     late = [(b"w", b"header without steps", mark(5))]
@@ -96,7 +96,7 @@ def test_a_late_record_of_a_process_that_was_replaced_does_not_win() -> None:
     assert restored(*log).committed_version == StateVersion(0, 9)
 
 
-def test_what_a_retry_wrote_twice_or_behind_what_came_after_it_changes_nothing() -> None:
+def test_duplicated_or_reordered_writes_change_nothing() -> None:
     """Faust's producer is not idempotent."""
     log = [(b"a", b"1", mark(3)), (b"b", b"1", mark(3)), seal(3), (b"a", b"2", mark(5)), seal(5)]
     for again in log:
@@ -105,26 +105,26 @@ def test_what_a_retry_wrote_twice_or_behind_what_came_after_it_changes_nothing()
     assert restored(log[0], log[3], log[1], log[4], log[2]).state == restored(*log).state
 
 
-def test_an_older_state_behind_a_tombstone_stays_dropped() -> None:
+def test_an_older_state_after_a_tombstone_stays_dropped() -> None:
     found = restored((b"a", b"old", mark(2)), (b"a", None, mark(9)), seal(9), (b"a", b"old", mark(4, writer=2)))
     assert found.state == {}
     assert found.again == [(b"a", None, mark(9))]
 
 
-def test_what_counts_and_does_not_stand_last_is_to_be_written_again_with_its_mark() -> None:
+def test_a_committed_record_that_is_not_last_is_rewritten_with_its_version_stamp() -> None:
     log = [(b"a", b"new", mark(9)), seal(9), (b"a", b"old", mark(4, writer=2)), seal(4, writer=2)]
     assert restored(*log).again == [(COMMIT_MARKER_KEY, b"", mark(9)), (b"a", b"new", mark(9))]
     assert restored(*log, *restored(*log).again).again == []
 
 
-def test_a_new_era_outranks_all_that_was_written_before() -> None:
+def test_a_higher_rebuild_counter_outranks_all_earlier_records() -> None:
     log = [(b"a", b"1", mark(90)), (b"z", b"1", mark(90)), seal(90), (b"a", b"2", mark(4, era=1)), seal(4, era=1)]
     assert restored(*log).state == {b"a": b"2"}
     assert restored(*log).keys == {b"a", b"z"}
     assert restored(*log, (b"y", b"1", mark(95)), seal(95)).state == {b"a": b"2"}
 
 
-def test_an_era_that_was_begun_and_not_sealed_leaves_the_one_before_and_its_number_is_not_used_again() -> None:
+def test_an_uncommitted_rebuild_keeps_the_old_state_and_its_counter_is_not_reused() -> None:
     found = restored((b"a", b"1", mark(9)), seal(9), (b"a", b"2", mark(4, era=1)))
     assert found.state == {b"a": b"1"}
     assert found.era_max == 1
@@ -175,7 +175,9 @@ def compacted(log: list[Record]) -> list[Record]:
 
 
 @given(actions)
-def test_any_schedule_of_owners_and_zombies_restores_the_state_of_the_highest_seal(done: list[tuple[str, int]]) -> None:
+def test_any_schedule_of_owners_and_zombies_restores_the_state_of_the_highest_commit_marker(
+    done: list[tuple[str, int]],
+) -> None:
     facts: list[bytes] = []
     log: list[Record] = []
     owners = [Owner(0, -1), Owner(1, -1)]
@@ -273,7 +275,7 @@ folding = st.lists(
 
 
 @given(folding)
-def test_a_workflow_that_is_folded_again_is_never_known_by_half_nor_by_what_another_was_at(
+def test_a_replayed_workflow_is_never_restored_partly_or_from_another_owners_progress(
     done: list[tuple[str, int]],
 ) -> None:
     play(done)

@@ -57,7 +57,7 @@ def rebuilt(ledger: Ledger) -> Ledger:
     return anew
 
 
-def test_a_workflow_that_is_open_for_long_is_carried_once_each_time() -> None:
+def test_a_long_open_workflow_gets_one_snapshot_per_interval() -> None:
     ledger = open_for_long()
     assert len(carried(ledger)) == 1
     ledger.wait(HOUR_MS - 1, step_ms=HOUR_MS // 4)
@@ -66,7 +66,7 @@ def test_a_workflow_that_is_open_for_long_is_carried_once_each_time() -> None:
     assert len(carried(ledger)) == 2
 
 
-def test_a_carry_over_a_live_state_changes_nothing_of_it() -> None:
+def test_a_snapshot_does_not_change_live_state() -> None:
     ledger = open_for_long()
     before = content(ledger.workflow)
     [carry] = carried(ledger)
@@ -75,7 +75,7 @@ def test_a_carry_over_a_live_state_changes_nothing_of_it() -> None:
     assert ledger.workflow.header.carried_to == carry.folded_to
 
 
-def test_a_closed_workflow_is_not_carried() -> None:
+def test_a_closed_workflow_gets_no_snapshot() -> None:
     ledger = Ledger(TERMS)
     start = ledger.start()
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, workflow_offset=start))
@@ -83,7 +83,7 @@ def test_a_closed_workflow_is_not_carried() -> None:
     assert carried(ledger) == []
 
 
-def test_the_state_from_a_carry_and_the_facts_behind_it_is_the_state_from_the_start() -> None:
+def test_a_snapshot_and_the_later_events_give_the_same_state_as_a_full_replay() -> None:
     ledger = open_for_long()
     start = ledger.workflow.header.started_offset
     ledger.ended("label", StepStatus.UNKNOWN, workflow_offset=start)
@@ -102,7 +102,7 @@ def test_the_state_from_a_carry_and_the_facts_behind_it_is_the_state_from_the_st
     assert anew.probes() == ledger.probes()
 
 
-def test_facts_between_the_carried_state_and_its_carry_are_folded() -> None:
+def test_events_between_a_snapshots_state_and_its_record_are_applied() -> None:
     """A Carry is as of the moment it was made; what others wrote before it stood on the ledger is behind it."""
     ledger = open_for_long()
     start = ledger.workflow.header.started_offset
@@ -115,7 +115,7 @@ def test_facts_between_the_carried_state_and_its_carry_are_folded() -> None:
     assert content(anew.workflow) == content(ledger.workflow)
 
 
-def test_a_carry_whose_own_moment_is_gone_is_not_taken() -> None:
+def test_a_snapshot_is_ignored_if_the_events_right_after_its_state_have_expired() -> None:
     ledger = open_for_long()
     [carry] = carried(ledger)
     ledger.ledger_start = carry.folded_to + 2
@@ -133,7 +133,7 @@ def test_a_snapshot_whose_rows_are_not_json_is_ignored():
     assert assembler.newest(0) is None
 
 
-def test_a_long_workflow_is_carried_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_workflow_is_snapshotted_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("amends.processors.store.snapshots.PART_BYTES_MAX", 200)
     ledger = open_for_long(steps=20)
     assert len(carried(ledger)) > 3
@@ -155,7 +155,7 @@ def test_two_thousand_steps_with_their_arguments_fit_into_a_few_records() -> Non
 
 
 @pytest.mark.failure_case("C18")
-def test_a_silence_before_the_carry_still_counts_behind_it() -> None:
+def test_an_idle_gap_before_the_snapshot_still_counts_after_it() -> None:
     ledger = Ledger(TERMS)
     ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED, lease_ms=100 * HOUR_MS))
     start = ledger.start()
@@ -170,7 +170,7 @@ def test_a_silence_before_the_carry_still_counts_behind_it() -> None:
     assert content(anew.workflow) == content(ledger.workflow)
 
 
-def test_what_is_undone_is_not_undone_again_after_a_carry() -> None:
+def test_an_undone_step_is_not_undone_again_after_a_snapshot() -> None:
     ledger = open_for_long(steps=1)
     start = ledger.workflow.header.started_offset
     ledger.ended("label", StepStatus.FAILED, workflow_offset=start)
@@ -184,7 +184,7 @@ def test_what_is_undone_is_not_undone_again_after_a_carry() -> None:
     assert anew.commanded() == []
 
 
-def test_a_forgotten_workflow_that_was_carried_is_folded_again_from_there() -> None:
+def test_an_evicted_workflow_is_replayed_from_its_snapshot() -> None:
     ledger = open_for_long()
     start = ledger.workflow.header.started_offset
     ledger.ended("label", StepStatus.FAILED, workflow_offset=start)
@@ -199,7 +199,7 @@ def test_a_forgotten_workflow_that_was_carried_is_folded_again_from_there() -> N
     assert [[e[0] for e in command] for command in ledger.commanded()] == [["pay2", "pay1", "pay0"]]
 
 
-def test_no_fact_is_lost_that_waited_while_a_start_was_looked_for_that_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_event_is_lost_while_it_waits_for_the_search_for_an_expired_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("amends.processors.store.pending_replay.WAITING_MAX", 2)
     ledger = Ledger(TERMS)
     for _ in range(4):
@@ -246,7 +246,7 @@ def resumed_between_its_start_and_a_carry() -> Ledger:
     return ledger
 
 
-def test_a_start_that_resumed_begins_nothing_where_the_ledger_has_forgotten_what_it_resumed() -> None:
+def test_a_resume_begins_no_new_run_if_the_original_start_has_expired() -> None:
     ledger = resumed_between_its_start_and_a_carry()
     start = ledger.workflow.header.started_offset
     anew = recalled(ledger)
@@ -259,7 +259,7 @@ def test_a_start_that_resumed_begins_nothing_where_the_ledger_has_forgotten_what
 
 
 @pytest.mark.parametrize("heartbeats", [0, 2])
-def test_a_start_that_was_refused_for_what_the_ledger_has_forgotten_hides_no_later_instance(heartbeats: int) -> None:
+def test_a_start_rejected_because_of_an_expired_run_hides_no_later_run(heartbeats: int) -> None:
     ledger = Ledger(TERMS)
     ledger.start()
     ledger.report(WorkflowStatus.FAILED)
@@ -274,7 +274,7 @@ def test_a_start_that_was_refused_for_what_the_ledger_has_forgotten_hides_no_lat
     assert anew.partition.held() == 1
 
 
-def test_nothing_is_sent_of_a_state_before_the_ledger_was_folded_up_to_it() -> None:
+def test_a_restored_snapshot_sends_nothing_until_the_ledger_is_applied_up_to_it() -> None:
     ledger = resumed_between_its_start_and_a_carry()
     [carry] = carried(ledger)
     anew = Ledger(TERMS, ledger.now_ms)
@@ -288,7 +288,7 @@ def test_nothing_is_sent_of_a_state_before_the_ledger_was_folded_up_to_it() -> N
     assert [record for record in outputs if getattr(record, "workflow_id", "w") == "w"] == []
 
 
-def test_what_was_recalled_is_kept_and_goes_on_with_a_new_owner_before_its_carry_came() -> None:
+def test_a_preloaded_snapshot_survives_a_failover_before_its_record_is_reached() -> None:
     ledger = resumed_between_its_start_and_a_carry()
     anew = Ledger(TERMS, ledger.now_ms)
     for entry in ledger.entries[ledger.ledger_start :]:
@@ -300,7 +300,7 @@ def test_what_was_recalled_is_kept_and_goes_on_with_a_new_owner_before_its_carry
     assert content(anew.workflow) == content(ledger.workflow)
 
 
-def test_the_silence_between_a_carried_state_and_the_ledgers_first_record_counts() -> None:
+def test_the_idle_gap_between_a_snapshots_state_and_the_ledgers_first_record_counts() -> None:
     ledger = Ledger(TERMS)
     ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED, lease_ms=100 * HOUR_MS))
     start = ledger.start(lease_ms=HOUR_MS + LEASE_MS)

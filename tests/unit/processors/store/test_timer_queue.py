@@ -16,7 +16,7 @@ def slots(count: int) -> list[Slot]:
 
 
 @given(st.lists(st.one_of(st.tuples(st.integers(0, 3), TIMES), st.integers(0, 30)), max_size=60))
-def test_alarms_ring_as_a_list_that_is_searched_each_time_would(asked: list[tuple[int, int | None] | int]) -> None:
+def test_timers_fire_in_the_same_order_as_with_a_linear_search(asked: list[tuple[int, int | None] | int]) -> None:
     alarms, held = TimerQueue(), slots(4)
     awaited: dict[int, tuple[int, int]] = {}  # by number of the slot: when, and when that was set
     for moment, each in enumerate(asked):
@@ -37,7 +37,7 @@ def test_alarms_ring_as_a_list_that_is_searched_each_time_would(asked: list[tupl
         assert {s.started for s in alarms.later_than(7)} == {n for n, (at_ms, _) in awaited.items() if at_ms > 7}
 
 
-def test_an_alarm_that_is_put_off_again_and_again_takes_no_more_room() -> None:
+def test_a_timer_that_is_postponed_repeatedly_takes_no_more_memory() -> None:
     alarms, held = TimerQueue(), slots(3)
     for now_ms in range(1_000):
         for slot in held:

@@ -29,7 +29,7 @@ def opened(at_ms: int = 1_000) -> Breaker:
     return breaker
 
 
-def test_it_opens_when_undos_of_so_many_workflows_failed() -> None:
+def test_the_breaker_opens_when_undos_of_enough_workflows_have_failed() -> None:
     assert not after_failure(after_failure(CLOSED, "a", 1, 1, "", TERMS), "b", 1, 1, "", TERMS).is_open
     assert opened().is_open
     assert opened().retry_at_ms == 2_000
@@ -42,18 +42,18 @@ def test_one_workflow_alone_never_opens_it() -> None:
     assert not breaker.is_open
 
 
-def test_an_undo_that_takes_between_failures_begins_the_count_anew() -> None:
+def test_a_successful_undo_between_failures_resets_the_count() -> None:
     breaker = CLOSED
     for name in "abcdef":
         breaker = after_success(after_failure(breaker, name, 1, 1, "", TERMS), 2)
     assert breaker == CLOSED
 
 
-def test_a_success_of_a_tool_that_works_is_no_news() -> None:
+def test_a_success_leaves_a_closed_breaker_unchanged() -> None:
     assert after_success(CLOSED, 5) is CLOSED
 
 
-def test_what_began_before_it_opened_makes_it_pause_no_longer() -> None:
+def test_an_attempt_that_began_before_the_breaker_opened_does_not_extend_the_pause() -> None:
     breaker = opened()
     assert after_failure(breaker, "d", 900, 2_500, "", TERMS) is breaker
 
@@ -67,23 +67,23 @@ def test_each_probe_that_fails_doubles_the_pause_up_to_its_cap() -> None:
     assert pauses == [2_000, 4_000, 4_000, 4_000]
 
 
-def test_an_undo_that_takes_closes_it_and_what_had_begun_before_counts_for_nothing() -> None:
+def test_a_successful_undo_closes_the_breaker_and_earlier_attempts_are_ignored() -> None:
     breaker = after_success(opened(), 3_000)
     assert not breaker.is_open
     assert after_failure(breaker, "x", 2_999, 9_000, "", TERMS) is breaker
 
 
-def test_a_person_who_says_mended_has_it_tried_at_once() -> None:
+def test_an_operators_reset_allows_a_trial_at_once() -> None:
     assert after_operator_retry(opened(), "ann", 1_200).retry_at_ms == 1_200
     assert after_operator_retry(CLOSED, "ann", 1_200) is CLOSED
 
 
-def test_no_failures_no_breaker() -> None:
+def test_a_failure_threshold_of_zero_disables_the_breaker() -> None:
     never = BreakerConfig(failures=0)
     assert after_failure(CLOSED, "a", 1, 1, "", never) is CLOSED
 
 
-def test_people_are_told_when_it_is_open_for_long_again_at_each_pause_and_when_it_closed() -> None:
+def test_the_incident_is_published_when_open_for_long_at_each_pause_and_on_closing() -> None:
     breaker = opened()
     assert incident_due_ms(breaker, TERMS) == 6_000
     breaker = after_incident_published(breaker)
@@ -95,12 +95,12 @@ def test_people_are_told_when_it_is_open_for_long_again_at_each_pause_and_when_i
     assert incident_due_ms(after_incident_published(over), TERMS) is None
 
 
-def test_nobody_is_told_of_one_that_closed_before_long() -> None:
+def test_a_breaker_that_closes_soon_opens_no_incident() -> None:
     assert incident_due_ms(after_success(opened(), 2_000), TERMS) is None
 
 
 @pytest.mark.failure_case("C35")
-def test_all_partitions_speak_of_one_incident_of_a_tool() -> None:
+def test_all_partitions_share_one_incident_per_tool() -> None:
     first = build_breaker_incident("pay.charge", "pay", opened(), 7, 0, 9_000)
     second = build_breaker_incident("pay.charge", "pay", opened(5_000), 9, 3, 9_000)
     assert (
@@ -110,7 +110,7 @@ def test_all_partitions_speak_of_one_incident_of_a_tool() -> None:
     assert "TimeoutError: no" in first.detail
 
 
-def test_it_is_kept_as_it_is() -> None:
+def test_a_breaker_survives_a_serialization_round_trip() -> None:
     for breaker in (
         CLOSED,
         opened(),

@@ -42,7 +42,7 @@ def write(ledger, event):
     [{}, {"status": StepStatus.UNKNOWN, "probe": True}, {"status": StepStatus.UNKNOWN, "call": Idempotency.KEY}],
     ids=["undo", "probe", "re-send"],
 )
-def test_commands_that_nobody_picks_up_become_one_incident(options):
+def test_commands_that_no_compensator_picks_up_become_one_incident(options):
     ledger = waiting(40, **options)
     ledger.wait(55_000)
     assert ledger.incidents() == {}

@@ -114,7 +114,7 @@ def with_a_broken_tool(workflows: int) -> tuple[Ledger, Remote]:
 
 
 @pytest.mark.failure_case("C35")
-def test_a_broken_tool_is_left_alone_after_a_few_one_incident_says_so_and_when_mended_all_are_undone() -> None:
+def test_a_broken_tool_opens_its_breaker_and_one_incident_and_all_undos_finish_once_it_is_fixed() -> None:
     ledger, remote = with_a_broken_tool(500)
     for _ in range(60):
         remote.work()
@@ -145,7 +145,7 @@ def test_a_broken_tool_holds_up_no_other_of_its_lane() -> None:
     assert phases(ledger)["COMPENSATED"] == 100
 
 
-def test_a_run_is_cut_before_the_tool_that_is_left_alone() -> None:
+def test_a_batch_ends_before_a_tool_whose_breaker_is_open() -> None:
     ledger = ledger_of()
     remote = Remote(ledger)
     remote.broken.add("pay")
@@ -172,9 +172,7 @@ def test_after_the_pause_one_undo_is_tried_and_no_other_until_it_ended() -> None
 
 @pytest.mark.parametrize("dies", [False, True])
 @pytest.mark.parametrize("grace_ms", [10_000, 10_000_000], ids=["forgotten", "held"])
-def test_a_person_who_has_an_undo_of_a_forgotten_workflow_tried_again_says_that_its_tool_works(
-    grace_ms: int, dies: bool
-) -> None:
+def test_an_operators_retry_in_an_evicted_workflow_resets_the_tools_breaker(grace_ms: int, dies: bool) -> None:
     """Seen by the simulation (seeds 1211275, 1259960): what was first folded by a pass no breaker heard."""
     ledger = Ledger(PartitionConfig(grace_ms=grace_ms, breaker=BreakerConfig(1, 100_000, 100_000, 200_000)))
     started = ledger.start(lease_ms=10_000_000)
@@ -205,7 +203,7 @@ def test_a_person_who_has_an_undo_of_a_forgotten_workflow_tried_again_says_that_
     assert ledger.partition.breaker("pay") == mended
 
 
-def test_an_undo_that_was_let_through_is_tried_again_when_word_of_an_older_attempt_opens_the_breaker_anew() -> None:
+def test_a_trial_undo_is_retried_when_an_older_attempts_outcome_reopens_the_breaker() -> None:
     """Seen by the simulation (seed 1003932): it waited for the undo that had been let through, that is, for itself."""
     ledger = Ledger(PartitionConfig(breaker=BreakerConfig(1, 4_000, 8_000, 10_000)))
     turned(ledger, "w", TOOL)
@@ -257,7 +255,7 @@ def test_a_breaker_survives_a_restart_of_the_processor() -> None:
         assert len(ledger.commanded()) == before
 
 
-def test_the_incident_of_a_breaker_is_closed_by_whoever_owns_the_partition_then() -> None:
+def test_a_breakers_incident_is_closed_by_the_current_owner_of_the_partition() -> None:
     ledger, remote = with_a_broken_tool(20)
     for _ in range(20):
         remote.work_off()
@@ -294,7 +292,7 @@ def given_up(policy: Policy | None = None) -> Ledger:
 
 
 @pytest.mark.parametrize("build_resolution", [retry, retry_of_all])
-def test_a_person_who_has_an_undo_of_the_tool_tried_again_has_it_tried_at_once(
+def test_an_operators_retry_of_an_undo_lets_its_tool_be_tried_at_once(
     build_resolution: Callable[[int], Resolution],
 ) -> None:
     ledger = given_up()
@@ -307,7 +305,7 @@ def test_a_person_who_has_an_undo_of_the_tool_tried_again_has_it_tried_at_once(
 
 
 @pytest.mark.parametrize("build_resolution", [retry, retry_of_all])
-def test_the_first_of_two_people_who_have_an_undo_tried_again_says_nothing_of_its_tool(
+def test_the_first_of_two_operators_who_retry_an_undo_does_not_reset_the_breaker(
     build_resolution: Callable[[int], Resolution],
 ) -> None:
     ledger = given_up(Policy(second_person=frozenset({Decision.RETRY})))
@@ -320,7 +318,7 @@ def test_the_first_of_two_people_who_have_an_undo_tried_again_says_nothing_of_it
 
 
 @pytest.mark.failure_case("C35")
-def test_a_person_who_says_that_a_tool_is_mended_has_it_tried_at_once_and_no_workflow_is_made_of_it() -> None:
+def test_a_breaker_reset_allows_a_trial_at_once_and_creates_no_workflow() -> None:
     ledger, remote = with_a_broken_tool(50)
     for _ in range(20):
         remote.work_off()
@@ -340,7 +338,7 @@ def test_a_person_who_says_that_a_tool_is_mended_has_it_tried_at_once_and_no_wor
     assert breaker_incidents(ledger)[-1].state.value == "OPEN"
 
 
-def test_what_the_world_changed_says_nothing_about_the_tool() -> None:
+def test_changed_since_failures_do_not_open_the_breaker() -> None:
     ledger = ledger_of()
     for number in range(20):
         turned(ledger, f"w{number}")
@@ -351,7 +349,7 @@ def test_what_the_world_changed_says_nothing_about_the_tool() -> None:
     assert not ledger.partition.breaker("pay").is_open
 
 
-def test_undos_that_are_refused_for_good_one_after_another_open_it_too() -> None:
+def test_consecutive_non_retryable_failures_open_the_breaker_too() -> None:
     """Wrong credentials are refused for good: 10,000 dead letters would say the same."""
     ledger = ledger_of()
     for number in range(20):
@@ -367,7 +365,7 @@ def test_undos_that_are_refused_for_good_one_after_another_open_it_too() -> None
 # --- places, rates, turns ---------------------------------------------------------------------------------------------
 
 
-def test_at_most_so_many_undos_of_a_tool_are_under_way() -> None:
+def test_concurrent_undos_of_a_tool_are_limited() -> None:
     ledger = ledger_of(tool_undos_max=10)
     remote = Remote(ledger)
     for number in range(100):
@@ -388,7 +386,7 @@ def test_a_tool_that_is_full_holds_up_no_other_of_its_lane_and_a_full_lane_does(
     assert heads == {"pay": 3, "book": 2}
 
 
-def test_whoever_turned_first_goes_first() -> None:
+def test_the_earliest_rollback_goes_first() -> None:
     ledger = ledger_of(tool_undos_max=1)
     remote = Remote(ledger)
     for number in range(30):
@@ -398,7 +396,7 @@ def test_whoever_turned_first_goes_first() -> None:
     assert [command[0][0] for command in ledger.commanded()] == [f"w{number}.pay" for number in range(30)]
 
 
-def test_whoever_turned_first_goes_first_after_a_restart_too() -> None:
+def test_the_earliest_rollback_goes_first_after_a_restart_too() -> None:
     ledger = ledger_of(tool_undos_max=1)
     remote = Remote(ledger)
     for number in (3, 1, 2, 0):
@@ -414,7 +412,7 @@ def test_whoever_turned_first_goes_first_after_a_restart_too() -> None:
     assert [command[0][0] for command in ledger.commanded()] == ["w3.pay", "w1.pay", "w2.pay", "w0.pay"]
 
 
-def test_a_run_is_cut_to_the_rate_of_its_lane() -> None:
+def test_a_batch_is_shortened_to_the_rate_of_its_lane() -> None:
     ledger = ledger_of(lane_undos_per_minute=60)
     ledger.start()
     for name in "abc":
@@ -461,7 +459,7 @@ def test_a_tool_has_the_bounds_of_its_own_contract_and_the_others_those_of_the_p
     assert not ledger.partition.breaker("book").is_open
 
 
-def test_each_partition_has_its_share_of_what_is_bounded_over_all() -> None:
+def test_each_partition_has_its_share_of_a_global_limit() -> None:
     ledger = ledger_of(tool_undos_max=20, partitions=8)
     for number in range(10):
         turned(ledger, f"w{number}")
@@ -479,7 +477,7 @@ def test_new_work_goes_on_while_undos_wait() -> None:
     assert phases(ledger)["SUCCEEDED"] == 1
 
 
-def test_a_place_is_given_back_whatever_ends_an_attempt() -> None:
+def test_a_slot_is_released_however_an_attempt_ends() -> None:
     ends = (UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO, UndoStatus.FAILED, UndoStatus.UNKNOWN, UndoStatus.RELEASED)
     ledger = ledger_of(tool_undos_max=1)
     for number, status in enumerate(ends):
@@ -492,7 +490,7 @@ def test_a_place_is_given_back_whatever_ends_an_attempt() -> None:
     assert ledger.partition.undos_waiting() == 0
 
 
-def test_a_run_that_stopped_gives_back_the_places_behind_it() -> None:
+def test_a_stopped_batch_releases_its_remaining_slots() -> None:
     ledger = ledger_of()
     turned(ledger, "w", TOOL, OTHER)
     assert ledger.partition.undos_under_way("pay") == 1
@@ -504,7 +502,7 @@ def test_a_run_that_stopped_gives_back_the_places_behind_it() -> None:
 # --- what the fold promises of budgets --------------------------------------------------------------------------------
 
 
-def test_what_was_commanded_and_has_not_begun_gives_its_place_to_what_is_undone_before_it() -> None:
+def test_an_unstarted_command_yields_its_slot_to_an_undo_that_must_run_before_it() -> None:
     """Seen by the simulation: each waited for the other, for ever, and nobody was told."""
     ledger = ledger_of(lane_undos_max=1)
     turned(ledger, "w", TOOL, OTHER)
@@ -518,7 +516,7 @@ def test_what_was_commanded_and_has_not_begun_gives_its_place_to_what_is_undone_
 
 
 @pytest.mark.parametrize("late", ["child", "open call", "call that halts"])
-def test_what_was_commanded_and_is_held_up_since_keeps_no_other_workflow_from_its_place(late: str) -> None:
+def test_a_command_that_has_become_blocked_keeps_no_other_workflow_from_its_slot(late: str) -> None:
     """Where the other is the child that it waits for, each waited for the other for ever."""
     ledger = ledger_of(lane_undos_max=1)
     turned(ledger, "w")
@@ -535,7 +533,7 @@ def test_what_was_commanded_and_is_held_up_since_keeps_no_other_workflow_from_it
     assert ledger.commanded()[-1] == [("other.pay", 0, 0)]
 
 
-def test_what_is_left_of_a_run_is_not_commanded_on_the_place_of_what_has_begun_of_it() -> None:
+def test_the_rest_of_a_batch_is_not_commanded_on_the_slot_of_its_running_member() -> None:
     """Seen by the simulation (seed 1345979): two were under way at a lane that bears one."""
     ledger = ledger_of(lane_undos_max=1)
     ledger.start(lease_ms=10_000_000)
@@ -559,7 +557,7 @@ def test_what_is_left_of_a_run_is_not_commanded_on_the_place_of_what_has_begun_o
 
 
 @pytest.mark.parametrize("again", ["cut", "parted"])
-def test_a_run_that_is_commanded_again_and_shorter_keeps_the_places_that_its_first_command_may_use(again: str) -> None:
+def test_a_batch_that_is_commanded_again_shorter_keeps_the_slots_of_its_first_command(again: str) -> None:
     """Seen by the simulation (seed 101070536): the first command was only late, and ran on beside another workflow."""
     ledger = ledger_of(lane_undos_max=1, **({"tool_undos_max": 1} if again == "cut" else {}))
     ledger.start(lease_ms=10_000_000)

@@ -32,7 +32,7 @@ def asked(ledger: Ledger) -> list[str]:
 
 @BOTH
 @pytest.mark.parametrize("bound", ["tool_undos_max", "lane_undos_max"])
-def test_no_more_are_under_way_than_there_are_places_however_often_they_are_repeated(
+def test_probes_and_resends_stay_within_the_slots_however_often_they_are_repeated(
     contract: Contract, bound: str
 ) -> None:
     ledger = behind_an_outage(contract, **{bound: 2})
@@ -44,14 +44,14 @@ def test_no_more_are_under_way_than_there_are_places_however_often_they_are_repe
 
 @BOTH
 @pytest.mark.parametrize("bound", ["tool_undos_per_minute", "lane_undos_per_minute"])
-def test_all_are_asked_about_at_the_rate(contract: Contract, bound: str) -> None:
+def test_all_unknown_calls_are_reconciled_at_the_configured_rate(contract: Contract, bound: str) -> None:
     ledger = behind_an_outage(contract, **{bound: 60})
     for count in range(1, len(NAMES) + 1):
         assert asked(ledger) == NAMES[:count]
         ledger.wait(1_000)
 
 
-def test_who_was_answered_in_vain_asks_again_behind_all_that_wait() -> None:
+def test_an_inconclusive_probe_is_requeued_after_all_waiting_ones() -> None:
     ledger = behind_an_outage(PROBED, tool_undos_max=1)
     for name in NAMES:
         assert ledger.probes()[-1].step_id == name
@@ -61,7 +61,7 @@ def test_who_was_answered_in_vain_asks_again_behind_all_that_wait() -> None:
     assert ledger.probes()[-1].step_id == "w0"
 
 
-def test_a_call_that_is_sent_again_has_its_place_until_it_ends() -> None:
+def test_a_resent_call_holds_its_slot_until_it_ends() -> None:
     ledger = behind_an_outage(RESENT, tool_undos_max=1)
     ledger.started("w0", RESENT, attempt="c1", writer=Party.COMPENSATOR, lease_ms=60_000)
     ledger.wait(20_000)
@@ -71,14 +71,14 @@ def test_a_call_that_is_sent_again_has_its_place_until_it_ends() -> None:
 
 
 @BOTH
-def test_a_command_that_is_lost_and_needed_no_more_keeps_no_place(contract: Contract) -> None:
+def test_a_lost_command_that_is_no_longer_needed_holds_no_slot(contract: Contract) -> None:
     ledger = behind_an_outage(contract, tool_undos_max=1)
     ledger.resolve("w0", Decision.ABSENT, "p1")
     ledger.wait(ledger.terms.command_repeat_ms)
     assert asked(ledger) == NAMES[:2]
 
 
-def test_undos_do_not_wait_for_them() -> None:
+def test_undos_do_not_wait_for_probe_slots() -> None:
     ledger = behind_an_outage(PROBED, tool_undos_max=1, lane_undos_max=1)
     turned(ledger, "sure", PROBED)
     assert ledger.commanded() == [[("sure.pay", 0, 0)]]
@@ -110,7 +110,7 @@ def test_two_versions_of_a_tool_with_other_bounds_both_go_on() -> None:
     assert sorted(asked(ledger)) == ["a", "a1"]
 
 
-def test_who_polls_starves_neither_its_own_workflow_nor_another() -> None:
+def test_a_polling_probe_starves_neither_its_own_workflow_nor_another() -> None:
     ledger, full, slow = ledger_of(), bounded("book", undos_max=1), bounded("pay", undos_per_minute=60)
     fails_with_unknown(ledger, "a", full, full, slow, slow)
     fails_with_unknown(ledger, "b", slow)

@@ -78,7 +78,7 @@ KINDS = ["contradiction", "effect_after_success", "failed_after_success", "savep
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("decision", [Decision.ACCEPT_LOSS, Decision.MARK_UNDONE])
-def test_a_person_closes_what_nothing_waits_for(kind: str, decision: Decision) -> None:
+def test_an_operator_can_close_an_incident_that_blocks_nothing(kind: str, decision: Decision) -> None:
     ledger = led_to(kind)
     acknowledge(ledger, kind, decision=decision)
     assert ledger.incidents()[kind] == "CLOSED"
@@ -94,7 +94,7 @@ def test_an_acknowledgement_of_another_version_or_kind_closes_nothing(kind: str)
     assert ledger.incidents()[kind] == "OPEN"
 
 
-def test_a_call_behind_a_success_is_an_incident_until_it_is_known_not_to_have_been_made() -> None:
+def test_a_call_after_a_success_is_an_incident_until_it_is_known_to_have_had_no_effect() -> None:
     keyed = contract_of("x", call=Idempotency.KEY)
     for status, state in (
         (StepStatus.UNKNOWN, "OPEN"),
@@ -114,7 +114,7 @@ def test_a_call_behind_a_success_is_an_incident_until_it_is_known_not_to_have_be
         assert ledger.incidents() == {"effect_after_success": "CLOSED"}
 
 
-def test_a_call_behind_a_success_that_its_remote_takes_for_the_one_before_is_no_incident() -> None:
+def test_a_call_after_a_success_that_the_service_deduplicates_is_no_incident() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("x", contract_of("x", call=Idempotency.KEY))
@@ -124,14 +124,14 @@ def test_a_call_behind_a_success_that_its_remote_takes_for_the_one_before_is_no_
     assert ledger.incidents() == {}
 
 
-def test_kinds_that_something_waits_for_are_not_acknowledged() -> None:
+def test_blocking_incident_kinds_cannot_be_acknowledged() -> None:
     assert not ACKNOWLEDGED & {"undo_failed", "unknown", "irreversible", "unreadable", "lane_missing"}
 
 
 # --- records nobody can read ------------------------------------------------------------------------------------------
 
 
-def test_records_that_could_not_be_read_are_bounded_and_none_is_forgotten(ledger: Ledger) -> None:
+def test_unreadable_records_are_bounded_and_none_is_lost(ledger: Ledger) -> None:
     ledger.start()
     offsets = [ledger.append(None, raw=b"junk", key=b"w") for _ in range(UNREAD_MAX + 3)]
     header = ledger.workflow.header
@@ -168,7 +168,7 @@ def called(ledger: Ledger, step: str, digest: str, end: StepStatus) -> None:
 @pytest.mark.parametrize(
     ("digests", "phase"), [(("a", "a"), "SUCCEEDED"), (("a", "b"), "COMPENSATED"), (("", "b"), "SUCCEEDED")]
 )
-def test_a_denied_call_was_done_again_if_the_same_tool_had_the_same_arguments(
+def test_an_absent_call_counts_as_repeated_if_the_same_tool_had_the_same_arguments(
     ledger: Ledger, digests: tuple[str, str], phase: str
 ) -> None:
     ledger.start()
@@ -195,7 +195,7 @@ def begun_by(ledger: Ledger, instance: str, **attributes: str) -> None:
 
 
 @pytest.mark.parametrize("status", [WorkflowStatus.SUCCEEDED, WorkflowStatus.FAILED])
-def test_only_the_owner_claims_success_or_failure(ledger: Ledger, status: WorkflowStatus) -> None:
+def test_only_the_owner_reports_success_or_failure(ledger: Ledger, status: WorkflowStatus) -> None:
     begun_by(ledger, "a")
     ledger.did("x", X)
     report_from(ledger, "helper", status)
@@ -204,7 +204,7 @@ def test_only_the_owner_claims_success_or_failure(ledger: Ledger, status: Workfl
     assert ledger.phase != "RUNNING"
 
 
-def test_who_resumes_is_the_owner_from_then_on(ledger: Ledger) -> None:
+def test_the_resuming_agent_becomes_the_owner(ledger: Ledger) -> None:
     begun_by(ledger, "a")
     begun_by(ledger, "b", on_existing="resume")
     report_from(ledger, "a", WorkflowStatus.FAILED)
@@ -213,14 +213,14 @@ def test_who_resumes_is_the_owner_from_then_on(ledger: Ledger) -> None:
     assert ledger.phase == "SUCCEEDED"
 
 
-def test_a_helper_may_ask_for_undoing(ledger: Ledger) -> None:
+def test_a_helper_may_request_a_rollback(ledger: Ledger) -> None:
     begun_by(ledger, "a")
     ledger.did("x", X)
     report_from(ledger, "helper", WorkflowStatus.ROLLBACK_REQUESTED)
     assert ledger.phase == "TURNED"
 
 
-def test_of_two_claims_the_first_in_the_order_of_the_ledger_counts(ledger: Ledger) -> None:
+def test_the_first_of_two_reported_outcomes_in_the_ledger_counts(ledger: Ledger) -> None:
     ledger.start()
     ledger.did("x", X)
     ledger.report(WorkflowStatus.SUCCEEDED)

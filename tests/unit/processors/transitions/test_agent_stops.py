@@ -12,7 +12,7 @@ from amends.schemas.policy import PastPivot, Policy, encode_policy
 
 
 @pytest.mark.parametrize("fails_over", [False, True])
-def test_the_silence_of_an_agent_is_not_blamed_on_the_interruption_of_the_one_before(fails_over):
+def test_missed_heartbeats_are_not_blamed_on_the_previous_agents_interruption(fails_over):
     ledger, policy = Ledger(), encode_policy(Policy(past_pivot=PastPivot.FINISH))
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=1_000, policy=policy))
     ledger.did("s", replace(contract_of("pay"), pivot=True))

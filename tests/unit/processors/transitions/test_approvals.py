@@ -94,7 +94,7 @@ def incidents(ledger: Ledger) -> list[str]:
     return [incident.kind for _, incident in ledger.workflow.list_open_incidents()]
 
 
-def test_a_request_is_an_incident_until_a_person_decides() -> None:
+def test_a_request_is_an_incident_until_an_operator_decides() -> None:
     for decision, state in ((Decision.APPROVE, "granted"), (Decision.REJECT, "rejected")):
         ledger = asked()
         assert incidents(ledger) == ["approval"]
@@ -190,7 +190,7 @@ def test_of_two_agents_that_wait_for_one_grant_only_the_first_uses_it() -> None:
     assert (state_of(ledger), incidents(ledger)) == ("used", [])
 
 
-def test_a_grant_that_the_first_gives_back_is_not_used_by_whom_it_was_refused_to() -> None:
+def test_a_returned_grant_is_not_used_by_the_attempt_that_was_denied_it() -> None:
     ledger = asked()
     ledger.append(ruling(ledger))
     started(ledger)
@@ -206,7 +206,7 @@ def test_a_grant_that_the_first_gives_back_is_not_used_by_whom_it_was_refused_to
 @pytest.mark.parametrize(
     ("end", "undone"), [(StepStatus.NOT_EXECUTED, False), (StepStatus.SUCCEEDED, True), (StepStatus.UNKNOWN, True)]
 )
-def test_what_stands_before_a_savepoint_is_not_undone_for_an_attempt_behind_it_that_was_not_accepted(
+def test_a_step_before_a_savepoint_is_not_undone_for_an_unapproved_attempt_after_it(
     end: StepStatus, undone: bool
 ) -> None:
     """Seen by the simulation (seed 2200124). Where it was sent all the same it has an effect of its own."""
@@ -226,7 +226,7 @@ def test_what_stands_before_a_savepoint_is_not_undone_for_an_attempt_behind_it_t
     assert (step_of(ledger).undo is not None) is undone
 
 
-def test_a_remote_that_takes_two_sends_for_one_call_may_be_sent_to_twice_with_one_grant() -> None:
+def test_one_grant_allows_two_sends_if_the_service_deduplicates_them() -> None:
     ledger = Ledger()
     ledger.start(lease_ms=600_000)
     request(ledger, contract=KEYED)
@@ -237,7 +237,7 @@ def test_a_remote_that_takes_two_sends_for_one_call_may_be_sent_to_twice_with_on
 
 
 @pytest.mark.parametrize("stands", [True, False])
-def test_a_call_that_a_turn_left_standing_is_sent_again_with_the_grant_that_it_used(stands: bool) -> None:
+def test_a_call_that_a_rollback_kept_is_resent_with_its_original_grant(stands: bool) -> None:
     booking = replace(contract_of("hall.book", call=Idempotency.KEY), approval_ms=60_000)
     ledger = Ledger()
     ledger.start(lease_ms=600_000)
@@ -263,7 +263,7 @@ def is_cleared(ledger: Ledger, attempt: str) -> bool:
     )
 
 
-def test_who_was_refused_does_not_call_on_a_grant_that_another_has_used_since() -> None:
+def test_a_denied_attempt_cannot_use_a_grant_that_another_has_used_since() -> None:
     ledger = Ledger()
     ledger.start(lease_ms=600_000)
     request(ledger, contract=KEYED)
@@ -273,7 +273,7 @@ def test_who_was_refused_does_not_call_on_a_grant_that_another_has_used_since() 
     assert (is_cleared(ledger, "early"), is_cleared(ledger, "p1")) == (False, True)
 
 
-def test_who_was_refused_is_told_so_however_many_others_have_asked_since() -> None:
+def test_a_denied_attempt_stays_denied_however_many_requests_follow() -> None:
     ledger = asked()
     ledger.append(ruling(ledger))
     for number in range(STATUS_APPROVALS_MAX):
@@ -293,7 +293,7 @@ def test_a_grant_that_was_used_lets_no_other_arguments_through_under_its_key() -
     assert (is_cleared(ledger, "q1"), incidents(ledger)) == (False, ["not_approved"])
 
 
-def test_nobody_is_asked_for_a_second_call_in_a_step_that_was_sent() -> None:
+def test_a_step_that_was_sent_opens_no_second_approval_request() -> None:
     ledger = asked()
     ledger.append(ruling(ledger))
     started(ledger)
@@ -302,7 +302,7 @@ def test_nobody_is_asked_for_a_second_call_in_a_step_that_was_sent() -> None:
     assert [(t.state, t.by) for t in ledger.of(WorkflowEcho)[-1].approvals] == [("used", "p1")]
 
 
-def test_a_start_written_again_behind_its_end_uses_no_grant() -> None:
+def test_a_duplicate_start_after_the_attempts_end_uses_no_grant() -> None:
     ledger = asked()
     ledger.append(ruling(ledger))
     started(ledger)
@@ -333,7 +333,7 @@ def test_other_arguments_than_were_approved_are_an_incident() -> None:
     assert incidents(ledger) == ["not_approved"]
 
 
-def test_a_call_that_nobody_was_asked_for_is_an_incident_only_where_somebody_must_be() -> None:
+def test_an_unapproved_call_is_an_incident_only_in_enforce_mode() -> None:
     for observe, kinds in ((False, ["not_approved"]), (True, [])):
         ledger = Ledger()
         ledger.start(mode="observe" if observe else "enforce")
@@ -342,7 +342,7 @@ def test_a_call_that_nobody_was_asked_for_is_an_incident_only_where_somebody_mus
         assert incidents(ledger) == kinds
 
 
-def test_a_person_may_take_a_grant_back_before_it_is_used() -> None:
+def test_an_operator_may_revoke_a_grant_before_it_is_used() -> None:
     ledger = asked()
     ledger.append(ruling(ledger))
     ledger.append(ruling(ledger, Decision.REJECT, by="cid", reason="fraud"))
@@ -364,7 +364,7 @@ def test_a_rejected_call_stays_rejected_whichever_step_or_epoch_raises_it_again(
     assert (state_of(ledger, "v"), incidents(ledger)) == ("requested", ["approval"])
 
 
-def test_a_turn_makes_an_unused_grant_void_and_closes_what_is_asked_for() -> None:
+def test_a_rollback_voids_an_unused_grant_and_closes_open_requests() -> None:
     for granted in (True, False):
         ledger = Ledger()
         ledger.start(lease_ms=600_000)
@@ -380,7 +380,7 @@ def test_a_turn_makes_an_unused_grant_void_and_closes_what_is_asked_for() -> Non
         assert incidents(ledger) == ["not_approved"]
 
 
-def test_a_turn_leaves_the_outcome_of_a_used_grant_unknown() -> None:
+def test_a_rollback_leaves_the_outcome_of_a_used_grant_unknown() -> None:
     ledger = asked()
     ledger.append(ruling(ledger))
     started(ledger)
@@ -400,7 +400,7 @@ def test_a_request_holds_nothing_open() -> None:
         assert state_of(ledger) == "requested"
 
 
-def test_an_approval_survives_its_own_bytes() -> None:
+def test_an_approval_survives_a_serialization_round_trip() -> None:
     ledger = asked()
     ledger.append(ruling(ledger, reason="fine"))
     step = step_of(ledger)
@@ -454,7 +454,7 @@ def refused(call: object, *arguments: object) -> NotApproved:
     return found.value
 
 
-def test_a_call_waits_for_a_person_without_a_lease_and_is_made_when_he_grants_it(processed: ProcessedRuntime) -> None:
+def test_a_call_waits_for_an_operator_without_a_lease_and_is_made_once_granted(processed: ProcessedRuntime) -> None:
     def person() -> None:
         wait_for(lambda: "REQUESTED" in statuses(processed))
         assert not processed.ledger.partition.workflow("w").live  # type: ignore[union-attr]
@@ -482,7 +482,7 @@ async def test_a_task_waits_too(processed: ProcessedRuntime) -> None:
     assert statuses(processed, "bank.post") == ["REQUESTED", "STARTED", "SUCCEEDED"]
 
 
-def test_who_was_not_answered_calls_again_later_and_meets_the_same_request(processed: ProcessedRuntime) -> None:
+def test_an_unanswered_call_that_is_repeated_later_finds_the_same_request(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         assert not refused(wire, "acme", 5).rejected
         refused(wire, "acme", 5)
@@ -513,7 +513,7 @@ def test_the_approval_comes_days_later_in_another_process(processed: ProcessedRu
     assert WORLD == ["order cup", "wire acme 5"]
 
 
-def test_a_model_that_plans_it_again_meets_the_same_request(processed: ProcessedRuntime) -> None:
+def test_a_replanned_call_finds_the_same_request(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         refused(wire.options(tool_call_id="1"), "acme", 5)
         decide(processed)
@@ -537,7 +537,7 @@ def test_a_rejected_call_raised_again_with_the_same_arguments_stays_rejected(pro
 
 @pytest.mark.failure_case("C34")
 @pytest.mark.parametrize("by", ["ann", "payer"])
-def test_who_asks_cant_approve(processed: ProcessedRuntime, by: str) -> None:
+def test_the_requester_cannot_approve(processed: ProcessedRuntime, by: str) -> None:
     with workflow("w", agent="payer", requested_by="ann"):
         refused(wire, "acme", 5)
         decide(processed, by=by)
@@ -558,7 +558,7 @@ def test_a_grant_that_expired_on_the_way_is_not_used(
         assert wire("acme", 5) == "wired acme"
 
 
-def test_a_grant_that_expires_before_its_intent_stands_is_not_used(processed: ProcessedRuntime) -> None:
+def test_a_grant_that_expires_before_the_intent_is_written_is_not_used(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         refused(wire, "acme", 5)
         decide(processed, expires_at_ms=clock.wall_ms() + 60_000)
@@ -579,7 +579,7 @@ def test_a_grant_that_expires_before_its_intent_stands_is_not_used(processed: Pr
     assert not WORLD
 
 
-def test_a_turn_while_a_person_is_waited_for_ends_the_wait(processed: ProcessedRuntime) -> None:
+def test_a_rollback_ends_the_wait_for_an_approval(processed: ProcessedRuntime) -> None:
     def person() -> None:
         wait_for(lambda: "REQUESTED" in statuses(processed))
         processed.ledger.add(WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann"))
@@ -593,7 +593,7 @@ def test_a_turn_while_a_person_is_waited_for_ends_the_wait(processed: ProcessedR
     assert not WORLD
 
 
-def test_after_an_undo_a_grant_of_before_is_void(processed: ProcessedRuntime) -> None:
+def test_an_earlier_grant_is_void_after_an_undo(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         wf.savepoint("start")
         refused(wire, "acme", 5)

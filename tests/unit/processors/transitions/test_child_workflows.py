@@ -30,7 +30,7 @@ def test_a_finished_child_is_undone_for_its_parent_in_the_order_of_the_parent(ch
     assert len(made.requests(child)) == 1
 
 
-def test_a_running_child_is_turned_and_its_late_effects_are_undone() -> None:
+def test_a_running_child_is_rolled_back_and_its_late_effects_are_undone() -> None:
     made = ParentChildCluster()
     made.start("p")
     made.child("p", "d")
@@ -44,7 +44,7 @@ def test_a_running_child_is_turned_and_its_late_effects_are_undone() -> None:
     assert (made.phase("p"), made.phase("d")) == ("COMPENSATED", "COMPENSATED")
 
 
-def test_the_undoing_goes_through_every_generation() -> None:
+def test_a_rollback_reaches_grandchildren() -> None:
     made = ParentChildCluster()
     made.start("p")
     made.did("p", "book", BOOK)
@@ -61,7 +61,7 @@ def test_the_undoing_goes_through_every_generation() -> None:
     assert {made.phase(id) for id in ("p", "d", "g")} == {"COMPENSATED"}
 
 
-def test_a_child_that_failed_is_its_own_matter_and_the_parent_goes_on() -> None:
+def test_a_failed_child_does_not_fail_its_parent() -> None:
     made = ParentChildCluster()
     made.start("p")
     made.did("p", "book", BOOK)
@@ -86,7 +86,7 @@ def test_a_parents_success_waits_for_no_child() -> None:
     assert (made.phase("p"), made.phase("d")) == ("SUCCEEDED", "RUNNING")
 
 
-def test_a_succeeded_parent_that_a_person_has_undone_takes_its_children_with_it() -> None:
+def test_an_operators_rollback_of_a_successful_parent_includes_its_children() -> None:
     made, _ = parent_with_child()
     made.succeeded("p")
     made.settle()
@@ -95,7 +95,7 @@ def test_a_succeeded_parent_that_a_person_has_undone_takes_its_children_with_it(
     assert made.undone == ["pay", "ship", "book"]
 
 
-def test_a_detached_child_stands_alone() -> None:
+def test_a_detached_child_is_independent() -> None:
     made = ParentChildCluster()
     made.start("p")
     made.announce("p", "d", detached=True)
@@ -106,7 +106,7 @@ def test_a_detached_child_stands_alone() -> None:
     assert (made.phase("p"), made.phase("d"), made.undone) == ("COMPENSATED", "RUNNING", [])
 
 
-def test_a_turn_to_a_savepoint_undoes_the_children_begun_after_it() -> None:
+def test_a_rollback_to_a_savepoint_undoes_the_children_started_after_it() -> None:
     made = ParentChildCluster()
     made.start("p")
     made.child("p", "d")
@@ -162,7 +162,7 @@ def test_a_processor_that_died_before_its_checkpoint_asks_and_answers_again(kill
     assert (made.phase("p"), made.phase("d")) == ("COMPENSATED", "COMPENSATED")
 
 
-def test_both_processors_restored_from_their_checkpoints_know_the_family_as_before() -> None:
+def test_both_processors_restore_the_parent_and_child_links_from_their_checkpoints() -> None:
     made, _ = parent_with_child()
     before = made.record_of("p", "d"), made.held("d").header.parent_link  # type: ignore[union-attr]
     made.crash(0)
@@ -199,7 +199,7 @@ def test_an_answer_for_an_earlier_use_of_the_id_is_not_taken_for_this_one() -> N
     assert made.undone == ["pay", "ship", "book"]
 
 
-def test_an_answer_older_than_what_is_known_says_nothing() -> None:
+def test_an_outdated_answer_is_ignored() -> None:
     made, announced = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
@@ -221,7 +221,7 @@ def test_an_answer_older_than_what_is_known_says_nothing() -> None:
 
 
 @pytest.mark.parametrize("unborn_first", [False, True])
-def test_that_nothing_began_does_not_outweigh_a_child_that_waits_for_people(unborn_first: bool) -> None:
+def test_a_never_started_answer_does_not_override_a_child_that_waits_for_an_operator(unborn_first: bool) -> None:
     """Seen beside seed 117309158: the child was resumed behind the request, and both answer its repeats."""
     parent = Ledger()
     parent.start()
@@ -234,7 +234,7 @@ def test_that_nothing_began_does_not_outweigh_a_child_that_waits_for_people(unbo
     assert (parent.phase, parent.incidents()) == ("TURNED", {"child_waits": "OPEN"})
 
 
-def test_a_request_of_somebody_who_is_not_its_parent_turns_nobody() -> None:
+def test_a_request_from_a_workflow_that_is_not_the_parent_rolls_nothing_back() -> None:
     made, announced = parent_with_child()
     made.start("parent")
     made.add(
@@ -257,7 +257,7 @@ def test_a_request_of_somebody_who_is_not_its_parent_turns_nobody() -> None:
 # --- what waits for people ----------------------------------------------------------------------------------------
 
 
-def test_a_child_whose_rest_waits_for_people_holds_nothing_up_and_keeps_its_parent_open() -> None:
+def test_a_child_that_waits_for_an_operator_blocks_nothing_and_keeps_its_parent_open() -> None:
     made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
@@ -274,7 +274,7 @@ def test_a_child_whose_rest_waits_for_people_holds_nothing_up_and_keeps_its_pare
     ("decision", "phase"),
     [(Decision.MARK_UNDONE, "COMPENSATED"), (Decision.ACCEPT_LOSS, "CLOSED_WITH_LOSS")],
 )
-def test_what_people_decide_on_a_child_closes_its_parent_too(decision: Decision, phase: str) -> None:
+def test_an_operators_decision_on_a_child_closes_its_parent_too(decision: Decision, phase: str) -> None:
     made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
@@ -286,7 +286,7 @@ def test_what_people_decide_on_a_child_closes_its_parent_too(decision: Decision,
     assert made.incidents("p") == {"child_waits": "CLOSED"}
 
 
-def test_a_person_may_accept_the_loss_of_a_child_at_its_parent() -> None:
+def test_an_operator_may_accept_the_loss_of_a_child_at_its_parent() -> None:
     made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
@@ -300,7 +300,7 @@ def test_a_person_may_accept_the_loss_of_a_child_at_its_parent() -> None:
     assert (made.phase("p"), made.phase("d")) == ("COMPENSATED", "COMPENSATED")
 
 
-def test_a_person_may_have_a_child_asked_again() -> None:
+def test_an_operator_may_repeat_the_request_to_a_child() -> None:
     made, _ = parent_with_child()
     made.failing.add("ship")
     made.failed("p")
@@ -331,7 +331,7 @@ def test_a_child_that_halts_before_an_irreversible_call_answers_its_parent(end: 
 
 
 @pytest.mark.parametrize("who_says_so", ["its policy", "its policy, of irreversible calls", "its tool"])
-def test_a_child_that_halts_answers_when_nothing_moves_any_more(who_says_so: str) -> None:
+def test_a_halted_child_answers_once_it_can_make_no_more_progress(who_says_so: str) -> None:
     made = ParentChildCluster()
     made.start("p")
     made.did("p", "book", BOOK)
@@ -355,7 +355,7 @@ def test_a_child_that_halts_answers_when_nothing_moves_any_more(who_says_so: str
     assert made.undone == ["book"]  # "pay" of the child waits for a person
 
 
-def test_a_child_that_halts_answers_though_nobody_knows_of_a_call_that_would_be_sent_again_once_it_goes_on() -> None:
+def test_a_halted_child_answers_although_an_unknown_call_still_awaits_its_resend() -> None:
     made = ParentChildCluster()
     made.start("p")
     announced = made.announce("p", "d")
@@ -371,7 +371,7 @@ def test_a_child_that_halts_answers_though_nobody_knows_of_a_call_that_would_be_
     assert made.incidents("p") == {"child_waits": "OPEN"}
 
 
-def test_a_parent_whose_policy_halts_waits_before_what_came_before_its_child() -> None:
+def test_a_parent_whose_policy_halts_does_not_undo_steps_before_its_stuck_child() -> None:
     made = ParentChildCluster()
     made.start("p", policy=encode_policy(Policy(around_waiting=Around.HALT)))
     made.did("p", "book", BOOK)
@@ -405,7 +405,7 @@ def test_a_late_effect_in_a_closed_child_opens_its_parent_again() -> None:
 # --- children that are not held -----------------------------------------------------------------------------------
 
 
-def test_a_forgotten_child_is_folded_again_and_undone() -> None:
+def test_an_evicted_child_is_replayed_and_undone() -> None:
     made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     assert made.held("d") is None
@@ -415,7 +415,7 @@ def test_a_forgotten_child_is_folded_again_and_undone() -> None:
     assert (made.phase("p"), made.phase("d")) == ("COMPENSATED", "COMPENSATED")
 
 
-def test_a_child_is_folded_again_by_a_new_owner_that_finds_it_parked() -> None:
+def test_a_new_owner_replays_a_child_that_awaits_replay() -> None:
     made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     made.failed("p")
@@ -431,7 +431,7 @@ def test_a_child_is_folded_again_by_a_new_owner_that_finds_it_parked() -> None:
     assert made.phase("p") == "COMPENSATED"
 
 
-def test_a_child_that_is_asked_for_before_it_begins_is_born_turned() -> None:
+def test_a_child_whose_rollback_is_requested_before_it_starts_is_rolled_back_at_its_start() -> None:
     made = ParentChildCluster()
     made.start("p")
     made.did("p", "book", BOOK)
@@ -451,7 +451,7 @@ def test_a_child_that_is_asked_for_before_it_begins_is_born_turned() -> None:
     assert (made.phase("p"), made.phase("d")) == ("COMPENSATED", "COMPENSATED")
 
 
-def test_a_start_that_comes_while_the_child_is_looked_for_is_born_turned() -> None:
+def test_a_child_that_starts_during_the_search_for_it_is_rolled_back_at_its_start() -> None:
     made = ParentChildCluster()
     made.start("p")
     announced = made.announce("p", "d")
@@ -467,7 +467,7 @@ def test_a_start_that_comes_while_the_child_is_looked_for_is_born_turned() -> No
     assert (made.phase("p"), made.phase("d")) == ("COMPENSATED", "COMPENSATED")
 
 
-def test_a_resumption_that_comes_while_its_announcement_is_looked_for_is_turned() -> None:
+def test_a_resume_during_the_search_for_its_announcement_is_rolled_back() -> None:
     """Seen by the simulation: the child is held under an earlier announcement, which the turn does not condemn."""
     made = ParentChildCluster()
     made.start("p")
@@ -489,7 +489,7 @@ def test_a_resumption_that_comes_while_its_announcement_is_looked_for_is_turned(
     assert (made.phase("d"), made.undone) == ("COMPENSATED", ["ship"])
 
 
-def test_an_id_of_somebody_else_is_left_alone() -> None:
+def test_an_unrelated_workflow_with_the_same_id_is_left_alone() -> None:
     made = ParentChildCluster()
     made.start("d")
     made.did("d", "ship", SHIP)
@@ -528,7 +528,7 @@ def test_a_child_resumed_in_its_parent_is_one_child() -> None:
     assert made.phase("p") == "COMPENSATED"
 
 
-def test_what_a_parent_asked_is_the_same_in_whatever_order_its_requests_come_again() -> None:
+def test_a_parents_requests_are_stored_the_same_in_any_order_of_repeats() -> None:
     """Seen by the simulation (seed 8157280): a child that is folded again hears a request first which came second."""
     made, first = parent_with_child()
     second = made.announce("p", "d")
@@ -580,7 +580,7 @@ def test_two_uses_of_an_id_by_one_parent_are_both_undone() -> None:
     assert made.phase("p") == "COMPENSATED"
 
 
-def test_a_child_whose_facts_the_ledger_no_longer_holds_is_an_incident_and_a_loss() -> None:
+def test_a_child_whose_events_have_expired_is_an_incident_and_a_loss() -> None:
     made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     partition = made.partition_of("d")
@@ -610,7 +610,7 @@ def test_a_child_whose_facts_the_ledger_no_longer_holds_is_an_incident_and_a_los
     assert made.phase("p") == "CLOSED_WITH_LOSS"
 
 
-def test_a_turned_child_that_was_forgotten_answers_a_request_that_comes_again() -> None:
+def test_a_rolled_back_and_evicted_child_answers_a_repeated_request() -> None:
     made, _ = parent_with_child()
     made.failed("p")
     theirs = made.partition_of("p")
@@ -633,7 +633,7 @@ def time_passes_for_all_but(made: ParentChildCluster, partition: int) -> None:
     made.settle(only=lambda each: each != partition)
 
 
-def test_children_of_a_parent_that_only_looks_on_are_left_alone() -> None:
+def test_children_of_a_parent_in_observe_mode_are_left_alone() -> None:
     made = ParentChildCluster()
     started = WorkflowEvent("p", 0, WorkflowStatus.STARTED, lease_ms=10_000_000, attributes={"mode": "observe"})
     made.starts["p"] = made.add(started)

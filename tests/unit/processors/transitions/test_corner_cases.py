@@ -69,7 +69,7 @@ def left_unknown(ledger: Ledger, contract: Contract) -> None:
 
 @pytest.mark.parametrize("decision", [Decision.RETRY, Decision.REPLAY_PLAN])
 @pytest.mark.parametrize("kind", IMPOSSIBLE)
-def test_retrying_what_no_machine_can_undo_leaves_the_incident_open(kind: str, decision: Decision) -> None:
+def test_retrying_a_step_without_an_automatic_undo_leaves_the_incident_open(kind: str, decision: Decision) -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("base", BASE)
@@ -94,7 +94,7 @@ def test_retrying_what_no_machine_can_undo_leaves_the_incident_open(kind: str, d
 
 
 @pytest.mark.parametrize("late", [StepStatus.SUCCEEDED, StepStatus.UNKNOWN])
-def test_an_effect_that_shows_after_its_failed_undo_was_ruled_needless_is_an_incident_again(late: StepStatus) -> None:
+def test_an_effect_that_appears_after_it_was_marked_absent_reopens_the_failed_undos_incident(late: StepStatus) -> None:
     ledger = Ledger()
     left_unknown(ledger, NATURAL)
     ledger.undo("x", UndoStatus.STARTED)
@@ -151,7 +151,7 @@ def test_a_later_attempt_that_is_proven_absent_does_not_bring_the_undone_one_bac
 
 
 @pytest.mark.parametrize("is_told", ["by the agent", "by the probe"])
-def test_an_attempt_behind_an_undone_one_is_asked_for_until_it_is_known(is_told: str) -> None:
+def test_an_attempt_after_an_undone_one_is_probed_until_its_outcome_is_known(is_told: str) -> None:
     """Seen by the simulation (seed 8050363): a sleeper called behind the undo and died. Of a step that was present
     nobody asked again, and the workflow was TURNED for ever."""
     ledger, contract = Ledger(), contract_of("x", call=Idempotency.NATURAL, undo=Idempotency.NATURAL, probe=True)
@@ -192,7 +192,7 @@ def test_a_needless_undo_that_is_lost_does_not_keep_its_workflow_open() -> None:
     assert state_of_undo(ledger) is UndoState.NOTHING
 
 
-def test_an_undo_of_what_turns_out_not_to_be_there_is_granted_no_longer() -> None:
+def test_the_undo_of_a_call_that_proves_not_executed_is_withdrawn() -> None:
     ledger = Ledger()
     left_unknown(ledger, NATURAL)
     ledger.ended("x", StepStatus.NOT_EXECUTED)
@@ -238,7 +238,7 @@ def in_doubt(ledger: Ledger, *, verify: bool = False) -> None:
 
 
 @pytest.mark.failure_case("C33")
-def test_an_undo_that_may_have_taken_is_not_commanded_once_its_key_is_forgotten() -> None:
+def test_an_undo_that_may_have_taken_effect_is_not_commanded_once_its_key_has_expired() -> None:
     ledger = Ledger()
     in_doubt(ledger)
     assert open_kinds(ledger) == ["undo_failed"]
@@ -250,7 +250,7 @@ def test_an_undo_that_may_have_taken_is_not_commanded_once_its_key_is_forgotten(
 
 
 @pytest.mark.failure_case("C33")
-def test_an_undo_that_may_have_taken_and_can_be_verified_outlives_its_key() -> None:
+def test_an_undo_that_may_have_taken_effect_and_can_be_verified_outlives_its_key() -> None:
     ledger = Ledger()
     in_doubt(ledger, verify=True)
     assert open_kinds(ledger) == []
@@ -260,7 +260,7 @@ def test_an_undo_that_may_have_taken_and_can_be_verified_outlives_its_key() -> N
 
 
 @pytest.mark.failure_case("C33")
-def test_a_person_may_retry_an_undo_whose_key_is_forgotten() -> None:
+def test_an_operator_may_retry_an_undo_whose_key_has_expired() -> None:
     ledger = Ledger()
     in_doubt(ledger)
     ledger.resolve("x", Decision.RETRY, writer=Party.PERSON)
@@ -274,7 +274,7 @@ def test_a_person_may_retry_an_undo_whose_key_is_forgotten() -> None:
 
 
 @pytest.mark.failure_case("C18")
-def test_a_deadline_holds_after_a_restart_in_the_middle_of_a_long_silence() -> None:
+def test_a_deadline_holds_after_a_restart_during_a_long_idle_gap() -> None:
     ledger = Ledger()
     start = WorkflowEvent("w", 0, WorkflowStatus.STARTED, agent_id="a", lease_ms=3 * 86_400_000, deadline_ms=600_000)
     ledger.append(start)
@@ -284,7 +284,7 @@ def test_a_deadline_holds_after_a_restart_in_the_middle_of_a_long_silence() -> N
 
 
 @pytest.mark.parametrize("kind", [TimeoutKind.DEADLINE, TimeoutKind.HEARTBEAT])
-def test_a_timeout_proposed_before_a_success_and_appended_behind_it_turns_nothing(kind: TimeoutKind) -> None:
+def test_a_timeout_proposed_before_a_success_and_appended_after_it_starts_no_rollback(kind: TimeoutKind) -> None:
     ledger = Ledger()
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, agent_id="a", lease_ms=LEASE_MS, deadline_ms=LEASE_MS))
     ledger.did("x", contract_of("x"))
@@ -308,7 +308,7 @@ def test_a_record_from_the_future_does_not_keep_silent_agents_alive_for_ever() -
     assert "silent" in ledger.workflow.header.rollback_reason
 
 
-def test_a_clock_that_goes_back_takes_its_jump_from_a_silence_and_no_more() -> None:
+def test_a_clock_that_goes_back_shortens_an_idle_gap_by_only_its_jump() -> None:
     idle_gaps = IdleGaps()
     for at_ms in (1_000, 11_000, 9_000, 9_100):  # ten seconds of outage, then a leader that is two behind
         idle_gaps.record(at_ms)
@@ -348,7 +348,7 @@ def rolled_back(workflow_id: str, offset: int) -> WorkflowEvent:
     return WorkflowEvent(workflow_id, 0, status, workflow_offset=offset, writer=Party.PERSON, by="ann")
 
 
-def test_a_tenure_knows_when_its_fold_is_due_after_all_that_moves_it() -> None:
+def test_an_owned_partition_tracks_its_state_machines_next_due_time() -> None:
     tenure, offsets, then_ms = OwnedPartition(0, Partition(0, PartitionConfig(grace_ms=300_000)), 0), count(), 1_000_000
     entries: list[Entry] = []
     seen: list[int | None] = []
@@ -396,9 +396,7 @@ def test_a_tenure_knows_when_its_fold_is_due_after_all_that_moves_it() -> None:
 
 @pytest.mark.parametrize("probe", [False, True])
 @pytest.mark.parametrize("end", [None, StepStatus.UNKNOWN])
-def test_a_claim_over_an_unknown_step_is_an_incident_where_amends_only_looks_on(
-    end: StepStatus | None, probe: bool
-) -> None:
+def test_a_success_with_an_unknown_step_is_an_incident_in_observe_mode(end: StepStatus | None, probe: bool) -> None:
     ledger = Ledger()
     ledger.start(mode="observe")
     ledger.started("x", contract_of("x", probe=probe))
@@ -418,7 +416,7 @@ HUGE = "k" * 900_000
 
 
 @pytest.mark.parametrize("raw", [b"garbage", encode(WorkflowEvent(HUGE, 0, WorkflowStatus.STARTED))])
-def test_a_key_of_a_megabyte_is_nobodys_workflow_and_is_not_said_again(raw: bytes) -> None:
+def test_a_megabyte_key_creates_no_workflow_and_is_not_copied_to_the_incident(raw: bytes) -> None:
     ledger = Ledger()
     ledger.append(None, raw=raw, key=HUGE.encode())
     ledger.checkpoint()
@@ -471,7 +469,7 @@ def test_an_undo_whose_started_could_not_be_read_is_not_done_again(end: UndoStat
     assert ledger.phase == "COMPENSATED"
 
 
-def test_an_effect_that_may_have_landed_since_is_told_though_the_started_of_the_undo_could_not_be_read() -> None:
+def test_an_effect_that_may_postdate_its_undo_is_reported_although_the_undos_start_is_unreadable() -> None:
     ledger = Ledger()
     contract = contract_of("x", call=Idempotency.NATURAL)
     ledger.start()
@@ -484,7 +482,7 @@ def test_an_effect_that_may_have_landed_since_is_told_though_the_started_of_the_
 
 
 @pytest.mark.parametrize("first_ends", [StepStatus.SUCCEEDED, StepStatus.UNKNOWN])
-def test_what_is_put_back_is_what_the_first_of_two_processes_read(first_ends: StepStatus) -> None:
+def test_the_before_image_of_the_first_of_two_processes_is_restored(first_ends: StepStatus) -> None:
     """Seen by the simulation (seed 8365777): the second read what the first had written, and its success had the undo
     put that back."""
     ledger = Ledger()
@@ -497,7 +495,7 @@ def test_what_is_put_back_is_what_the_first_of_two_processes_read(first_ends: St
     assert ledger.step("put").undo_arguments == b'{"row": "before"}'
 
 
-def test_where_the_first_call_was_not_made_the_second_ones_image_is_put_back() -> None:
+def test_the_second_before_image_is_restored_if_the_first_call_was_not_made() -> None:
     ledger = Ledger()
     reads = dataclasses.replace(contract_of("put", call=Idempotency.NATURAL), captures=True)
     ledger.start()

@@ -37,7 +37,7 @@ def test_an_end_that_contradicts_a_success_is_no_new_effect() -> None:
 
 
 @pytest.mark.failure_case("C6")
-def test_a_success_that_comes_to_light_after_nothing_was_found_is_undone() -> None:
+def test_a_success_discovered_after_nothing_was_found_is_undone() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.started("natural", NATURAL, attempt="p1")
@@ -54,7 +54,7 @@ def test_a_success_that_comes_to_light_after_nothing_was_found_is_undone() -> No
     assert ledger.commanded()[-1] == [("natural", 1, 0)]
 
 
-def test_a_resend_given_up_on_gives_its_place_back_once_however_often_it_says_so() -> None:
+def test_an_unexecuted_resend_is_uncounted_once_however_often_it_is_reported() -> None:
     keyed = contract_of("keyed", call=Idempotency.KEY)
     ledger = Ledger()
     ledger.start()
@@ -69,7 +69,7 @@ def test_a_resend_given_up_on_gives_its_place_back_once_however_often_it_says_so
     assert ledger.step("keyed").resends == 1
 
 
-def test_a_resend_given_up_on_is_sent_again_only_when_what_is_in_the_lane_has_drained() -> None:
+def test_an_unexecuted_resend_is_repeated_only_after_the_lane_has_drained() -> None:
     """A command in the lane is void by the STARTED of the one before; one more at once would be void too, for ever."""
     ledger = Ledger()
     ledger.start()
@@ -106,14 +106,14 @@ def sent_again_beside_its_undo(contract: Contract, *, attempts: int) -> Ledger:
 
 
 @pytest.mark.parametrize("attempts", [1, 2])
-def test_a_call_sent_again_beside_its_keyed_undo_is_neither_undone_twice_nor_forgotten(attempts: int) -> None:
+def test_a_call_resent_during_its_keyed_undo_is_neither_undone_twice_nor_lost(attempts: int) -> None:
     ledger = sent_again_beside_its_undo(NATURAL, attempts=attempts)
     assert (ledger.commanded(), ledger.incidents()) == ([], {"undo_failed": "OPEN"})
     ledger.resolve("natural", Decision.RETRY, writer=Party.PERSON)
     assert ledger.commanded()[0][0][:2] == ("natural", 1)
 
 
-def test_a_call_sent_again_beside_its_undo_is_looked_for_where_the_remote_can_be_asked() -> None:
+def test_a_call_resent_during_its_undo_is_verified_if_the_tool_has_a_verify() -> None:
     ledger = sent_again_beside_its_undo(contract_of("natural", call=Idempotency.NATURAL, verify=True), attempts=1)
     asked = {(entry.generation, entry.verify_first) for run in ledger.of(UndoCommand) for entry in run.entries}
     assert (asked, ledger.incidents()) == ({(1, True)}, {})

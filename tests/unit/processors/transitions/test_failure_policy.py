@@ -54,12 +54,12 @@ def fails(ledger: Ledger, step: str, contract: Contract = CHARGE, epoch: int = 0
         Policy(failed_calls_max=0, failed_by=frozenset({FailedBy.DEADLINE}), around_waiting=Around.HALT),
     ],
 )
-def test_a_policy_survives_its_own_bytes(policy: Policy) -> None:
+def test_a_policy_survives_a_serialization_round_trip(policy: Policy) -> None:
     assert decode_policy(encode_policy(policy)) == policy
 
 
 @pytest.mark.parametrize("data", [b"", b"[]", b"{", b'{"new":1}', b'{"failed_calls_max":-1}', b'{"past_pivot":"fly"}'])
-def test_what_is_no_policy_is_said_to_be_none(data: bytes) -> None:
+def test_an_invalid_policy_is_unreadable(data: bytes) -> None:
     with pytest.raises(UnreadablePolicy):
         decode_policy(data)
 
@@ -74,7 +74,7 @@ def test_a_policy_that_cannot_be_read_is_an_incident_and_the_default_is_kept(led
 # --- budgets of failure -----------------------------------------------------------------------------------------------
 
 
-def test_a_workflow_turns_when_one_more_call_fails_than_may(ledger: Ledger) -> None:
+def test_a_workflow_is_rolled_back_when_its_failed_calls_exceed_the_limit(ledger: Ledger) -> None:
     begun(ledger, Policy(failed_calls_max=2))
     fails(ledger, "a")
     fails(ledger, "b", BOOK)
@@ -103,7 +103,7 @@ def test_a_new_epoch_has_a_new_budget(ledger: Ledger) -> None:
     assert ledger.phase == "RUNNING"
 
 
-def test_a_send_that_fails_behind_the_success_undoes_nothing(ledger: Ledger) -> None:
+def test_a_send_that_fails_after_the_success_undoes_nothing(ledger: Ledger) -> None:
     begun(ledger, Policy(failed_calls_max=0))
     keyed = contract_of("charge", call=Idempotency.KEY)
     ledger.started("a", keyed, attempt="slow")
@@ -113,7 +113,7 @@ def test_a_send_that_fails_behind_the_success_undoes_nothing(ledger: Ledger) -> 
     assert (ledger.phase, ledger.commanded()) == ("SUCCEEDED", [])
 
 
-def test_a_re_send_that_fails_spends_nothing_of_the_budget_of_who_goes_on(ledger: Ledger) -> None:
+def test_a_failed_resend_does_not_count_against_the_agents_failure_budget(ledger: Ledger) -> None:
     begun(ledger, Policy(failed_calls_max=0))
     keyed = contract_of("charge", call=Idempotency.KEY)
     ledger.savepoint("here")
@@ -128,7 +128,7 @@ def test_a_re_send_that_fails_spends_nothing_of_the_budget_of_who_goes_on(ledger
 # --- what counts ------------------------------------------------------------------------------------------------------
 
 
-def test_a_silence_that_is_no_failure_is_an_incident_until_the_agent_speaks(ledger: Ledger) -> None:
+def test_missed_heartbeats_that_are_no_failure_are_an_incident_until_the_agent_returns(ledger: Ledger) -> None:
     begun(ledger, Policy(failed_by=frozenset({FailedBy.ERROR})))
     ledger.wait(LEASE_MS * 3)
     assert ledger.phase == "RUNNING"
@@ -165,14 +165,14 @@ def mailed_between(ledger: Ledger, policy: Policy) -> None:
     ledger.report(WorkflowStatus.FAILED)
 
 
-def test_by_default_what_waits_for_a_person_holds_nothing(ledger: Ledger) -> None:
+def test_by_default_an_undo_that_waits_for_an_operator_blocks_nothing(ledger: Ledger) -> None:
     mailed_between(ledger, Policy())
     ledger.undone("book")
     assert ("charge", 0, 0) in [one for run in ledger.commanded() for one in run]
 
 
 @pytest.mark.parametrize("policy", [Policy(around_waiting=Around.HALT), Policy(before_irreversible=Around.HALT)])
-def test_a_halt_leaves_what_came_before_alone_until_a_person_has_decided(ledger: Ledger, policy: Policy) -> None:
+def test_a_halt_keeps_earlier_steps_until_an_operator_has_decided(ledger: Ledger, policy: Policy) -> None:
     if policy.before_irreversible is Around.GO_ON:
         begun(ledger, policy)
         ledger.did("charge", CHARGE)
@@ -189,7 +189,7 @@ def test_a_halt_leaves_what_came_before_alone_until_a_person_has_decided(ledger:
 
 @pytest.mark.parametrize(("of_policy", "of_tool"), [(Around.GO_ON, Around.HALT), (Around.HALT, Around.GO_ON)])
 @pytest.mark.parametrize("waits", [MAIL, contract_of("mail", undo=None)])
-def test_what_one_tool_says_of_its_waiting_undo_goes_before_the_policy(
+def test_a_tools_around_waiting_overrides_the_policy(
     ledger: Ledger, of_policy: Around, of_tool: Around, waits: Contract
 ) -> None:
     begun(ledger, Policy(around_waiting=of_policy, before_irreversible=of_policy))
@@ -204,7 +204,7 @@ def test_what_one_tool_says_of_its_waiting_undo_goes_before_the_policy(
     assert ledger.commanded()[-1][-1] == ("charge", 0, 0)
 
 
-def test_of_two_undos_that_wait_only_the_one_whose_tool_says_so_holds(ledger: Ledger) -> None:
+def test_of_two_waiting_undos_only_the_one_whose_tool_halts_blocks(ledger: Ledger) -> None:
     ledger.start()
     ledger.did("charge", CHARGE)
     ledger.did("mail", dataclasses.replace(MAIL, around_waiting=Around.HALT))
@@ -243,7 +243,7 @@ def test_past_the_pivot_a_failure_undoes_nothing_and_another_agent_finishes(ledg
     assert ledger.commanded() == []
 
 
-def test_people_see_since_when_a_workflow_waits_for_an_agent_and_no_incident_unless_the_policy_says_so(
+def test_a_workflow_that_awaits_an_agent_shows_since_when_and_is_an_incident_only_by_policy(
     ledger: Ledger,
 ) -> None:
     past_pivot(ledger)
@@ -275,14 +275,14 @@ def test_a_tool_says_whether_its_calls_are_a_pivot(ledger: Ledger) -> None:
     assert ledger.workflow.header.is_vacant
 
 
-def test_what_the_agent_that_failed_still_had_under_way_is_undone(ledger: Ledger) -> None:
+def test_a_call_that_the_failed_agent_still_had_in_flight_is_undone(ledger: Ledger) -> None:
     past_pivot(ledger)
     ledger.report(WorkflowStatus.FAILED)
     ledger.did("straggler", BOOK)
     assert ledger.commanded() == [[("straggler", 0, 0)]]
 
 
-def test_the_agent_that_was_there_may_go_on_past_the_pivot_itself(ledger: Ledger) -> None:
+def test_the_original_agent_may_itself_continue_past_the_pivot(ledger: Ledger) -> None:
     begun(ledger, FINISH, deadline_ms=5_000)
     ledger.did("mail", MAIL)
     ledger.wait(6_000)
@@ -313,7 +313,7 @@ def test_a_dead_successor_is_found_and_counts_as_an_attempt(ledger: Ledger) -> N
     assert ledger.incidents() == {"unfinished": "CLOSED"}
 
 
-def test_a_workflow_nobody_finishes_is_an_incident_in_time(ledger: Ledger) -> None:
+def test_a_workflow_that_no_agent_finishes_becomes_an_incident_in_time(ledger: Ledger) -> None:
     past_pivot(ledger)
     ledger.report(WorkflowStatus.FAILED)
     ledger.wait(FINISH.finish_within_ms + LEASE_MS, step_ms=5_000)
@@ -324,7 +324,7 @@ def test_a_workflow_nobody_finishes_is_an_incident_in_time(ledger: Ledger) -> No
     assert len(ledger.entries) == before
 
 
-def test_who_asks_for_undoing_past_the_pivot_is_obeyed(ledger: Ledger) -> None:
+def test_a_rollback_request_past_the_pivot_is_obeyed(ledger: Ledger) -> None:
     past_pivot(ledger)
     ledger.report(WorkflowStatus.FAILED)
     ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
@@ -342,7 +342,7 @@ def test_a_deadline_past_the_pivot_gives_way_to_the_time_to_finish(ledger: Ledge
     assert ledger.workflow.header.epoch == epoch == 1
 
 
-def test_a_vacant_workflow_survives_a_crash(ledger: Ledger) -> None:
+def test_a_workflow_that_awaits_an_agent_survives_a_crash(ledger: Ledger) -> None:
     past_pivot(ledger)
     ledger.report(WorkflowStatus.FAILED)
     before = ledger.workflow.header

@@ -41,7 +41,7 @@ def test_a_workflow_that_succeeds_undoes_nothing() -> None:
     assert ledger.commanded() == []
 
 
-def test_a_failed_workflow_is_undone_last_step_first_in_one_run() -> None:
+def test_a_failed_workflow_is_undone_last_step_first_in_one_batch() -> None:
     ledger = Ledger()
     order(ledger)
     ledger.report(WorkflowStatus.FAILED)
@@ -65,7 +65,7 @@ def test_a_failed_tool_call_is_not_a_failed_workflow() -> None:
 
 
 @pytest.mark.failure_case("C17")
-def test_a_silent_agent_turns_its_workflow_within_two_leases_and_a_quarter() -> None:
+def test_a_silent_agents_workflow_is_rolled_back_within_two_leases_and_a_quarter() -> None:
     ledger = Ledger()
     order(ledger)
     ledger.wait(LEASE_MS - 1)
@@ -75,7 +75,7 @@ def test_a_silent_agent_turns_its_workflow_within_two_leases_and_a_quarter() -> 
     assert "silent" in ledger.workflow.header.rollback_reason
 
 
-def test_who_is_refused_an_id_does_not_keep_its_dead_owner_alive() -> None:
+def test_a_rejected_start_does_not_keep_the_ids_dead_owner_alive() -> None:
     ledger = Ledger()
     order(ledger)
     for _ in range(12):
@@ -157,7 +157,7 @@ def test_unknown_and_then_refused_is_still_unknown() -> None:
     assert ledger.probes()
 
 
-def test_evidence_speaks_only_for_the_attempts_it_names() -> None:
+def test_evidence_applies_only_to_the_attempts_it_names() -> None:
     """H1: a probe was sent when the second send of the call was not known yet, whose effect is not shown by it."""
     ledger = Ledger()
     ledger.start()
@@ -206,7 +206,7 @@ def test_without_probe_a_keyed_call_is_sent_again_and_then_undone() -> None:
     assert ledger.commanded() == [[("label", 0, 0)]]
 
 
-def test_a_re_send_that_was_given_up_before_the_call_spends_nothing_of_the_ladder() -> None:
+def test_a_resend_given_up_before_the_call_uses_no_reconciliation_attempt() -> None:
     keyed = contract_of("label", call=Idempotency.KEY)
     ledger = Ledger()
     ledger.start()
@@ -223,7 +223,7 @@ def test_a_re_send_that_was_given_up_before_the_call_spends_nothing_of_the_ladde
     assert ledger.incidents() == {}
 
 
-def test_what_nobody_can_find_out_is_an_incident_and_does_not_block_what_came_before() -> None:
+def test_an_unresolvable_outcome_is_an_incident_and_does_not_block_earlier_steps() -> None:
     ledger = Ledger()
     order(ledger)
     ledger.started("label", contract_of("label"))
@@ -248,7 +248,7 @@ def test_what_nobody_can_find_out_is_an_incident_and_does_not_block_what_came_be
         (contract_of("mail", undo=None), "no_undo"),
     ],
 )
-def test_what_no_machine_may_undo_is_an_incident_and_never_automatic(contract: object, kind: str) -> None:
+def test_a_step_without_an_automatic_undo_is_an_incident(contract: object, kind: str) -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
@@ -280,7 +280,7 @@ def test_an_undo_that_fails_is_tried_again_until_its_budget_is_spent_and_then_de
 
 
 @pytest.mark.failure_case("C31")
-def test_a_person_s_retry_grants_a_new_budget_once_and_only_on_the_version_decided_on() -> None:
+def test_an_operators_retry_grants_a_new_budget_once_and_only_on_the_version_decided_on() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", attempts_max=1))
@@ -295,7 +295,7 @@ def test_a_person_s_retry_grants_a_new_budget_once_and_only_on_the_version_decid
     assert ledger.incidents() == {"undo_failed": "CLOSED"}
 
 
-def test_a_ruling_on_a_state_that_has_passed_does_nothing() -> None:
+def test_a_decision_on_an_outdated_state_does_nothing() -> None:
     """H4: what a person saw was tried again since, and given up on again: a late click grants nothing more."""
     ledger = Ledger()
     ledger.start()
@@ -310,7 +310,7 @@ def test_a_ruling_on_a_state_that_has_passed_does_nothing() -> None:
     assert ledger.incidents() == {"undo_failed": "OPEN"}
 
 
-def test_an_undo_that_may_have_taken_is_asked_about_first_where_it_can_be() -> None:
+def test_an_undo_that_may_have_taken_effect_is_verified_first_if_possible() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", undo=Idempotency.NEITHER, verify=True))
@@ -322,7 +322,7 @@ def test_an_undo_that_may_have_taken_is_asked_about_first_where_it_can_be() -> N
 
 
 @pytest.mark.failure_case("C26")
-def test_an_undo_that_may_have_taken_is_never_repeated_at_a_remote_that_can_neither_be_asked_nor_told_twice() -> None:
+def test_an_undo_that_may_have_taken_effect_is_never_repeated_without_a_verify_or_idempotency() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract_of("pay", undo=Idempotency.NEITHER))
@@ -343,7 +343,7 @@ def test_an_undo_whose_compensator_died_is_granted_again_after_its_lease() -> No
     assert ledger.step("pay").undo.spent == 1  # type: ignore[union-attr]
 
 
-def test_an_end_by_somebody_who_does_not_own_the_attempt_counts_for_nothing() -> None:
+def test_an_outcome_from_a_non_owner_of_the_attempt_is_ignored() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
@@ -358,7 +358,7 @@ def test_an_end_by_somebody_who_does_not_own_the_attempt_counts_for_nothing() ->
 
 
 @pytest.mark.parametrize("status", [UndoStatus.RELEASED, UndoStatus.DEFERRED])
-def test_released_and_deferred_spend_nothing(status: UndoStatus) -> None:
+def test_released_and_deferred_attempts_do_not_count_against_the_retry_limit(status: UndoStatus) -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
@@ -371,7 +371,7 @@ def test_released_and_deferred_spend_nothing(status: UndoStatus) -> None:
     assert ledger.incidents() == {}
 
 
-def test_a_failed_run_goes_on_from_where_it_ended() -> None:
+def test_a_failed_batch_continues_where_it_ended() -> None:
     ledger = Ledger()
     order(ledger)
     ledger.report(WorkflowStatus.FAILED)
@@ -381,7 +381,7 @@ def test_a_failed_run_goes_on_from_where_it_ended() -> None:
     assert ledger.commanded() == [[("stock", 0, 0), ("pay", 0, 0)], [("stock", 0, 1), ("pay", 0, 0)]]
 
 
-def test_a_command_is_repeated_until_somebody_starts_it() -> None:
+def test_a_command_is_repeated_until_a_compensator_starts_it() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
@@ -394,7 +394,7 @@ def test_a_command_is_repeated_until_somebody_starts_it() -> None:
 
 
 @pytest.mark.failure_case("C12")
-def test_a_claim_of_success_over_an_open_call_waits_for_its_outcome() -> None:
+def test_a_reported_success_with_an_open_call_waits_for_its_outcome() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.started("pay", PAY)
@@ -405,7 +405,7 @@ def test_a_claim_of_success_over_an_open_call_waits_for_its_outcome() -> None:
 
 
 @pytest.mark.failure_case("C12")
-def test_a_claim_over_a_call_that_proves_absent_is_false_and_turns() -> None:
+def test_a_reported_success_with_a_call_that_proves_absent_is_rolled_back() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", PAY)
@@ -418,7 +418,7 @@ def test_a_claim_over_a_call_that_proves_absent_is_false_and_turns() -> None:
     assert ledger.commanded() == [[("pay", 0, 0)]]
 
 
-def test_a_claim_over_a_call_that_proves_absent_stands_if_the_tool_was_called_again() -> None:
+def test_a_reported_success_with_an_absent_call_is_valid_if_the_tool_was_called_again() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.started("label", LABEL)
@@ -431,7 +431,7 @@ def test_a_claim_over_a_call_that_proves_absent_stands_if_the_tool_was_called_ag
 
 
 @pytest.mark.failure_case("C12")
-def test_a_claim_over_a_call_nobody_can_find_out_about_is_an_incident_and_no_success() -> None:
+def test_a_reported_success_with_an_unresolvable_call_is_an_incident() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.started("pay", PAY)
@@ -451,7 +451,7 @@ def test_a_trigger_of_another_epoch_does_nothing() -> None:
     assert ledger.phase == "RUNNING"
 
 
-def test_success_is_undone_only_if_somebody_asks_for_it() -> None:
+def test_a_success_is_undone_only_on_request() -> None:
     ledger = Ledger()
     order(ledger)
     ledger.report(WorkflowStatus.SUCCEEDED)
@@ -464,7 +464,7 @@ def test_success_is_undone_only_if_somebody_asks_for_it() -> None:
 
 
 @pytest.mark.failure_case("C17")
-def test_a_step_that_lands_after_the_turn_is_condemned_and_goes_first() -> None:
+def test_a_step_that_lands_after_the_rollback_began_is_marked_and_undone_first() -> None:
     ledger = Ledger()
     order(ledger)
     ledger.report(WorkflowStatus.FAILED)
@@ -474,7 +474,7 @@ def test_a_step_that_lands_after_the_turn_is_condemned_and_goes_first() -> None:
 
 
 @pytest.mark.failure_case("C13")
-def test_fifty_failures_at_once_are_one_turn() -> None:
+def test_fifty_failures_at_once_cause_one_rollback() -> None:
     ledger = Ledger()
     order(ledger)
     for _ in range(50):
@@ -483,7 +483,7 @@ def test_fifty_failures_at_once_are_one_turn() -> None:
     assert len(ledger.commanded()) == 1
 
 
-def test_a_ruling_on_an_open_attempt_waits_for_its_end_and_yields_to_undone() -> None:
+def test_a_decision_on_an_open_attempt_waits_for_its_end_and_yields_to_undone() -> None:
     ledger = Ledger()
     order(ledger)
     ledger.report(WorkflowStatus.FAILED)
@@ -511,7 +511,7 @@ def test_an_undo_whose_arguments_were_never_seen_is_an_incident_and_never_guesse
     assert ledger.commanded() == []
 
 
-def test_what_is_sent_stays_under_the_size_of_a_record_whatever_others_wrote() -> None:
+def test_output_records_stay_under_the_size_limit_whatever_others_wrote() -> None:
     ledger = Ledger()
     ledger.start()
     for number in range(60):
@@ -546,7 +546,7 @@ def test_a_start_with_the_lane_closes_its_incident_and_commands_what_waited() ->
     assert len(ledger.of(Incident)) == 2
 
 
-def test_a_fact_of_a_workflow_never_started_is_a_stray_and_no_workflow() -> None:
+def test_an_event_of_a_workflow_that_never_started_is_an_orphan_and_creates_no_workflow() -> None:
     ledger = Ledger()
     ledger.started("pay", PAY)
     assert ledger.phase == "NONE"
@@ -557,7 +557,7 @@ def test_a_fact_of_a_workflow_never_started_is_a_stray_and_no_workflow() -> None
 
 @pytest.mark.failure_case("C37")
 @pytest.mark.parametrize("junk", [b"", b"junk", b"\xc3\x01" + bytes(40), None])
-def test_a_record_nobody_can_read_is_kept_and_its_workflow_stays_open_until_somebody_rules(junk: bytes | None) -> None:
+def test_an_unreadable_record_keeps_its_workflow_open_until_an_operator_decides(junk: bytes | None) -> None:
     ledger = Ledger()
     order(ledger)
     offset = ledger.append(None, raw=junk, key=b"w")
@@ -572,7 +572,7 @@ def test_a_record_nobody_can_read_is_kept_and_its_workflow_stays_open_until_some
     assert ledger.phase == "SUCCEEDED"
 
 
-def test_a_watched_workflow_is_planned_but_never_undone() -> None:
+def test_an_observed_workflow_is_planned_but_never_undone() -> None:
     ledger = Ledger()
     ledger.start(mode="observe")
     ledger.did("pay", PAY)
@@ -584,7 +584,7 @@ def test_a_watched_workflow_is_planned_but_never_undone() -> None:
 
 
 @pytest.mark.parametrize("checkpoint", [True, False])
-def test_a_new_owner_carries_on_where_the_old_one_died(checkpoint: bool) -> None:
+def test_a_new_owner_continues_where_the_old_one_died(checkpoint: bool) -> None:
     ledger = Ledger()
     order(ledger)
     ledger.started("label", LABEL, undo_arguments=None)

@@ -42,7 +42,7 @@ def test_only_what_came_after_the_savepoint_is_undone(ledger: Ledger) -> None:
     assert "back to savepoint 'paid'" in ledger.workflow.header.rollback_reason
 
 
-def test_who_asks_for_undoing_in_an_epoch_that_has_ended_is_answered_as_of_there(ledger: Ledger) -> None:
+def test_a_rollback_request_in_an_ended_epoch_gets_the_status_as_of_that_request(ledger: Ledger) -> None:
     """Seen by the simulation (seed 6008088): two processes of one workflow went back to one savepoint. The second heard
     an echo of the first one's turn, and was told that its own call had been undone, which came between the two."""
     paid_then_booked(ledger)
@@ -64,7 +64,7 @@ def test_a_workflow_undone_to_a_savepoint_goes_on_and_succeeds(ledger: Ledger) -
     assert len(ledger.commanded()) == 1
 
 
-def test_a_savepoint_that_is_written_again_behind_calls_stays_where_it_was(ledger: Ledger) -> None:
+def test_a_savepoint_that_is_redelivered_after_later_calls_keeps_its_position(ledger: Ledger) -> None:
     """Facts come at least once: what was called between the two would stand, and its agent believe it undone."""
     ledger.start()
     ledger.did("charge", CHARGE)
@@ -77,7 +77,7 @@ def test_a_savepoint_that_is_written_again_behind_calls_stays_where_it_was(ledge
     assert ledger.commanded() == [[("book", 0, 0)]]
 
 
-def test_a_savepoint_that_is_taken_again_is_where_it_was_taken_last(ledger: Ledger) -> None:
+def test_a_savepoint_that_is_taken_again_moves_to_the_latest_position(ledger: Ledger) -> None:
     ledger.start()
     at = ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SAVEPOINT, savepoint="paid", attributes={BEHIND: "0"}))
     ledger.did("charge", CHARGE)
@@ -95,7 +95,7 @@ def beats_for(ledger: Ledger, instance: str, ms: int, *, epoch: int) -> None:
         ledger.wait(LEASE_MS // 4)
 
 
-def test_an_agent_that_has_not_heard_of_its_new_epoch_is_alive(ledger: Ledger) -> None:
+def test_an_agent_that_has_not_seen_its_new_epoch_is_alive(ledger: Ledger) -> None:
     """It has asked for the undoing, and the fold, which was down, tells it late."""
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, agent_id="a", instance="p1", lease_ms=LEASE_MS))
     ledger.did("charge", CHARGE)
@@ -105,7 +105,7 @@ def test_an_agent_that_has_not_heard_of_its_new_epoch_is_alive(ledger: Ledger) -
     assert ledger.phase == "RUNNING"
 
 
-def test_who_does_not_own_a_workflow_keeps_it_alive_in_no_ended_epoch(ledger: Ledger) -> None:
+def test_a_non_owners_heartbeats_in_an_ended_epoch_do_not_keep_the_workflow_alive(ledger: Ledger) -> None:
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, agent_id="a", instance="p1", lease_ms=LEASE_MS))
     ledger.savepoint("begun")
     ledger.undo_to("begun")
@@ -114,7 +114,9 @@ def test_who_does_not_own_a_workflow_keeps_it_alive_in_no_ended_epoch(ledger: Le
 
 
 @pytest.mark.parametrize("sent", [True, False])
-def test_a_zombie_that_repeats_a_call_from_before_the_savepoint_has_it_not_undone(ledger: Ledger, sent: bool) -> None:
+def test_a_zombies_repeat_of_a_call_from_before_the_savepoint_does_not_get_it_undone(
+    ledger: Ledger, sent: bool
+) -> None:
     keyed = contract_of("charge", call=Idempotency.KEY)
     ledger.start()
     ledger.did("charge", keyed)
@@ -131,7 +133,7 @@ def test_a_zombie_that_repeats_a_call_from_before_the_savepoint_has_it_not_undon
 
 
 @pytest.mark.parametrize("sent", [True, False])
-def test_the_echo_names_what_was_sent_again_behind_the_savepoint_and_still_stands(ledger: Ledger, sent: bool) -> None:
+def test_the_status_names_a_kept_step_that_was_resent_after_the_savepoint(ledger: Ledger, sent: bool) -> None:
     keyed = contract_of("charge", call=Idempotency.KEY)
     ledger.start()
     ledger.did("charge", keyed)
@@ -150,9 +152,7 @@ def test_the_echo_names_what_was_sent_again_behind_the_savepoint_and_still_stand
 
 
 @pytest.mark.parametrize("written", [True, False])
-def test_the_echo_names_what_stands_though_its_agent_cannot_place_one_of_its_intents(
-    ledger: Ledger, written: bool
-) -> None:
+def test_the_status_names_a_kept_step_with_an_unacknowledged_intent(ledger: Ledger, written: bool) -> None:
     """Seen by the simulation (seed 113568562): without an acknowledgement the intent may stand behind the savepoint."""
     keyed = contract_of("charge", call=Idempotency.KEY)
     ledger.start()
@@ -180,7 +180,7 @@ def test_each_effect_of_two_tries_is_undone_once(ledger: Ledger) -> None:
     assert ledger.commanded() == [[("book", 0, 0)], [("book-again", 0, 0)], [("charge", 0, 0)]]
 
 
-def test_a_call_of_the_ended_epoch_is_condemned_when_it_lands(ledger: Ledger) -> None:
+def test_a_call_of_the_ended_epoch_is_marked_for_compensation_when_it_lands(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.undone("book")
@@ -189,7 +189,7 @@ def test_a_call_of_the_ended_epoch_is_condemned_when_it_lands(ledger: Ledger) ->
     assert ledger.phase == "RUNNING"
 
 
-def test_a_call_in_flight_at_the_turn_is_undone_once_it_has_ended(ledger: Ledger) -> None:
+def test_a_call_in_flight_at_the_rollback_is_undone_once_it_has_ended(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.started("flight", CHARGE)
     ledger.undo_to("paid")
@@ -198,7 +198,7 @@ def test_a_call_in_flight_at_the_turn_is_undone_once_it_has_ended(ledger: Ledger
     assert ledger.commanded() == [[("flight", 0, 0), ("book", 0, 0)]]
 
 
-def test_a_later_turn_of_the_whole_condemns_everything_that_is_still_there(ledger: Ledger) -> None:
+def test_a_later_full_rollback_marks_every_remaining_step(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.did("book-again", BOOK, epoch=1)
@@ -211,7 +211,7 @@ def test_a_later_turn_of_the_whole_condemns_everything_that_is_still_there(ledge
     assert ledger.phase == "COMPENSATED"
 
 
-def test_an_attempt_made_after_the_savepoint_condemns_a_step_first_tried_before_it(ledger: Ledger) -> None:
+def test_an_attempt_after_the_savepoint_marks_a_step_first_tried_before_it(ledger: Ledger) -> None:
     keyed = contract_of("keyed", call=Idempotency.KEY)
     ledger.start()
     ledger.started("keyed", keyed)
@@ -260,7 +260,7 @@ def test_a_savepoint_while_a_record_cannot_be_read_is_void(ledger: Ledger) -> No
     assert ledger.workflow.header.savepoints[-1].void
 
 
-def test_a_condemned_call_that_is_still_unknown_does_not_void_a_savepoint(ledger: Ledger) -> None:
+def test_a_marked_call_that_is_still_unknown_does_not_void_a_savepoint(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.started("probed", PROBED)
     ledger.ended("probed", StepStatus.UNKNOWN)
@@ -283,21 +283,21 @@ def test_savepoints_that_were_undone_are_gone(ledger: Ledger) -> None:
     assert [s.name for s in ledger.workflow.header.savepoints] == ["paid"]
 
 
-def test_a_request_of_an_ended_epoch_turns_nothing(ledger: Ledger) -> None:
+def test_a_request_of_an_ended_epoch_starts_no_rollback(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     for writer in (Party.AGENT, Party.PERSON, Party.AGENT, Party.PERSON):
         ledger.undo_to("paid", writer=writer)
     assert ledger.workflow.header.epoch == 1
 
 
-def test_an_agent_that_names_a_savepoint_nobody_knows_turns_the_whole(ledger: Ledger) -> None:
+def test_an_agent_that_names_an_unknown_savepoint_causes_a_full_rollback(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("piad")
     assert ledger.phase == "TURNED"
     assert "no savepoint 'piad' is known" in ledger.workflow.header.rollback_reason
 
 
-def test_a_person_who_names_a_savepoint_nobody_knows_undoes_nothing(ledger: Ledger) -> None:
+def test_an_operator_who_names_an_unknown_savepoint_undoes_nothing(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("piad", writer=Party.PERSON)
     assert ledger.phase == "RUNNING"
@@ -305,7 +305,7 @@ def test_a_person_who_names_a_savepoint_nobody_knows_undoes_nothing(ledger: Ledg
     assert ledger.incidents() == {"savepoint_unknown": "OPEN"}
 
 
-def test_what_a_plan_of_a_savepoint_cannot_undo_is_an_incident_and_the_agent_lives(ledger: Ledger) -> None:
+def test_an_irreversible_call_after_the_savepoint_is_an_incident_and_the_workflow_continues(ledger: Ledger) -> None:
     ledger.start()
     ledger.savepoint("begun")
     ledger.did("mail", contract_of("mail", effect=Effect.IRREVERSIBLE, undo=None))
@@ -316,7 +316,7 @@ def test_what_a_plan_of_a_savepoint_cannot_undo_is_an_incident_and_the_agent_liv
     assert ledger.phase == "RUNNING"
 
 
-def test_a_claim_waits_for_what_was_condemned_before(ledger: Ledger) -> None:
+def test_a_reported_success_waits_for_steps_that_were_marked_earlier(ledger: Ledger) -> None:
     ledger.start()
     ledger.savepoint("begun")
     ledger.did("mail", contract_of("mail", effect=Effect.IRREVERSIBLE, undo=None))
@@ -327,7 +327,7 @@ def test_a_claim_waits_for_what_was_condemned_before(ledger: Ledger) -> None:
     assert ledger.phase == "SUCCEEDED"
 
 
-def test_an_unknown_condemned_call_is_asked_about_while_the_workflow_runs(ledger: Ledger) -> None:
+def test_an_unknown_marked_call_is_reconciled_while_the_workflow_runs(ledger: Ledger) -> None:
     ledger.start()
     ledger.savepoint("begun")
     ledger.started("probed", PROBED)
@@ -339,7 +339,7 @@ def test_an_unknown_condemned_call_is_asked_about_while_the_workflow_runs(ledger
     assert not ledger.workflow.is_compensating
 
 
-def test_a_claim_is_not_made_false_by_a_condemned_call_that_proved_absent(ledger: Ledger) -> None:
+def test_a_marked_call_that_proved_absent_does_not_invalidate_a_reported_success(ledger: Ledger) -> None:
     ledger.start()
     ledger.savepoint("begun")
     ledger.started("probed", PROBED)
@@ -350,7 +350,7 @@ def test_a_claim_is_not_made_false_by_a_condemned_call_that_proved_absent(ledger
     assert ledger.phase == "SUCCEEDED"
 
 
-def test_an_effect_of_an_ended_epoch_that_lands_after_success_is_undone_and_the_success_stands(ledger: Ledger) -> None:
+def test_an_effect_of_an_ended_epoch_that_lands_after_success_is_undone_and_the_success_remains(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.undone("book")
@@ -365,7 +365,7 @@ def test_an_effect_of_an_ended_epoch_that_lands_after_success_is_undone_and_the_
     assert ledger.phase == "SUCCEEDED"
 
 
-def test_an_agent_that_dies_while_its_plan_runs_is_found_and_the_whole_is_undone(ledger: Ledger) -> None:
+def test_an_agent_that_dies_during_a_partial_rollback_is_detected_and_everything_is_undone(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.wait(LEASE_MS * 3, until=lambda: ledger.phase == "TURNED")
@@ -374,7 +374,7 @@ def test_an_agent_that_dies_while_its_plan_runs_is_found_and_the_whole_is_undone
     assert ledger.phase == "COMPENSATED"
 
 
-def test_the_agent_has_a_whole_lease_from_its_turn(ledger: Ledger) -> None:
+def test_the_agent_has_a_full_lease_from_the_start_of_a_rollback(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     at = ledger.undo_to("paid", writer=Party.PERSON)
     assert ledger.workflow.header.armed_offset == at
@@ -414,7 +414,7 @@ def test_a_crash_at_any_point_of_a_savepoint_changes_nothing() -> None:
         assert (again.workflow.header, again.workflow.steps) == straight
 
 
-def test_turns_are_bounded_and_the_last_is_of_the_whole(ledger: Ledger) -> None:
+def test_partial_rollbacks_are_bounded_and_the_last_is_a_full_one(ledger: Ledger) -> None:
     ledger.start()
     epoch = 0
     while ledger.phase == "RUNNING":
@@ -425,7 +425,7 @@ def test_turns_are_bounded_and_the_last_is_of_the_whole(ledger: Ledger) -> None:
     assert len(ledger.workflow.header.rollbacks) == 1
 
 
-def test_a_header_written_before_turns_were_kept_condemns_all() -> None:
+def test_an_old_header_without_stored_rollbacks_means_a_full_rollback() -> None:
     old = Header("w", 3, 1, Phase.TURNED, 1, rollback_at_ms=9, rollback_reason="the agent failed")
     data = encode_header(old)
     assert decode_header(data).rollbacks == (StoredRollback(0, -1, 9, "the agent failed"),)
@@ -435,7 +435,7 @@ def test_a_header_written_before_turns_were_kept_condemns_all() -> None:
 # --- what the agent is told -------------------------------------------------------------------------------------------
 
 
-def test_the_echo_says_when_the_plan_of_a_savepoint_is_closed_and_what_became_of_each_step(ledger: Ledger) -> None:
+def test_the_status_shows_when_a_partial_rollback_is_closed_and_each_steps_outcome(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     first = ledger.of(WorkflowEcho)[-1]
@@ -448,7 +448,7 @@ def test_the_echo_says_when_the_plan_of_a_savepoint_is_closed_and_what_became_of
     assert "charge" not in last.story
 
 
-def test_the_echo_says_what_waits_for_a_person(ledger: Ledger) -> None:
+def test_the_status_shows_which_steps_wait_for_an_operator(ledger: Ledger) -> None:
     ledger.start()
     ledger.savepoint("begun")
     ledger.did("mail", contract_of("mail", effect=Effect.IRREVERSIBLE, undo=None))
@@ -460,7 +460,7 @@ def test_the_echo_says_what_waits_for_a_person(ledger: Ledger) -> None:
 
 
 @pytest.mark.parametrize("policy", [Policy(around_waiting=Around.HALT), Policy(before_irreversible=Around.HALT)])
-def test_an_agent_goes_on_beside_what_a_halt_leaves_to_people(ledger: Ledger, policy: Policy) -> None:
+def test_an_agent_continues_while_a_halt_leaves_steps_to_an_operator(ledger: Ledger, policy: Policy) -> None:
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=LEASE_MS, policy=encode_policy(policy)))
     ledger.savepoint("begun")
     ledger.did("charge", CHARGE)
@@ -474,7 +474,7 @@ def test_an_agent_goes_on_beside_what_a_halt_leaves_to_people(ledger: Ledger, po
     assert ledger.of(WorkflowEcho)[-1].open_undos == 1
 
 
-def test_the_echo_names_what_each_turn_condemned(ledger: Ledger) -> None:
+def test_the_status_names_the_range_of_each_rollback(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.start(on_existing="resume")
@@ -482,7 +482,7 @@ def test_the_echo_names_what_each_turn_condemned(ledger: Ledger) -> None:
     assert (turn.epoch, turn.offset) == (0, ledger.workflow.header.savepoints[0].offset)
 
 
-def test_the_story_tells_only_what_the_last_turn_condemned(ledger: Ledger) -> None:
+def test_the_report_lists_only_the_steps_of_the_last_rollback(ledger: Ledger) -> None:
     ledger.start()
     ledger.savepoint("a")
     ledger.did("charge", CHARGE)
@@ -494,7 +494,7 @@ def test_the_story_tells_only_what_the_last_turn_condemned(ledger: Ledger) -> No
     assert [s.tool_name for s in ledger.of(WorkflowEcho)[-1].steps] == ["charge"]
 
 
-def test_progress_of_a_whole_turn_costs_no_echoes(ledger: Ledger) -> None:
+def test_progress_of_a_full_rollback_publishes_no_extra_status_records(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.report(WorkflowStatus.FAILED)
     ledger.undone("book")

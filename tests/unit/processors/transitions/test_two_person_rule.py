@@ -79,7 +79,7 @@ def state(ledger: Ledger) -> UndoState:
     return undo.state
 
 
-def test_a_ruling_of_one_person_waits_and_is_shown_and_counts_when_another_has_decided_the_same() -> None:
+def test_one_operators_decision_is_shown_as_pending_and_counts_once_another_agrees() -> None:
     ledger = given_up(begun())
     decides(ledger, "ann", Decision.ACCEPT_LOSS)
     assert (ledger.phase, state(ledger)) == ("TURNED", UndoState.DEAD)
@@ -93,7 +93,7 @@ def test_a_ruling_of_one_person_waits_and_is_shown_and_counts_when_another_has_d
 
 
 @pytest.mark.parametrize("again", ["ann", " Ann "])
-def test_the_same_person_is_one_person_however_often_and_is_told_so(again: str) -> None:
+def test_a_repeated_decision_by_the_same_operator_counts_once_and_says_so(again: str) -> None:
     ledger = given_up(begun())
     decides(ledger, "ann", Decision.ACCEPT_LOSS)
     with pytest.raises(Refused, match="takes effect once a second operator confirms it"):
@@ -107,7 +107,7 @@ def test_the_same_person_is_one_person_however_often_and_is_told_so(again: str) 
     assert (state(ledger), len(ledger.of(Incident))) == (UndoState.DEAD, told)
 
 
-def test_one_fact_that_names_two_people_is_one_persons_word() -> None:
+def test_one_event_that_names_two_operators_counts_as_one() -> None:
     ledger = given_up(begun())
     fact = Resolution("w", Decision.ACCEPT_LOSS, Party.PERSON, "ann", step_id="pay", version=1, approved_by="bob")
     ledger.append(fact)
@@ -115,7 +115,7 @@ def test_one_fact_that_names_two_people_is_one_persons_word() -> None:
     assert state(ledger) is UndoState.DEAD
 
 
-def test_two_people_who_decide_differently_have_decided_nothing() -> None:
+def test_two_operators_who_disagree_decide_nothing() -> None:
     ledger = given_up(begun(Policy(second_person=BOTH | {Decision.MARK_UNDONE})))
     decides(ledger, "ann", Decision.ACCEPT_LOSS)
     decides(ledger, "bob", Decision.MARK_UNDONE)
@@ -125,7 +125,7 @@ def test_two_people_who_decide_differently_have_decided_nothing() -> None:
     assert state(ledger) is UndoState.UNDONE
 
 
-def test_other_arguments_are_confirmed_by_the_same_ones_only() -> None:
+def test_edited_arguments_are_confirmed_only_by_an_equal_edit() -> None:
     ledger = given_up(begun())
     decides(ledger, "ann", Decision.EDIT_ARGS, b'{"id": 1}')
     decides(ledger, "bob", Decision.EDIT_ARGS, b'{"id": 2}')
@@ -134,7 +134,7 @@ def test_other_arguments_are_confirmed_by_the_same_ones_only() -> None:
     assert state(ledger) is UndoState.DUE
 
 
-def test_what_was_decided_on_an_older_version_is_confirmed_by_nobody() -> None:
+def test_a_decision_on_an_older_version_cannot_be_confirmed() -> None:
     ledger = given_up(begun(Policy(second_person=frozenset({Decision.ACCEPT_LOSS}))))
     decides(ledger, "ann", Decision.ACCEPT_LOSS)
     decides(ledger, "bob", Decision.RETRY)  # takes one
@@ -147,7 +147,7 @@ def test_what_was_decided_on_an_older_version_is_confirmed_by_nobody() -> None:
 
 
 @pytest.mark.parametrize("stale", [Decision.ACCEPT_LOSS, Decision.RETRY, Decision.EDIT_ARGS])
-def test_a_ruling_on_an_older_version_takes_the_place_of_none_on_this_one(stale: Decision) -> None:
+def test_a_decision_on_an_older_version_does_not_replace_a_pending_one(stale: Decision) -> None:
     ledger = given_up(begun())
     decides(ledger, "ann", Decision.ACCEPT_LOSS)
     ledger.append(Resolution("w", stale, Party.PERSON, "carl", step_id="pay", version=0, undo_arguments=b"{}"))
@@ -156,7 +156,7 @@ def test_a_ruling_on_an_older_version_takes_the_place_of_none_on_this_one(stale:
     assert (state(ledger), incident_of(ledger).closed_by) == (UndoState.LOSS, "ann and bob")
 
 
-def test_a_tool_wants_two_people_where_the_policy_does_not() -> None:
+def test_a_tool_can_require_two_operators_if_the_policy_does_not() -> None:
     ledger = given_up(begun(Policy()), replace(contract_of("pay"), second_person=("accept_loss",)))
     decides(ledger, "ann", Decision.ACCEPT_LOSS)
     assert state(ledger) is UndoState.DEAD
@@ -164,7 +164,7 @@ def test_a_tool_wants_two_people_where_the_policy_does_not() -> None:
     assert state(ledger) is UndoState.UNDONE
 
 
-def test_two_people_have_all_undos_of_a_workflow_tried_again() -> None:
+def test_two_operators_can_retry_all_undos_of_a_workflow() -> None:
     ledger = given_up(begun())
     for who, after in (("ann", UndoState.DEAD), ("ann", UndoState.DEAD), ("bob", UndoState.DUE)):
         seen = find_retryable_incidents([incident_of(ledger)], "w")
@@ -174,7 +174,7 @@ def test_two_people_have_all_undos_of_a_workflow_tried_again() -> None:
         assert state(ledger) is after
 
 
-def test_records_that_nobody_could_read_are_ruled_on_by_two() -> None:
+def test_unreadable_records_are_resolved_by_two_operators() -> None:
     ledger = begun()
     for _ in range(2):
         ledger.append(None, raw=b"junk", key=b"w")
@@ -185,7 +185,7 @@ def test_records_that_nobody_could_read_are_ruled_on_by_two() -> None:
     assert ledger.incidents() == {"unreadable": "CLOSED"}
 
 
-def test_a_record_that_turns_up_unreadable_between_two_rulings_is_ruled_on_by_two_as_well() -> None:
+def test_an_unreadable_record_that_arrives_between_two_decisions_needs_two_operators_too() -> None:
     ledger = begun()
     ledger.append(None, raw=b"junk", key=b"w")
     ledger.report(WorkflowStatus.FAILED)
@@ -211,7 +211,7 @@ def test_an_acknowledged_incident_counts_as_any_other() -> None:
     assert ledger.incidents() == {"failed_after_success": "CLOSED"}
 
 
-def test_who_acknowledges_an_older_version_takes_the_place_of_nobody() -> None:
+def test_acknowledging_an_older_version_does_not_replace_a_pending_decision() -> None:
     ledger = begun()
     ledger.did("pay", contract_of("pay"))
     ledger.report(WorkflowStatus.SUCCEEDED)
@@ -260,7 +260,7 @@ def granted(ledger: Ledger) -> bool:
     return approval.state == "granted"
 
 
-def test_a_call_is_approved_by_two_people_neither_of_whom_asks_for_it() -> None:
+def test_a_call_is_approved_by_two_operators_other_than_its_requester() -> None:
     ledger = asked()
     assert "requested this call and cannot approve" in approves(ledger, "carol")
     assert approves(ledger, "ann") == ""
@@ -273,7 +273,7 @@ def test_a_call_is_approved_by_two_people_neither_of_whom_asks_for_it() -> None:
     assert ledger.incidents() == {"approval": "CLOSED"}
 
 
-def test_one_person_rejects_a_call() -> None:
+def test_one_operator_can_reject_a_call() -> None:
     ledger = asked()
     request = parse_approval_request(incident_of(ledger))
     assert request is not None
@@ -284,7 +284,7 @@ def test_one_person_rejects_a_call() -> None:
 # --- as data ----------------------------------------------------------------------------------------------------------
 
 
-def test_what_waits_survives_a_crash_and_is_bounded() -> None:
+def test_pending_decisions_survive_a_crash_and_are_bounded() -> None:
     ledger = given_up(begun())
     decides(ledger, "ann", Decision.ACCEPT_LOSS)
     before, told = ledger.workflow.header, len(ledger.of(Incident))
@@ -295,7 +295,7 @@ def test_what_waits_survives_a_crash_and_is_bounded() -> None:
     assert len(ledger.workflow.header.unconfirmed) == UNCONFIRMED_MAX
 
 
-def test_a_policy_says_which_decisions_two_people_take() -> None:
+def test_a_policy_says_which_decisions_need_two_operators() -> None:
     policy = Policy(second_person=SECONDED)
     assert decode_policy(encode_policy(policy)) == policy
     with pytest.raises(ValueError, match="second_person accepts accept_loss"):

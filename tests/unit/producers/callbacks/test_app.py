@@ -131,7 +131,7 @@ def test_the_test_vector_of_the_reference_implementation_is_signed_as_it_is_ther
         {"secret": "whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"},
     ],
 )
-async def test_what_the_remote_did_not_sign_just_now_is_refused(changed: dict[str, Any]) -> None:
+async def test_a_request_without_a_fresh_valid_signature_is_rejected(changed: dict[str, Any]) -> None:
     ledger = taken_call()
     assert await Post(callback_body(outcome="absent"), **changed).to(door(ledger)) == 401
     assert ledger.written == []
@@ -145,7 +145,7 @@ async def test_an_old_secret_and_a_new_one_are_both_taken_while_they_are_rotated
 
 
 @pytest.mark.parametrize("wrong", [{"signing_secrets": ("whsec_?",)}, {"signing_secrets": ("whsec_c2hvcnQ=",)}])
-def test_a_secret_that_is_none_is_refused_at_the_start_and_not_shown(wrong: dict[str, Any]) -> None:
+def test_an_invalid_secret_is_rejected_at_the_start_and_not_shown(wrong: dict[str, Any]) -> None:
     with pytest.raises(ValidationError) as refused:
         CallbackSettings(**wrong)
     assert "c2hvcnQ=" not in str(refused.value)
@@ -202,7 +202,7 @@ def test_the_step_under_way_gives_its_token_and_its_url(monkeypatch: pytest.Monk
 # --- what is settled ------------------------------------------------------------------------------------------------
 
 
-async def test_a_call_that_the_remote_did_later_is_present_with_what_it_gave() -> None:
+async def test_a_present_callback_resolves_an_accepted_call_with_its_output() -> None:
     ledger = taken_call()
     body = callback_body(outcome="present", output={"id": "ch_1"}, external_resource_ids={"charge": "ch_1"})
     assert await Post(body).to(door(ledger)) == 204
@@ -213,14 +213,14 @@ async def test_a_call_that_the_remote_did_later_is_present_with_what_it_gave() -
     assert (fact.by, fact.attempts, fact.workflow_offset) == ("callback msg_1", ("p1",), 0)
 
 
-async def test_a_call_that_came_to_pass_after_its_workflow_failed_is_undone() -> None:
+async def test_a_call_that_completes_after_its_workflow_failed_is_undone() -> None:
     ledger = taken_call(finishing=False)
     await Post(callback_body(outcome="present", output={"id": "ch_1"})).to(door(ledger))
     ledger.fold.wait(2_000)
     assert ledger.fold.commanded()[0] == [("t", 0, 0)]
 
 
-async def test_a_call_that_the_remote_will_not_do_is_absent() -> None:
+async def test_a_call_that_the_service_declines_is_absent() -> None:
     ledger = taken_call(finishing=False)
     assert await Post(callback_body(outcome="absent", evidence="declined")).to(door(ledger)) == 204
     assert ledger.fold.phase == "COMPENSATED"
@@ -245,14 +245,14 @@ async def test_an_absent_that_contradicts_a_success_is_an_incident() -> None:
 
 
 @pytest.mark.failure_case("C23")
-async def test_an_undo_that_the_remote_did_later_is_undone() -> None:
+async def test_an_undo_that_the_service_completes_later_is_undone() -> None:
     ledger = taken_undo()
     post = Post(callback_body(outcome="undone", evidence="refund re_1"), token=write_token(UNDO, TOKEN_SECRET))
     assert await post.to(door(ledger)) == 204
     assert ledger.fold.phase == "COMPENSATED"
 
 
-async def test_an_undo_that_the_remote_will_not_do_is_tried_again() -> None:
+async def test_an_undo_that_the_service_declines_is_retried() -> None:
     ledger = taken_undo()
     ledger.fold.wait(2_000)
     post = Post(callback_body(outcome="not_undone", reason="declined"), token=write_token(UNDO, TOKEN_SECRET))
@@ -261,7 +261,7 @@ async def test_an_undo_that_the_remote_will_not_do_is_tried_again() -> None:
     assert ledger.fold.commanded()[-1] == [("t", 0, 1)]
 
 
-async def test_a_callback_of_an_undo_says_nothing_of_a_later_effect() -> None:
+async def test_an_undos_callback_does_not_close_a_later_effect() -> None:
     ledger = taken_undo()
     post = Post(callback_body(outcome="undone"), token=write_token(UNDO, TOKEN_SECRET))
     await post.to(door(ledger))
@@ -275,7 +275,7 @@ async def test_a_callback_of_an_undo_says_nothing_of_a_later_effect() -> None:
 
 
 @pytest.mark.parametrize("token", [CALL, UNDO], ids=["call", "undo"])
-async def test_what_is_said_twice_settles_once_also_by_two_doors(token: CallbackToken) -> None:
+async def test_a_repeated_callback_settles_once_even_through_two_endpoints(token: CallbackToken) -> None:
     ledger = taken_call() if token is CALL else taken_undo()
     body = callback_body(outcome="present", output={"id": "ch_1"}) if token is CALL else callback_body(outcome="undone")
     first, post = door(ledger), Post(body, token=write_token(token, TOKEN_SECRET))
@@ -293,7 +293,7 @@ async def test_what_is_said_twice_settles_once_also_by_two_doors(token: Callback
 
 
 @pytest.mark.parametrize("write", [Unwritten("no broker"), Uncertain("no answer")])
-async def test_a_ledger_that_did_not_confirm_has_the_remote_try_again(write: Write) -> None:
+async def test_an_unacknowledged_write_makes_the_service_retry(write: Write) -> None:
     ledger = taken_call()
     app = door(ledger)
     ledger.write = write
@@ -303,7 +303,7 @@ async def test_a_ledger_that_did_not_confirm_has_the_remote_try_again(write: Wri
     assert len(ledger.written) == 1
 
 
-async def test_a_ledger_that_cannot_be_read_has_the_remote_try_again() -> None:
+async def test_an_unreadable_ledger_makes_the_service_retry() -> None:
     ledger = taken_call()
     ledger.unreadable = True
     assert await Post(callback_body(outcome="present", output={"id": "ch_1"})).to(door(ledger)) == 503
@@ -325,7 +325,7 @@ async def test_a_ledger_that_cannot_be_read_has_the_remote_try_again() -> None:
         (Post(callback_body(outcome="absent"), token=write_token(UNDO, TOKEN_SECRET)), 400),
     ],
 )
-async def test_what_says_nothing_is_refused_with_what_is_wrong(post: Post, status: int) -> None:
+async def test_an_invalid_callback_is_rejected_with_the_cause(post: Post, status: int) -> None:
     ledger = taken_call()
     assert await post.to(door(ledger)) == status
     assert ledger.written == []
@@ -344,7 +344,7 @@ async def test_a_webhook_that_names_its_token_can_not_be_played_again_under_anot
     )
 
 
-async def test_a_reader_of_ones_own_makes_answers_of_a_remotes_webhooks() -> None:
+async def test_a_custom_reader_converts_a_services_webhooks_to_outcomes() -> None:
     def read(token: CallbackToken, body: bytes) -> Present | Absent:
         event = json.loads(body)
         return Present(event["data"]) if event["type"] == "charge.succeeded" else Absent(event["type"])
@@ -355,7 +355,7 @@ async def test_a_reader_of_ones_own_makes_answers_of_a_remotes_webhooks() -> Non
     assert ledger.fold.step("t").undo_arguments == b'{"charge":"ch_7"}'
 
 
-async def test_without_a_webhook_a_call_of_the_door_settles_the_same() -> None:
+async def test_calling_settle_directly_works_like_a_webhook() -> None:
     ledger = taken_undo()
     app = door(ledger)
     await app.settle(write_token(UNDO, TOKEN_SECRET), Undone("seen in the remote's export"), "import 7")
@@ -371,7 +371,7 @@ async def test_without_a_webhook_a_call_of_the_door_settles_the_same() -> None:
         await app.settle(write_token(CALL, TOKEN_SECRET), Absent())
 
 
-async def test_the_door_opens_and_closes_with_its_server() -> None:
+async def test_the_endpoint_opens_and_closes_with_its_server() -> None:
     incoming = ["lifespan.startup", "lifespan.shutdown"]
     sent: list[str] = []
 
@@ -385,7 +385,7 @@ async def test_the_door_opens_and_closes_with_its_server() -> None:
     assert sent == ["lifespan.startup.complete", "lifespan.shutdown.complete"]
 
 
-def test_our_own_form_has_each_answer() -> None:
+def test_the_built_in_format_can_express_each_outcome() -> None:
     assert read_own(UNDO, callback_body(outcome="not_undone", reason="no", retryable=False)) == NotUndone(
         "no", retryable=False
     )
@@ -393,14 +393,14 @@ def test_our_own_form_has_each_answer() -> None:
 
 
 @pytest.mark.parametrize(("given", "kept"), [(None, [{}]), (7, [{"charge": "7"}]), ({"id": 7}, []), (False, [])])
-async def test_what_is_no_id_is_not_made_into_one(given: object, kept: list[dict[str, str]]) -> None:
+async def test_an_invalid_id_is_not_converted_to_one(given: object, kept: list[dict[str, str]]) -> None:
     ledger = taken_call()
     status = await Post(callback_body(outcome="present", external_resource_ids={"charge": given})).to(door(ledger))
     assert status == (204 if kept else 400)
     assert [fact.external_resource_ids for fact in ledger.written if isinstance(fact, Resolution)] == kept
 
 
-async def test_a_call_whose_intent_is_gone_can_still_be_said_to_be_present() -> None:
+async def test_a_present_callback_is_accepted_although_the_calls_intent_has_expired() -> None:
     ledger = dataclasses.replace(taken_call(), is_cut=True)
     assert (await Post(callback_body(outcome="present")).to(door(ledger)), len(ledger.written)) == (204, 1)
 
@@ -412,7 +412,7 @@ async def test_a_body_of_any_depth_and_an_id_in_any_script_have_their_answers() 
 
 @pytest.mark.parametrize("text", [f"{NEW_TOKEN_SECRET}, {TOKEN_SECRET}", json.dumps([NEW_TOKEN_SECRET, TOKEN_SECRET])])
 @pytest.mark.parametrize("is_in_file", [False, True])
-def test_who_signs_tokens_reads_the_secrets_as_the_door_does(
+def test_the_token_signer_reads_the_same_secrets_as_the_endpoint(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, text: str, is_in_file: bool
 ) -> None:
     file = tmp_path / "secrets"

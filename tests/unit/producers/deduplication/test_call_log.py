@@ -29,7 +29,7 @@ def noted(book: CallLog, call: Admitted, status: StepStatus, epoch: int = 0) -> 
     return fact
 
 
-def test_what_ended_before_a_savepoint_is_not_condemned_by_a_turn_to_it() -> None:
+def test_a_call_that_ended_before_a_savepoint_is_not_marked_by_a_rollback_to_it() -> None:
     """Its intent may stand on the ledger though nobody said so; but it stands before the savepoint."""
     book = CallLog("w")
     noted(book, admitted(book, RUNNING, "a/1"), StepStatus.NOT_EXECUTED)  # no acknowledgement came
@@ -44,7 +44,7 @@ def test_what_ended_before_a_savepoint_is_not_condemned_by_a_turn_to_it() -> Non
     assert met.step_id == again.step_id
 
 
-def test_what_ended_after_the_savepoint_is_condemned_wherever_its_intent_stands() -> None:
+def test_a_call_that_ended_after_the_savepoint_is_marked_wherever_its_intent_is() -> None:
     book = CallLog("w")
     book.keep_savepoint("begun", LedgerPosition(0, 3))
     first = admitted(book, RUNNING, "a/1")
@@ -54,7 +54,7 @@ def test_what_ended_after_the_savepoint_is_condemned_wherever_its_intent_stands(
     assert admitted(book, turned, "a/2").step_id != first.step_id
 
 
-def test_a_call_that_another_process_gave_up_is_met_by_what_this_one_did() -> None:
+def test_a_call_that_another_process_gave_up_is_answered_from_the_local_step() -> None:
     """Where each send is a step of its own, that of the other one is newer, and has no effect."""
     neither = replace(CONTRACT, call=CallTerms(Idempotency.NEITHER))
     asked = Admit(neither, "charge 1", "the charge", False, RUNNING)
@@ -71,7 +71,7 @@ def test_a_call_that_another_process_gave_up_is_met_by_what_this_one_did() -> No
     assert met.step_id == mine.step_id
 
 
-def test_a_call_that_stands_is_met_though_another_process_made_it_anew_and_that_was_taken_back() -> None:
+def test_a_kept_call_is_found_although_another_process_repeated_it_and_was_rolled_back() -> None:
     """Seen by the simulation (seed 1284807): it was done once more, beside what stood before the savepoint."""
     book = CallLog("w")
     mine = admitted(book, RUNNING, "a/1")
@@ -86,9 +86,7 @@ def test_a_call_that_stands_is_met_though_another_process_made_it_anew_and_that_
 
 
 @pytest.mark.parametrize(("after_ms", "made"), [(999, True), (1_000, False)])
-def test_a_key_that_another_process_used_so_long_ago_that_it_is_forgotten_is_not_used_again(
-    after_ms: int, made: bool
-) -> None:
+def test_a_key_that_another_process_used_and_that_has_expired_is_not_reused(after_ms: int, made: bool) -> None:
     """Seen by the simulation (seed 1320364): who resumed had read on to before the other's intent only, and its call
     was a second effect of one step, of which one was undone."""
     aging = replace(CONTRACT, call=CallTerms(Idempotency.KEY, key_ttl_ms=1_500, lease_ms=500))
@@ -104,7 +102,7 @@ def test_a_key_that_another_process_used_so_long_ago_that_it_is_forgotten_is_not
     assert isinstance(found, Admitted if made else Pending)
 
 
-def test_a_call_that_only_looks_condemned_is_met_as_the_fold_has_it() -> None:
+def test_a_call_that_only_appears_marked_follows_the_processors_status() -> None:
     """Seen by the simulation (seeds 8179586, 9131929): a call that stood before a savepoint was sent again behind it,
     which added nothing, and was made anew after a turn to there: two effects of one call, and one was the agent's."""
     book = CallLog("w")
@@ -126,7 +124,7 @@ def test_a_call_that_only_looks_condemned_is_met_as_the_fold_has_it() -> None:
     assert anew.step_id != first.step_id
 
 
-def test_two_processes_name_a_call_alike_whose_intent_neither_saw() -> None:
+def test_two_processes_derive_the_same_step_id_for_a_call_whose_intent_neither_saw() -> None:
     """Seen by the simulation (seed 8210819): who had given the call up knew that it stood, if at all, behind the
     savepoint; who read only that it had been given up did not, and sent again what the other made anew."""
     mine, theirs = CallLog("w"), CallLog("w")
@@ -140,7 +138,7 @@ def test_two_processes_name_a_call_alike_whose_intent_neither_saw() -> None:
 
 
 @pytest.mark.parametrize(("read", "made"), [(b"before", True), (b"what the other wrote", False)])
-def test_a_call_that_may_have_read_the_effect_of_anothers_is_not_made(read: bytes, made: bool) -> None:
+def test_a_call_whose_capture_may_have_read_the_effect_of_another_process_is_not_made(read: bytes, made: bool) -> None:
     """Seen by the simulation (seed 8365777): to its remote both are one call, but what this one read before it would be
     put back by the undo."""
     reads = replace(CONTRACT, captures=True)
@@ -161,7 +159,7 @@ def test_a_call_that_may_have_read_the_effect_of_anothers_is_not_made(read: byte
     assert again.captured == b"before"
 
 
-def test_an_intent_that_comes_again_behind_a_savepoint_stands_where_it_stood() -> None:
+def test_an_intent_redelivered_after_a_savepoint_keeps_its_original_position() -> None:
     """Seen by the simulation (seed 604065): who resumed after a turn to the savepoint made the call once more."""
     before = CallLog("w")
     call = admitted(before, RUNNING, "a/1")

@@ -76,7 +76,7 @@ def test_text_in_another_unicode_form_is_the_same_text(processed: ProcessedRunti
     assert len(WORLD) == 2
 
 
-def test_a_call_of_unknown_outcome_that_its_remote_would_do_twice_is_refused_with_its_step(
+def test_an_unknown_call_that_the_service_would_repeat_is_rejected_with_its_step(
     processed: ProcessedRuntime,
 ) -> None:
     with workflow("w") as wf:
@@ -89,7 +89,7 @@ def test_a_call_of_unknown_outcome_that_its_remote_would_do_twice_is_refused_wit
     assert WORLD == ["order cup"]
 
 
-def test_a_call_that_is_open_is_not_made_beside_itself_under_another_id(processed: ProcessedRuntime) -> None:
+def test_an_open_call_is_not_made_concurrently_under_another_id(processed: ProcessedRuntime) -> None:
     seen: list[AlreadyRunning] = []
 
     def inner() -> None:
@@ -104,7 +104,7 @@ def test_a_call_that_is_open_is_not_made_beside_itself_under_another_id(processe
     assert WORLD == []
 
 
-def test_what_was_done_is_not_done_again_and_its_result_comes_back(processed: ProcessedRuntime) -> None:
+def test_a_completed_call_is_not_repeated_and_its_result_is_returned(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         first = order.options(tool_call_id="call_1")("cup")
         assert order.options(tool_call_id="call_2")("cup") == first
@@ -113,7 +113,7 @@ def test_what_was_done_is_not_done_again_and_its_result_comes_back(processed: Pr
     assert WORLD == ["order cup", "order saucer"]
 
 
-def test_what_is_known_to_be_done_answers_before_an_equal_call_of_unknown_outcome(processed: ProcessedRuntime) -> None:
+def test_a_completed_call_takes_precedence_over_an_equal_unknown_one(processed: ProcessedRuntime) -> None:
     """Begun side by side, or both wanted: to make the unknown one sure would be one more effect."""
     with workflow("w") as wf:
         first = order.options(tool_call_id="call_1")("cup")
@@ -124,7 +124,7 @@ def test_what_is_known_to_be_done_answers_before_an_equal_call_of_unknown_outcom
     assert WORLD == ["order cup", "order cup"]
 
 
-def test_a_tool_that_wants_to_hear_of_it_is_told_and_has_the_result_at_hand(processed: ProcessedRuntime) -> None:
+def test_a_tool_can_raise_on_a_duplicate_and_the_error_carries_the_result(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         ship.options(tool_call_id="call_1")("o-1")
         assert ship.options(tool_call_id="call_1")("o-1") == "parcel-o-1", "the same plan is no duplicate"
@@ -141,7 +141,7 @@ def test_a_tool_that_wants_to_hear_of_it_is_told_and_has_the_result_at_hand(proc
 
 
 @pytest.mark.failure_case("C2")
-def test_two_orders_of_the_same_coffee_both_wanted_are_two(processed: ProcessedRuntime) -> None:
+def test_two_intended_equal_orders_are_both_made(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         order("cup")
         order("cup")  # in plain code a repeat is a new step
@@ -152,7 +152,7 @@ def test_two_orders_of_the_same_coffee_both_wanted_are_two(processed: ProcessedR
     assert WORLD == ["order cup", "order cup", "order pot", "order pot", "coffee big", "coffee big"]
 
 
-def test_what_a_natural_remote_was_told_before_may_have_changed_since(processed: ProcessedRuntime) -> None:
+def test_a_naturally_idempotent_call_is_repeated_after_another_changed_the_value(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         address.options(tool_call_id="1")("cus_1", "Elm")
         address.options(tool_call_id="2")("cus_1", "Oak")
@@ -186,7 +186,7 @@ def test_a_framework_retries_a_whole_task_in_another_process_and_each_effect_hap
     assert WORLD == ["order cup", "charge cus_1", "ship o-1"]
 
 
-def test_what_was_undone_is_done_again(processed: ProcessedRuntime) -> None:
+def test_an_undone_call_is_made_again(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         wf.savepoint("start")
         order.options(tool_call_id="1")("cup")
@@ -206,7 +206,7 @@ def test_a_failed_call_is_made_again(processed: ProcessedRuntime) -> None:
             step.succeed(1)
 
 
-def test_what_another_process_did_meanwhile_is_handed_back(processed: ProcessedRuntime) -> None:
+def test_the_result_of_a_call_in_another_process_is_returned(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         order.options(tool_call_id="a-0")("pot")
         with workflow("w", on_existing="resume", runtime=another_process(processed)) as second:
@@ -237,7 +237,7 @@ def test_a_call_under_way_in_another_process_is_refused_with_its_step_and_never_
     assert WORLD == ["order pot"]
 
 
-def test_nobody_reads_the_ledger_for_others_where_there_are_none(processed: ProcessedRuntime) -> None:
+def test_the_ledger_is_not_read_for_other_writers_if_there_are_none(processed: ProcessedRuntime) -> None:
     read = processed.ledger.history
     processed.ledger.history = None  # type: ignore[method-assign, assignment]
     try:
@@ -248,7 +248,7 @@ def test_nobody_reads_the_ledger_for_others_where_there_are_none(processed: Proc
     assert WORLD == ["order cup"]
 
 
-def test_a_call_that_nobody_could_look_for_in_other_processes_is_told_not_to_have_been_made(
+def test_a_call_is_recorded_as_not_executed_if_other_writers_cannot_be_checked(
     processed: ProcessedRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def unreadable(workflow_id: str, from_offset: int, to_offset: int) -> History:
@@ -298,7 +298,7 @@ def test_a_declaration_that_contradicts_itself_is_refused() -> None:
         order.options(call_id="a", tool_call_id="b")
 
 
-def test_the_intent_says_what_was_asked_in_one_digest(processed: ProcessedRuntime) -> None:
+def test_the_intent_holds_one_digest_of_the_request(processed: ProcessedRuntime) -> None:
     with workflow("w"):
         order("cup")
         order("cup", "cus_1")

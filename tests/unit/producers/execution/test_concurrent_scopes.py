@@ -29,7 +29,7 @@ def tried_again() -> None:
         second.leave_open("1h")
 
 
-def test_what_one_has_called_the_other_does_not_call_again(processed: ProcessedRuntime) -> None:
+def test_a_call_made_in_one_scope_is_not_repeated_in_the_other(processed: ProcessedRuntime) -> None:
     with workflow("w") as first:
         Context().run(tried_again)
         send.options(call_id="the mail")("ada")
@@ -37,7 +37,7 @@ def test_what_one_has_called_the_other_does_not_call_again(processed: ProcessedR
     assert first.outcome == Unconfirmed(SUPERSEDED)
 
 
-def test_the_failure_of_who_was_superseded_undoes_nothing_and_it_is_told_so(processed: ProcessedRuntime) -> None:
+def test_the_failure_of_a_superseded_scope_undoes_nothing_and_says_so(processed: ProcessedRuntime) -> None:
     first = workflow("w")
     with suppress(KeyError), first:
         charge("cus_1", 1)
@@ -47,7 +47,7 @@ def test_the_failure_of_who_was_superseded_undoes_nothing_and_it_is_told_so(proc
     assert first.outcome == LeftOpen(f"{SUPERSEDED}: nothing is undone for this KeyError")
 
 
-def test_who_was_refused_supersedes_nobody(processed: ProcessedRuntime) -> None:
+def test_a_rejected_scope_supersedes_no_other(processed: ProcessedRuntime) -> None:
     first = workflow("w")
     with suppress(AlreadyRunning), first:
         charge("cus_1", 1)

@@ -25,7 +25,7 @@ def resumed() -> ConcurrentWriters:
     return others
 
 
-def test_who_has_written_nothing_for_a_lease_is_taken_to_be_gone(now: list[int]) -> None:
+def test_a_writer_that_has_written_nothing_for_a_lease_is_presumed_gone(now: list[int]) -> None:
     others = resumed()
     now[0] += LEASE_MS
     assert others.written((), 47, since_ms=now[0]) == ()
@@ -34,7 +34,7 @@ def test_who_has_written_nothing_for_a_lease_is_taken_to_be_gone(now: list[int])
     assert not others.may_write()
 
 
-def test_a_process_that_slept_before_it_read_has_seen_no_silence_while_it_slept(now: list[int]) -> None:
+def test_a_process_suspended_before_its_read_does_not_presume_other_writers_gone(now: list[int]) -> None:
     """Seen by the simulation (seed 8506387): what it read reached to before its sleep. It took the other for gone, read
     nothing of what that did meanwhile, and made a call of the other's once more, under a key that was forgotten."""
     others, written_at = resumed(), now[0] + 500

@@ -99,7 +99,7 @@ def wire(to: str) -> str:
 
 
 @pytest.mark.parametrize("acknowledged", [0, 1, 2])
-def test_a_scope_whose_facts_were_written_thrice_is_its_own_and_succeeds(acknowledged: int) -> None:
+def test_a_scope_whose_events_were_written_three_times_succeeds(acknowledged: int) -> None:
     runtime = Runtime(ProducerSettings(**WAITS), RepeatingLedger(acknowledged))
     try:
         with workflow("w", runtime=runtime) as running:
@@ -128,7 +128,7 @@ def _fail(runtime: Runtime) -> None:
         raise ZeroDivisionError
 
 
-def test_a_failed_scope_whose_facts_were_written_thrice_is_undone_once() -> None:
+def test_a_failed_scope_whose_events_were_written_three_times_is_undone_once() -> None:
     ledger = RepeatingLedger(2)
     runtime = Runtime(ProducerSettings(**WAITS), ledger)
     try:
@@ -157,7 +157,7 @@ def test_a_child_that_was_announced_thrice_is_undone_once_for_its_parent(ledger:
     assert ledger.incident_kinds("w") == ledger.incident_kinds("child") == []
 
 
-def test_a_savepoint_and_an_undoing_that_were_written_thrice_are_one(ledger: RepeatingLedger) -> None:
+def test_a_savepoint_and_a_rollback_written_three_times_count_once(ledger: RepeatingLedger) -> None:
     with workflow("w") as running:
         order("tea")
         running.savepoint("s")
@@ -171,7 +171,7 @@ def test_a_savepoint_and_an_undoing_that_were_written_thrice_are_one(ledger: Rep
     assert found.header.epoch == 1
 
 
-def test_of_a_savepoint_that_was_written_thrice_a_resumed_agent_meets_one(ledger: RepeatingLedger) -> None:
+def test_a_resumed_agent_sees_a_savepoint_written_three_times_as_one(ledger: RepeatingLedger) -> None:
     with workflow("w") as running:
         running.savepoint("s")
         order("tea")
@@ -185,7 +185,9 @@ def test_of_a_savepoint_that_was_written_thrice_a_resumed_agent_meets_one(ledger
     assert len(ledger.undone) == 1, "the tea stood before the second savepoint"
 
 
-def test_what_a_person_asked_for_thrice_is_undone_once_and_the_agent_goes_on_once(ledger: RepeatingLedger) -> None:
+def test_an_operators_rollback_written_three_times_runs_once_and_the_agent_continues_once(
+    ledger: RepeatingLedger,
+) -> None:
     asked = WorkflowEvent(
         "w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="alice", savepoint="s"
     )  # fmt: skip
@@ -202,7 +204,7 @@ def test_what_a_person_asked_for_thrice_is_undone_once_and_the_agent_goes_on_onc
 # --- facts of calls ---------------------------------------------------------------------------------------------------
 
 
-def test_a_call_that_failed_and_said_so_thrice_is_one_of_the_budget(ledger: RepeatingLedger) -> None:
+def test_a_failure_written_three_times_counts_once_against_the_budget(ledger: RepeatingLedger) -> None:
     with workflow("w"), pytest.raises(KeyError):
         ask("tea")
     assert ledger.phase("w") is Phase.SUCCEEDED
@@ -221,7 +223,7 @@ def test_a_call_that_was_asked_for_and_approved_thrice_is_made_once(ledger: Repe
     assert len([f for f in ledger.steps("w") if f.status is StepStatus.STARTED]) == 3, "one call"
 
 
-def test_of_two_processes_whose_facts_were_written_thrice_one_makes_the_call(ledger: RepeatingLedger) -> None:
+def test_of_two_processes_whose_events_were_written_three_times_one_makes_the_call(ledger: RepeatingLedger) -> None:
     other = runtime_on(ledger)
     try:
         with workflow("w") as running:
@@ -289,7 +291,7 @@ def test_an_attempt_of_an_undo_that_began_and_ended_thrice_is_one_attempt(status
     assert found[0] == found[1]
 
 
-def test_what_a_person_ruled_thrice_is_ruled_once() -> None:
+def test_a_decision_written_three_times_counts_once() -> None:
     found = []
     for once in (True, False):
         ledger = owing(once=once, attempts_max=1)
@@ -304,7 +306,7 @@ def test_what_a_person_ruled_thrice_is_ruled_once() -> None:
 
 
 @pytest.mark.parametrize("decision", [Decision.ABSENT, Decision.PRESENT, Decision.UNKNOWN])
-def test_what_a_probe_found_thrice_is_one_of_its_budget(decision: Decision) -> None:
+def test_a_probe_result_written_three_times_counts_once_against_its_budget(decision: Decision) -> None:
     found = []
     for once in (True, False):
         ledger = Ledger() if once else Thrice()
@@ -317,7 +319,7 @@ def test_what_a_probe_found_thrice_is_one_of_its_budget(decision: Decision) -> N
     assert found[0] == found[1]
 
 
-def test_a_call_that_was_sent_again_and_said_so_thrice_is_one_more_send() -> None:
+def test_a_resend_written_three_times_counts_as_one_send() -> None:
     found = []
     for once in (True, False):
         ledger = Ledger() if once else Thrice()

@@ -55,7 +55,7 @@ def beats(scope: Scope, now_ms: int) -> list[str]:
     return [f"{fact.attempt if isinstance(fact, StepEvent) else 'agent'}" for fact in scope.heartbeats.due(now_ms, 0)]
 
 
-def test_a_long_call_is_said_to_be_alive_until_it_hangs_and_its_agent_no_longer(scope: Scope) -> None:
+def test_heartbeats_of_a_long_call_and_its_agent_stop_once_the_call_hangs(scope: Scope) -> None:
     at_ms = begun(scope)
     for passed_ms in range(300, CALL_MAX_MS, 300):
         assert beats(scope, at_ms + passed_ms) == ["a-1"]
@@ -84,7 +84,7 @@ def test_a_call_that_was_given_more_time_does_not_hang_before_it(scope: Scope) -
 
 
 @pytest.mark.failure_case("C4")
-def test_a_workflow_with_a_call_that_hangs_turns_and_the_call_is_unknown() -> None:
+def test_a_workflow_with_a_hanging_call_is_rolled_back_and_the_call_is_unknown() -> None:
     ledger = Ledger()
     ledger.start()
     ledger.started("t", contract_of("t", probe=True), lease_ms=LEASE_MS)

@@ -67,7 +67,7 @@ def ledger(memory: Memory) -> MemoryLedger:
 # --- the straight way -----------------------------------------------------------------------------------------------
 
 
-def test_a_scope_records_its_calls_and_claims_success(ledger: MemoryLedger) -> None:
+def test_a_scope_records_its_calls_and_reports_success(ledger: MemoryLedger) -> None:
     with workflow("w", agent="shop") as wf:
         assert charge("cus_1", 500)["id"] == "ch_1"
         assert wf.status() is Phase.RUNNING
@@ -158,7 +158,7 @@ def test_the_key_is_the_same_for_the_body_and_for_code_deep_inside(ledger: Memor
 
 
 @pytest.mark.failure_case("C17")
-def test_a_turned_workflow_stops_its_agent_before_the_effect(ledger: MemoryLedger) -> None:
+def test_a_rollback_stops_the_agent_before_the_effect(ledger: MemoryLedger) -> None:
     with pytest.raises(WorkflowTurned), workflow("w") as wf:  # noqa: PT012
         charge("cus_1", 1)
         ledger.turn("w")
@@ -168,7 +168,7 @@ def test_a_turned_workflow_stops_its_agent_before_the_effect(ledger: MemoryLedge
     assert "workflow FAILED" not in ledger.statuses("w")
 
 
-def test_a_success_that_does_not_stand_is_told(ledger: MemoryLedger) -> None:
+def test_a_success_that_the_processor_rejects_raises(ledger: MemoryLedger) -> None:
     with pytest.raises(WorkflowTurned), workflow("w"):  # noqa: PT012
         charge("cus_1", 1)
         ledger.turn("w")
@@ -191,7 +191,7 @@ def test_an_unconfirmed_success_raises_if_asked_to(ledger: MemoryLedger) -> None
         ledger.answering = False
 
 
-def test_a_zombies_echo_and_those_of_another_instance_are_not_believed(ledger: MemoryLedger) -> None:
+def test_status_records_of_a_zombie_or_another_run_are_ignored(ledger: MemoryLedger) -> None:
     with workflow("w") as wf:
         charge("cus_1", 1)
         start = ledger.facts("w")[0]
@@ -208,7 +208,7 @@ def test_a_zombies_echo_and_those_of_another_instance_are_not_believed(ledger: M
         ledger.echo(replace(true, folded_to=99))  # so that the scope ends well
 
 
-def test_an_echo_older_than_the_start_is_not_an_answer(memory: Memory) -> None:
+def test_a_status_record_older_than_the_start_is_not_an_answer(memory: Memory) -> None:
     ledger = memory.ledger
     with workflow("other"):
         pass
@@ -469,7 +469,7 @@ def test_a_scope_is_not_opened_on_a_ledger_that_is_down(ledger: MemoryLedger) ->
 
 
 @pytest.mark.failure_case("C5")
-def test_a_claim_never_overtakes_what_the_agent_was_told_was_not_done(ledger: MemoryLedger) -> None:
+def test_a_success_is_never_written_before_a_pending_not_executed_event(ledger: MemoryLedger) -> None:
     def lose_the_intent(fact: StepEvent | WorkflowEvent) -> Write | None:
         return Uncertain("?") if isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED else None
 
@@ -483,7 +483,7 @@ def test_a_claim_never_overtakes_what_the_agent_was_told_was_not_done(ledger: Me
 
 
 @pytest.mark.failure_case("C5")
-def test_an_outcome_that_cannot_be_written_is_owed_and_holds_up_further_calls(ledger: MemoryLedger) -> None:
+def test_an_outcome_that_cannot_be_written_stays_pending_and_blocks_further_calls(ledger: MemoryLedger) -> None:
     with workflow("w") as wf:
         charge("cus_1", 1)
         ledger.fault = lambda fact: Unwritten("down") if getattr(fact, "output_payload", None) else None
@@ -510,7 +510,7 @@ def test_a_failure_of_the_agent_is_written_when_the_ledger_is_back(ledger: Memor
 # --- being alive ----------------------------------------------------------------------------------------------------
 
 
-def test_a_silent_agent_is_alive_and_one_that_left_is_not(ledger: MemoryLedger) -> None:
+def test_an_idle_agent_sends_heartbeats_until_it_leaves_the_scope(ledger: MemoryLedger) -> None:
     def beats() -> int:
         return ledger.statuses("w").count("workflow HEARTBEAT")
 
@@ -589,7 +589,7 @@ with memory_runtime() as memory:
     assert done.returncode == 0, done.stderr.decode()
 
 
-def test_nothing_is_held_of_a_workflow_that_is_over(memory: Memory) -> None:
+def test_a_finished_workflow_is_released_from_memory(memory: Memory) -> None:
     for number in range(20):
         with workflow(f"w-{number}"):
             charge("cus_1", 1)
@@ -600,7 +600,7 @@ def test_nothing_is_held_of_a_workflow_that_is_over(memory: Memory) -> None:
 # --- modes ----------------------------------------------------------------------------------------------------------
 
 
-def test_off_is_the_bare_tools(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_off_mode_runs_the_tools_without_recording(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AMENDS_MODE", "off")
     WORLD.clear()
     with workflow("w") as wf:
@@ -656,7 +656,7 @@ def test_observing_lets_no_fault_of_the_ledger_reach_the_agent(
     assert [effect for effect in WORLD if effect.startswith("charge")] == [f"charge cus_1 {n}" for n in (1, 2, 3)]
 
 
-async def test_observing_takes_neither_a_cancelled_nor_a_waiting_agent_for_one_that_ended(
+async def test_observe_mode_leaves_a_cancelled_or_paused_workflow_open(
     observing: MemoryLedger,
 ) -> None:
     with workflow("left") as left:
@@ -678,7 +678,7 @@ async def test_observing_takes_neither_a_cancelled_nor_a_waiting_agent_for_one_t
 
 
 @pytest.mark.failure_case("C10")
-def test_a_secret_is_in_no_fact_wherever_its_error_comes_out(ledger: MemoryLedger) -> None:
+def test_a_secret_is_in_no_event_wherever_its_error_surfaces(ledger: MemoryLedger) -> None:
     with pytest.raises(ValueError, match="sk_live_1"), workflow("w"):
         login_twice("sk_live_1")
     facts = ledger.facts("w")
@@ -747,12 +747,12 @@ def test_a_lease_and_a_deadline_travel_in_the_start(ledger: MemoryLedger) -> Non
 
 
 @pytest.mark.parametrize("id", ["", "\ud800", "x" * 513, None, 5])
-def test_an_id_that_is_none_is_refused(id: object) -> None:
+def test_an_invalid_id_is_rejected(id: object) -> None:
     with pytest.raises(ValueError, match="a workflow id must"):
         workflow(id)  # type: ignore[arg-type]
 
 
-def test_words_that_mean_nothing_are_refused(memory: Memory) -> None:
+def test_invalid_options_and_misuse_are_rejected(memory: Memory) -> None:
     with pytest.raises(ValueError):
         workflow("w", on_existing="overwrite")  # type: ignore[arg-type]
     with pytest.raises(ValueError, match="'warn' or 'raise'"):

@@ -92,7 +92,7 @@ def _decoded(data: bytes | None) -> Any:
     return decode_payload(data)
 
 
-def test_the_intent_carries_what_was_there_before_and_the_outcome_what_is_there_after(ledger: MemoryLedger) -> None:
+def test_the_intent_carries_the_before_image_and_the_outcome_the_after_image(ledger: MemoryLedger) -> None:
     with workflow("w"):
         assert put("a", {"city": "Bonn"}) == "done"
     started, succeeded = ledger.steps("w")
@@ -118,7 +118,7 @@ async def test_an_async_tool_awaits_its_capture(ledger: MemoryLedger) -> None:
     assert (_decoded(started.captured), _decoded(succeeded.written)) == ({"city": "Rome"}, 1)
 
 
-async def test_what_a_tool_says_that_it_writes_is_not_read_again(ledger: MemoryLedger) -> None:
+async def test_a_declared_write_is_not_read_again(ledger: MemoryLedger) -> None:
     async with workflow("w"):
         await put_declared("a", "Bonn")
     assert (READS, _decoded(ledger.steps("w")[1].written)) == (["a"], "Bonn")
@@ -159,7 +159,7 @@ def test_a_before_image_that_can_t_be_recorded_refuses_the_call(ledger: MemoryLe
     assert (ROWS["a"], ledger.steps("w")) == (image, [])
 
 
-def test_where_the_after_image_can_t_be_read_the_success_stands_and_says_so(ledger: MemoryLedger) -> None:
+def test_an_unreadable_after_image_keeps_the_success_and_is_noted(ledger: MemoryLedger) -> None:
     class Once(dict[str, Any]):
         def get(self, *_: Any) -> Any:
             if len(READS) > 1:
@@ -247,7 +247,7 @@ def test_a_call_of_unknown_outcome_that_has_no_image_is_not_made_again(ledger: M
         newer("a")
 
 
-def test_a_recorder_is_told_both_images(ledger: MemoryLedger) -> None:
+def test_a_recorder_accepts_both_images(ledger: MemoryLedger) -> None:
     contract = Contract(
         "crm.set", Effect.REVERSIBLE, undo=UndoTerms("crm.set", "crm", arguments={"old": "captured"}),
         captures=True, restores=COMPARE,

@@ -97,7 +97,7 @@ def test_a_child_that_fails_is_undone_and_its_parent_decides_for_itself(processe
     assert undone(processed) == ["2"]
 
 
-def test_the_error_of_a_child_that_nobody_catches_fails_its_parent(processed: ProcessedRuntime) -> None:
+def test_an_uncaught_error_of_a_child_fails_its_parent(processed: ProcessedRuntime) -> None:
     @workflow.run("order")
     def order() -> None:
         charge("cus_1", 1)
@@ -108,7 +108,7 @@ def test_the_error_of_a_child_that_nobody_catches_fails_its_parent(processed: Pr
     assert undone(processed) == ["2", "1"]
 
 
-def test_a_detached_workflow_stands_alone(processed: ProcessedRuntime) -> None:
+def test_a_detached_workflow_is_independent(processed: ProcessedRuntime) -> None:
     @workflow.run("order")
     def order() -> None:
         with workflow("newsletter", detached=True):
@@ -172,7 +172,7 @@ def from_the_top(order: workflow, *, by_reference: bool = False) -> None:
 
 @pytest.mark.parametrize("by_reference", [False, True])
 @pytest.mark.parametrize("hours", [0, 48])
-def test_a_resumed_parent_meets_its_finished_children_where_they_stood_however_long_ago(
+def test_a_resumed_parent_finds_its_finished_children_in_their_original_positions_at_any_age(
     processed: ProcessedRuntime, monkeypatch: pytest.MonkeyPatch, hours: int, by_reference: bool
 ) -> None:
     with workflow("order") as order:
@@ -191,7 +191,7 @@ def test_a_resumed_parent_meets_its_finished_children_where_they_stood_however_l
     assert processed.ledger.phase("order") is Phase.COMPENSATED
 
 
-def test_a_job_that_is_delivered_again_behind_its_success_meets_its_savepoints_and_children(
+def test_a_job_redelivered_after_its_success_finds_its_savepoints_and_children(
     processed: ProcessedRuntime,
 ) -> None:
     for _ in range(2):
@@ -200,7 +200,7 @@ def test_a_job_that_is_delivered_again_behind_its_success_meets_its_savepoints_a
         assert (order.outcome, len(WORLD)) == (Succeeded(), 3)
 
 
-def test_behind_its_success_a_parent_begins_no_other_child_by_a_reference_either(processed: ProcessedRuntime) -> None:
+def test_after_its_success_a_parent_starts_no_new_child_by_reference_either(processed: ProcessedRuntime) -> None:
     with workflow("order") as order:
         from_the_top(order)
     with workflow("order", on_existing="resume") as order:
@@ -211,7 +211,7 @@ def test_behind_its_success_a_parent_begins_no_other_child_by_a_reference_either
 
 
 @pytest.mark.parametrize("by_reference", [False, True])
-def test_a_child_that_was_undone_and_forgotten_is_begun_anew_once(
+def test_an_undone_and_evicted_child_is_started_again_once(
     processed: ProcessedRuntime, monkeypatch: pytest.MonkeyPatch, by_reference: bool
 ) -> None:
     now_ms = clock.wall_ms
@@ -228,7 +228,7 @@ def test_a_child_that_was_undone_and_forgotten_is_begun_anew_once(
     assert WORLD == ["charge cus_1 0", "charge cus_1 1", "charge cus_1 1"]
 
 
-def test_a_child_between_two_savepoints_of_one_name_makes_them_two_places(processed: ProcessedRuntime) -> None:
+def test_a_child_between_two_savepoints_of_one_name_makes_the_name_ambiguous(processed: ProcessedRuntime) -> None:
     with workflow("order") as order:
         order.savepoint("shipped")
         from_the_top(order)
@@ -239,7 +239,7 @@ def test_a_child_between_two_savepoints_of_one_name_makes_them_two_places(proces
             order.undo_to("shipped")
 
 
-def test_a_child_whose_parent_could_not_be_told_claims_no_success_before_it_is(processed: ProcessedRuntime) -> None:
+def test_a_child_reports_no_success_until_its_parent_has_been_notified(processed: ProcessedRuntime) -> None:
     processed.ledger.fault = lambda fact: Unwritten("down") if fact.status is WorkflowStatus.CHILD_CLOSED else None
     with workflow("order"), workflow("shipping", lease="300ms"):
         pass
@@ -275,7 +275,7 @@ def test_a_parent_that_is_being_undone_begins_no_child(processed: ProcessedRunti
     assert processed.ledger.facts("shipping") == []
 
 
-def test_a_child_whose_parent_turned_before_it_began_is_refused_before_its_first_effect(
+def test_a_child_whose_parent_rolled_back_before_it_began_is_rejected_before_its_first_effect(
     processed: ProcessedRuntime,
 ) -> None:
     with workflow("order") as parent:
@@ -288,7 +288,7 @@ def test_a_child_whose_parent_turned_before_it_began_is_refused_before_its_first
     assert processed.ledger.phase("shipping") is Phase.COMPENSATED
 
 
-async def test_children_call_nothing_once_their_parent_has_turned_and_are_undone_in_their_turn(
+async def test_children_call_nothing_once_their_parent_rolls_back_and_are_undone_in_order(
     processed: ProcessedRuntime,
 ) -> None:
     begun, goes_on = asyncio.Event(), asyncio.Event()
@@ -317,7 +317,7 @@ async def test_children_call_nothing_once_their_parent_has_turned_and_are_undone
     wait_for(lambda: not any(processed.ledger._listeners.values()))
 
 
-def test_a_child_goes_on_beside_an_undoing_that_does_not_reach_back_to_it(processed: ProcessedRuntime) -> None:
+def test_a_child_continues_during_a_partial_rollback_that_does_not_include_it(processed: ProcessedRuntime) -> None:
     with workflow("order") as order, workflow("shipping") as child:
         order.savepoint("behind")
         order.undo_to("behind")
@@ -391,7 +391,7 @@ def test_no_workflow_is_resumed_under_another_parent(processed: ProcessedRuntime
     assert child.outcome == Succeeded(), "who was refused has not taken it over"
 
 
-def test_a_child_on_another_runtime_is_refused_and_told_what_to_do(processed: ProcessedRuntime) -> None:
+def test_a_child_on_another_runtime_is_rejected_with_the_fix(processed: ProcessedRuntime) -> None:
     other = Runtime(ProducerSettings(), processed.ledger)
     with (
         workflow("order"),
@@ -403,7 +403,7 @@ def test_a_child_on_another_runtime_is_refused_and_told_what_to_do(processed: Pr
 
 
 @pytest.mark.parametrize("text", ["order", "amends-parent:1:2:x", "amends-parent:1:2:3", "amends-parent::::order"])
-def test_what_is_no_reference_is_refused(text: str) -> None:
+def test_an_invalid_reference_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"wf\.reference\(\)"):
         workflow("shipping", parent=text)
 
@@ -413,7 +413,7 @@ def test_a_child_of_a_parent_is_not_detached() -> None:
         workflow("shipping", parent="amends-parent:1:2:3:order", detached=True)
 
 
-def test_where_agents_are_only_watched_there_are_no_families() -> None:
+def test_observe_mode_creates_no_parent_and_child_links() -> None:
     with memory_runtime(ProducerSettings(mode="observe")) as memory:
         with workflow("order") as parent:
             assert parent.reference() == ""
@@ -432,7 +432,7 @@ async def test_a_child_of_an_async_tool_call_is_the_workflows_child(processed: P
     assert held.header.parent_link.parent_id == "order"
 
 
-def test_a_childs_savepoint_says_how_far_its_own_facts_were_known_and_not_its_parents(
+def test_a_childs_savepoint_records_its_own_offset_and_not_its_parents(
     processed: ProcessedRuntime,
 ) -> None:
     """Parent and child may be on two partitions, whose offsets do not compare."""

@@ -50,7 +50,7 @@ class Fenced(FlowDriver):
         return super().answer(effect)
 
 
-def test_what_cant_be_undone_waits_for_the_fold_and_is_called_then() -> None:
+def test_an_irreversible_call_waits_for_the_processor_before_it_runs() -> None:
     world = Fenced()
     world.drive(call_flow(call(Idempotency.NEITHER, effect=EffectClass.IRREVERSIBLE, undo=None), TERMS))
     kinds = world.kinds()
@@ -58,7 +58,7 @@ def test_what_cant_be_undone_waits_for_the_fold_and_is_called_then() -> None:
     assert world.steps()[0].attributes[FENCE] == STRICT
 
 
-def test_what_can_be_undone_waits_only_if_it_says_so() -> None:
+def test_an_undoable_call_waits_only_with_a_strict_fence() -> None:
     plain, strict = Fenced(), Fenced()
     plain.drive(call_flow(call(), TERMS))
     strict.drive(call_flow(call(fence=STRICT), TERMS))
@@ -76,7 +76,7 @@ def test_an_epoch_that_ended_before_the_intent_ends_the_call(echo: StatusView) -
     assert not world.invoked()
 
 
-def test_a_fold_that_does_not_keep_up_ends_the_call_before_its_lease_does() -> None:
+def test_a_lagging_processor_fails_the_call_before_its_lease_expires() -> None:
     world = Fenced()
     world.folded = None
     with pytest.raises(LedgerUnavailable, match="no processor confirmed its STARTED"):
@@ -100,7 +100,9 @@ TRIGGERS = {
 
 
 @pytest.mark.parametrize("trigger", TRIGGERS)
-def test_a_trigger_that_the_echo_has_not_told_yet_is_seen(processed: ProcessedRuntime, trigger: str) -> None:
+def test_a_strict_fence_sees_a_trigger_that_the_status_does_not_show_yet(
+    processed: ProcessedRuntime, trigger: str
+) -> None:
     """Without the strict fence, the call slips through: the echo lags."""
     with pytest.raises(WorkflowTurned), workflow("w"):  # noqa: PT012
         order("cup")
@@ -114,7 +116,7 @@ def test_a_trigger_that_the_echo_has_not_told_yet_is_seen(processed: ProcessedRu
     assert [f.status for f in sent] == [StepStatus.STARTED, StepStatus.NOT_EXECUTED]
 
 
-def test_the_fold_answers_each_fenced_intent_with_what_stands_before_it() -> None:
+def test_the_processor_answers_each_fenced_intent_with_the_status_as_of_it() -> None:
     ledger = Ledger()
     ledger.start(lease_ms=1_000)
     ledger.started("a", contract_of("a", effect=EffectClass.IRREVERSIBLE, undo=None), attributes={FENCE: STRICT})
@@ -126,7 +128,7 @@ def test_the_fold_answers_each_fenced_intent_with_what_stands_before_it() -> Non
 
 
 @pytest.mark.parametrize("waited_ms", [500, 2_000])
-def test_whether_a_timeout_was_accepted_is_for_the_fold_to_say(waited_ms: int) -> None:
+def test_the_processor_decides_whether_a_timeout_was_accepted(waited_ms: int) -> None:
     ledger = Ledger()
     ledger.start(lease_ms=1_000)
     armed = ledger.workflow.header.armed_offset
@@ -138,7 +140,7 @@ def test_whether_a_timeout_was_accepted_is_for_the_fold_to_say(waited_ms: int) -
     assert _last(ledger).phase is (Phase.RUNNING if waited_ms == 500 else Phase.TURNED)
 
 
-def test_what_cant_be_undone_is_never_fenced_by_the_echo_alone() -> None:
+def test_an_irreversible_call_is_never_fenced_by_the_status_record_alone() -> None:
     with pytest.raises(ContractError, match="fenced strictly"):
 
         @compensable("x.y", approval=True, fence="echo")

@@ -32,7 +32,7 @@ RESUMING = replace(OPENING, on_existing=OnExisting.RESUME)
 OK = Acknowledged(8)
 
 
-def test_the_echo_is_followed_before_the_start_is_written() -> None:
+def test_the_status_topic_is_followed_before_the_start_is_written() -> None:
     world = FlowDriver()
     assert world.drive(open_flow(OPENING)) == 8
     assert world.kinds() == ["Follow", "ReadClock", "WriteEvent"]
@@ -49,7 +49,7 @@ def test_a_start_that_is_not_acknowledged_opens_nothing(write: Write, error: typ
         FlowDriver(writes=[write]).drive(open_flow(OPENING))
 
 
-def test_to_resume_is_to_wait_for_the_answer_and_to_read_what_was_done() -> None:
+def test_a_resume_waits_for_the_status_and_reads_the_history() -> None:
     world = FlowDriver(latest_status=RUNNING, writes=[OK])
     world.drive(open_flow(RESUMING))
     assert world.kinds() == [
@@ -58,14 +58,14 @@ def test_to_resume_is_to_wait_for_the_answer_and_to_read_what_was_done() -> None
     assert world.written() == ["STARTED", "HEARTBEAT*"]  # its lease may have been that of a wait for a person
 
 
-def test_to_resume_what_is_not_there_is_to_begin_it() -> None:
+def test_resuming_a_missing_workflow_starts_it() -> None:
     world = FlowDriver(latest_status=replace(RUNNING, workflow_offset=8), writes=[OK])
     world.drive(open_flow(RESUMING))
     assert world.written() == ["STARTED"]
     assert "ReadHistory" not in world.kinds()
 
 
-def test_a_turned_workflow_is_not_resumed() -> None:
+def test_a_rolled_back_workflow_is_not_resumed() -> None:
     with pytest.raises(WorkflowTurned):
         FlowDriver(latest_status=replace(RUNNING, phase=Phase.TURNED, epoch=1)).drive(open_flow(RESUMING))
     with pytest.raises(LedgerUnavailable):
@@ -79,14 +79,14 @@ def test_an_id_in_use_is_refused_unless_it_is_resumed() -> None:
         require_own_workflow(OPENING, 8, RUNNING)
 
 
-def test_a_claim_waits_for_what_is_owed_and_for_the_word_of_the_fold() -> None:
+def test_a_reported_success_waits_for_pending_writes_and_the_processors_confirmation() -> None:
     world = FlowDriver(end=replace(RUNNING, phase=Phase.SUCCEEDED))
     assert world.drive(succeed_flow(TERMS)) == Succeeded()
     assert world.kinds() == ["AwaitStatus", "ReadClock", "AwaitPendingWrites", "WriteEvent", "AwaitEnd"]
 
 
 @pytest.mark.parametrize("phase", [Phase.TURNED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS])
-def test_a_claim_that_comes_after_the_turn_is_answered_with_the_turn(phase: Phase) -> None:
+def test_a_success_reported_after_the_rollback_is_answered_with_the_rollback(phase: Phase) -> None:
     end = StatusView(7, 1, phase)
     assert FlowDriver(end=end).drive(succeed_flow(TERMS)) == Turned(end)
     assert FlowDriver(latest_status=end).drive(succeed_flow(TERMS)) == Turned(end)
@@ -97,7 +97,7 @@ def test_a_new_epoch_is_no_success() -> None:
     assert FlowDriver(end=end).drive(succeed_flow(TERMS)) == Turned(end)
 
 
-def test_without_the_word_of_the_fold_a_success_is_not_confirmed() -> None:
+def test_without_the_processors_reply_a_success_is_not_confirmed() -> None:
     for world, written in (
         (FlowDriver(latest_status=None), []),
         (FlowDriver(end=None), ["SUCCEEDED"]),
@@ -118,13 +118,13 @@ def test_an_agent_that_failed_says_so_for_its_epoch() -> None:
     assert fact.error.type == "builtins.ValueError"
 
 
-def test_a_failure_that_cannot_be_written_is_owed() -> None:
+def test_a_failure_that_cannot_be_written_stays_pending() -> None:
     world = FlowDriver(writes=[Uncertain("?")])
     world.drive(fail_flow(TERMS, ValueError()))
     assert world.written() == ["FAILED", "FAILED*"]
 
 
-def test_a_failure_of_what_has_turned_or_was_never_answered_needs_no_word() -> None:
+def test_no_failure_is_written_for_a_rolled_back_or_unconfirmed_workflow() -> None:
     turned = StatusView(7, 1, Phase.TURNED)
     world = FlowDriver(latest_status=turned)
     assert world.drive(fail_flow(TERMS, ValueError())) == Turned(turned)
@@ -150,7 +150,7 @@ def test_an_observed_end_waits_for_nothing() -> None:
 
 
 @pytest.mark.parametrize("point", range(5))
-def test_a_scope_killed_at_any_point_of_its_claim_tries_nothing_more(point: int) -> None:
+def test_a_scope_killed_at_any_point_of_reporting_success_tries_nothing_more(point: int) -> None:
     world = FlowDriver(end=replace(RUNNING, phase=Phase.SUCCEEDED))
     flow = succeed_flow(TERMS)
     answer = None
@@ -160,7 +160,7 @@ def test_a_scope_killed_at_any_point_of_its_claim_tries_nothing_more(point: int)
 
 
 @pytest.mark.parametrize("point", range(5))
-def test_an_interrupted_claim_passes_the_interruption_on(point: int) -> None:
+def test_an_interruption_while_reporting_success_propagates(point: int) -> None:
     world = FlowDriver(end=replace(RUNNING, phase=Phase.SUCCEEDED), interrupt_at=point)
     with pytest.raises(KeyboardInterrupt):
         world.drive(succeed_flow(TERMS))

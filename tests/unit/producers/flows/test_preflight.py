@@ -49,7 +49,7 @@ async def is_polite(text: str) -> str | None:
     return "mind your language" if "!" in text else None
 
 
-def test_a_no_of_the_tool_is_read_by_the_agent_and_nothing_is_written_or_called(ledger: MemoryLedger) -> None:
+def test_a_failed_preflight_reaches_the_agent_and_nothing_is_written_or_called(ledger: MemoryLedger) -> None:
     with workflow("w"):
         with pytest.raises(Rejected, match="101 is more than 100") as refused:
             pay("ada", 101)
@@ -119,7 +119,7 @@ def test_a_check_that_can_not_answer_lets_nothing_through(ledger: MemoryLedger, 
     assert (MADE, ledger.steps("w")) == ([], [])
 
 
-def test_a_check_is_declared_once_of_a_tool_that_changes_something_by_arguments_it_has() -> None:
+def test_a_check_is_declared_once_on_a_tool_with_side_effects_and_uses_its_arguments() -> None:
     def call(item: str) -> None: ...
 
     with pytest.raises(ContractError, match="takes no preflight"):

@@ -47,7 +47,7 @@ def test_a_repeat_in_one_run_of_plain_code_is_a_new_step(kind: Idempotency) -> N
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_run_that_starts_from_the_top_meets_the_same_steps(kind: Idempotency) -> None:
+def test_a_run_that_starts_from_the_top_finds_the_same_steps(kind: Idempotency) -> None:
     before = FlowDriver()
     history = lived(before, kind, ["STARTED", "SUCCEEDED"])
     world = resumed(history)
@@ -70,7 +70,7 @@ def test_a_call_left_open_or_unknown_is_sent_again_in_its_step_under_its_key(kin
 @pytest.mark.parametrize(
     ("statuses", "error"), [(["STARTED"], AlreadyRunning), (["STARTED", "UNKNOWN"], OutcomeUnknown)]
 )
-def test_a_remote_that_would_do_it_twice_is_not_sent_to_again(statuses: list[str], error: type[AmendsError]) -> None:
+def test_a_call_is_not_resent_if_the_service_would_repeat_it(statuses: list[str], error: type[AmendsError]) -> None:
     before = FlowDriver()
     world = resumed(lived(before, NEITHER, statuses))
     with pytest.raises(error) as refusal:
@@ -93,7 +93,7 @@ UNDONE = EndedEpoch(0, -1)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_step_of_an_ended_epoch_that_was_kept_is_met_again(kind: Idempotency) -> None:
+def test_a_kept_step_of_an_ended_epoch_is_found_again(kind: Idempotency) -> None:
     before = FlowDriver()
     kept = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 1_000),))
     world = resumed(lived(before, kind, ["STARTED", "SUCCEEDED"]), kept)
@@ -102,7 +102,7 @@ def test_a_step_of_an_ended_epoch_that_was_kept_is_met_again(kind: Idempotency) 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_call_of_a_condemned_step_is_a_new_step(kind: Idempotency) -> None:
+def test_repeating_a_call_that_is_marked_for_compensation_makes_a_new_step(kind: Idempotency) -> None:
     before = FlowDriver()
     world = resumed(lived(before, kind, ["STARTED", "SUCCEEDED"]), replace(RUNNING, epoch=1, turns=(UNDONE,)))
     assert world.drive(call_flow(call(kind), TERMS)) == Returned({"id": "ch_2"})
@@ -110,7 +110,7 @@ def test_the_call_of_a_condemned_step_is_a_new_step(kind: Idempotency) -> None:
     assert world.steps()[0].epoch == 1
 
 
-def test_the_same_id_used_again_is_another_instance_with_other_steps() -> None:
+def test_a_reused_id_is_another_run_with_other_steps() -> None:
     first, second = (
         FlowDriver(),
         FlowDriver(latest_status=replace(RUNNING, workflow_offset=99), echo=replace(RUNNING, workflow_offset=99)),
@@ -120,7 +120,7 @@ def test_the_same_id_used_again_is_another_instance_with_other_steps() -> None:
     assert first.steps()[0].step_id != second.steps()[0].step_id
 
 
-def test_a_key_the_remote_has_forgotten_protects_nothing() -> None:
+def test_an_expired_key_protects_nothing() -> None:
     world = resumed(lived(FlowDriver(), KEY, ["STARTED", "UNKNOWN"]))
     forgetful = CallTerms(idempotency=KEY, key_ttl_ms=60_000)
     world.wall_ms += 60_000
@@ -146,7 +146,7 @@ def test_a_callers_own_id_is_the_call_whatever_was_called_before() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_call_that_is_open_here_is_not_made_beside_itself(kind: Idempotency) -> None:
+def test_a_call_that_is_open_in_this_process_is_not_made_concurrently(kind: Idempotency) -> None:
     world = FlowDriver()
     flow = call_flow(call(kind, call_id="line-1"), TERMS)
     effect = next(flow)
@@ -167,7 +167,7 @@ def test_a_finished_workflow_answers_from_the_record_and_makes_no_new_call() -> 
         assert not world.written()
 
 
-def test_a_result_that_was_cut_is_not_made_up() -> None:
+def test_a_truncated_result_is_not_made_up() -> None:
     before = FlowDriver()
     lived(before, KEY, [])
     started, succeeded = before.steps()
@@ -192,7 +192,7 @@ def test_evidence_of_a_probe_counts_as_what_it_proves() -> None:
 
 
 @pytest.mark.parametrize("found_by", ["probe or callback", "re-send"])
-def test_a_cut_result_is_never_handed_back_however_it_was_found(found_by: str) -> None:
+def test_a_truncated_result_is_never_returned_however_it_was_found(found_by: str) -> None:
     before = FlowDriver()
     history = lived(before, NEITHER, ["STARTED", "UNKNOWN"])
     started = before.steps()[0]
@@ -248,6 +248,6 @@ def test_two_spellings_of_one_call_are_one_call_to_a_resumed_run() -> None:
     assert world.drive(call_flow(spelt, TERMS)) == Returned({"id": "ch_1"})
 
 
-def test_only_acknowledged_is_acknowledged() -> None:
+def test_an_acknowledgement_at_offset_zero_counts() -> None:
     world = FlowDriver(writes=[Acknowledged(0)])  # 0 is a real offset
     assert world.drive(call_flow(call(), TERMS)) == Returned({"id": "ch_1"})

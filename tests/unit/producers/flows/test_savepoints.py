@@ -52,7 +52,7 @@ def test_an_agent_undoes_to_a_savepoint_goes_on_and_succeeds(processed: Processe
     assert story.open == ()
 
 
-def test_a_savepoint_that_comes_again_keeps_nothing_that_was_called_since(processed: ProcessedRuntime) -> None:
+def test_a_redelivered_savepoint_keeps_no_later_call(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         for name in ("begun", "paid", "begun"):  # taken again where nothing was called, it is where it is taken last
             wf.savepoint(name)
@@ -68,7 +68,7 @@ def test_a_savepoint_that_comes_again_keeps_nothing_that_was_called_since(proces
         assert len(processed.ledger.undone) == 2
 
 
-def test_what_a_second_undoing_took_back_is_made_again(processed: ProcessedRuntime) -> None:
+def test_a_call_that_a_second_rollback_undid_is_made_again(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         wf.savepoint("begun")
         charge("cus_1", 1)
@@ -89,7 +89,7 @@ async def test_a_task_undoes_to_a_savepoint(processed: ProcessedRuntime) -> None
     assert "- shop.reserve: undone" in str(story)
 
 
-def test_the_story_of_a_prompt_says_what_was_undone_and_what_was_not(processed: ProcessedRuntime) -> None:
+def test_the_report_for_a_prompt_says_what_was_undone_and_what_was_not(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         wf.savepoint("begun")
         charge("cus_1", 1)
@@ -117,7 +117,7 @@ def test_an_agent_waits_until_the_plan_is_closed(processed: ProcessedRuntime) ->
     assert WORLD == ["charge cus_1 1", "charge cus_1 3"]
 
 
-def test_an_echo_from_before_it_asked_does_not_tell_an_agent_that_all_is_undone(processed: ProcessedRuntime) -> None:
+def test_a_status_from_before_the_request_does_not_confirm_the_rollback(processed: ProcessedRuntime) -> None:
     """Another process went back to the savepoint before; what this one called in between is condemned, too."""
     with workflow("w") as wf:
         wf.savepoint("begun")
@@ -161,7 +161,7 @@ def folded_epoch(processed: ProcessedRuntime) -> int:
     return found.header.epoch
 
 
-def test_a_savepoint_nobody_took_is_refused_and_nothing_is_asked_for(processed: ProcessedRuntime) -> None:
+def test_an_unknown_savepoint_is_rejected_and_no_rollback_is_requested(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         wf.savepoint("paid")
         with pytest.raises(Rejected, match="Its savepoints are: 'paid'"):
@@ -178,7 +178,7 @@ def test_a_savepoint_that_was_undone_can_not_be_undone_to(processed: ProcessedRu
             wf.undo_to("second")
 
 
-def test_a_resumed_agent_takes_nothing_from_an_older_instance_whose_facts_came_late(
+def test_a_resumed_agent_ignores_late_events_of_an_older_run(
     processed: ProcessedRuntime,
 ) -> None:
     with pytest.raises(KeyboardInterrupt), workflow("w"):  # noqa: PT012
@@ -202,7 +202,9 @@ def asked(savepoint: str | None) -> WorkflowEvent:
     return WorkflowEvent("w", 0, status, writer=Party.PERSON, by="alice", savepoint=savepoint)
 
 
-def test_an_agent_undone_to_a_savepoint_by_a_person_is_refused_until_it_knows(processed: ProcessedRuntime) -> None:
+def test_after_an_operators_partial_rollback_calls_are_rejected_until_the_agent_awaits_it(
+    processed: ProcessedRuntime,
+) -> None:
     with workflow("w") as wf:
         wf.savepoint("begun")
         charge("cus_1", 1)
@@ -221,7 +223,7 @@ def test_an_agent_undone_to_a_savepoint_by_a_person_is_refused_until_it_knows(pr
     ("persons", "agents", "undone"), [("late", "late", 1), ("early", "late", 2), ("late", "early", 2)]
 )
 @pytest.mark.parametrize("is_heard", [True, False], ids=["heard of", "racing"])
-def test_of_two_undoings_the_wider_is_done_and_the_story_tells_all(
+def test_the_wider_of_two_rollbacks_is_done_and_the_report_lists_every_step(
     processed: ProcessedRuntime, persons: str, agents: str, undone: int, is_heard: bool
 ) -> None:
     with workflow("w") as wf:
@@ -238,7 +240,7 @@ def test_of_two_undoings_the_wider_is_done_and_the_story_tells_all(
     assert wf.outcome == Succeeded()
 
 
-def test_a_resumed_agent_is_not_undone_to_another_savepoint_of_the_name_than_it_means(
+def test_a_resumed_agent_cannot_roll_back_to_an_ambiguous_savepoint_name(
     processed: ProcessedRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_ms = clock.wall_ms()
@@ -259,7 +261,7 @@ def test_a_resumed_agent_is_not_undone_to_another_savepoint_of_the_name_than_it_
         assert len(wf.undo_to("item").steps) == 1
 
 
-def test_a_claim_over_what_a_person_undid_does_not_stand(processed: ProcessedRuntime) -> None:
+def test_a_success_after_an_operators_partial_rollback_is_not_accepted(processed: ProcessedRuntime) -> None:
     with pytest.raises(WorkflowTurned, match="its success was not accepted"), workflow("w") as wf:  # noqa: PT012
         wf.savepoint("begun")
         charge("cus_1", 1)
@@ -267,7 +269,7 @@ def test_a_claim_over_what_a_person_undid_does_not_stand(processed: ProcessedRun
     assert processed.ledger.phase("w") is Phase.RUNNING  # till its lease finds that nobody goes on
 
 
-def test_an_agent_that_fails_after_an_undoing_is_undone_wholly(processed: ProcessedRuntime) -> None:
+def test_an_agent_that_fails_after_a_partial_rollback_is_fully_undone(processed: ProcessedRuntime) -> None:
     with pytest.raises(KeyError), workflow("w") as wf:  # noqa: PT012
         charge("cus_1", 1)
         wf.savepoint("paid")
@@ -279,7 +281,7 @@ def test_an_agent_that_fails_after_an_undoing_is_undone_wholly(processed: Proces
     assert len(processed.ledger.undone) == 3
 
 
-def test_an_agent_may_ask_for_the_undoing_of_everything(processed: ProcessedRuntime) -> None:
+def test_an_agent_may_request_a_full_rollback(processed: ProcessedRuntime) -> None:
     with pytest.raises(WorkflowTurned), workflow("w") as wf:  # noqa: PT012
         charge("cus_1", 1)
         wf.undo_all("never mind")
@@ -295,7 +297,7 @@ def shop(wf: workflow, cents: int) -> None:
     charge("cus_1", cents)
 
 
-def test_an_agent_resumed_after_an_undoing_meets_what_was_kept_and_not_what_was_undone(
+def test_an_agent_resumed_after_a_rollback_finds_the_kept_calls_and_not_the_undone_ones(
     processed: ProcessedRuntime,
 ) -> None:
     with workflow("w") as wf:
@@ -321,7 +323,7 @@ def test_a_call_that_was_undone_is_made_again_by_a_resumed_agent(processed: Proc
     assert len(set(ids)) == 3
 
 
-def test_a_savepoint_of_an_earlier_instance_is_met_and_not_taken_anew(processed: ProcessedRuntime) -> None:
+def test_a_savepoint_from_before_a_resume_is_found_and_not_taken_again(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         shop(wf, 2)
         wf.leave_open("1h")
@@ -333,7 +335,7 @@ def test_a_savepoint_of_an_earlier_instance_is_met_and_not_taken_anew(processed:
     assert [f.status.value for f in taken] == ["SAVEPOINT", "ROLLBACK_REQUESTED"]
 
 
-def test_who_resumes_beside_another_takes_its_own_savepoints_for_its_own(processed: ProcessedRuntime) -> None:
+def test_an_agent_that_resumes_beside_another_recognises_its_own_savepoints(processed: ProcessedRuntime) -> None:
     """It reads what others wrote, and there its own savepoint stands too."""
     with workflow("w") as first:
         first.leave_open("1h")
@@ -346,7 +348,7 @@ def test_who_resumes_beside_another_takes_its_own_savepoints_for_its_own(process
     assert len(processed.ledger.undone) == 1
 
 
-def test_a_savepoint_over_an_open_call_is_void_and_the_story_says_so(processed: ProcessedRuntime) -> None:
+def test_a_savepoint_over_an_open_call_is_void_and_the_report_says_so(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         wf.savepoint("begun")
         inside = threading.Thread(target=wf.bind(slow))
@@ -368,7 +370,7 @@ def test_where_nothing_is_recorded_savepoints_do_nothing(monkeypatch: pytest.Mon
         assert "Nothing was undone" in str(wf.undo_to("begun"))
 
 
-def test_an_agent_that_is_only_looked_on_is_never_held_up_by_a_savepoint() -> None:
+def test_an_observed_agent_is_never_delayed_by_a_savepoint() -> None:
     with processed_runtime(mode="observe") as processed, workflow("w") as wf:  # type: ignore[arg-type]
         wf.savepoint("begun")
         charge("cus_1", 1)
@@ -379,7 +381,7 @@ def test_an_agent_that_is_only_looked_on_is_never_held_up_by_a_savepoint() -> No
 
 
 @pytest.mark.parametrize("name", ["", "x" * 201])
-def test_a_name_that_can_not_be_one_is_refused_where_it_is_given(processed: ProcessedRuntime, name: str) -> None:
+def test_an_invalid_savepoint_name_is_rejected_at_once(processed: ProcessedRuntime, name: str) -> None:
     with workflow("w") as wf, pytest.raises(ValueError, match="1 to 200 characters"):
         wf.savepoint(name)
 

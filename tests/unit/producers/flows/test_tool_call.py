@@ -144,14 +144,14 @@ def test_a_process_that_slept_for_half_a_lease_does_not_call(took_ms: int, calle
     assert bool(world.invoked()) is called
 
 
-def test_a_turned_workflow_makes_no_call_and_writes_nothing() -> None:
+def test_a_rolled_back_workflow_makes_no_call_and_writes_nothing() -> None:
     world = FlowDriver(latest_status=StatusView(7, 1, Phase.TURNED, story="the charge was refunded"))
     with pytest.raises(WorkflowTurned, match="the charge was refunded"):
         world.drive(call_flow(call(), TERMS))
     assert world.kinds() == ["AwaitStatus"]
 
 
-def test_without_a_processor_or_with_an_outcome_owed_no_call_is_made() -> None:
+def test_no_call_is_made_without_a_processor_or_with_a_pending_outcome() -> None:
     for world in (FlowDriver(latest_status=None), FlowDriver(are_writes_done=False)):
         with pytest.raises(LedgerUnavailable):
             world.drive(call_flow(call(), TERMS))
@@ -168,7 +168,7 @@ def test_arguments_too_large_for_the_ledger_are_refused_before_the_call() -> Non
     assert not world.effects
 
 
-def test_a_result_too_large_for_the_ledger_is_cut_and_its_undo_arguments_are_kept() -> None:
+def test_a_result_too_large_for_the_ledger_is_truncated_and_its_undo_arguments_are_kept() -> None:
     world = FlowDriver(body=Returned({"id": "ch_1", "text": "x" * 5_000_000}))
     world.drive(call_flow(call(), TERMS))
     fact = world.steps()[-1]
@@ -181,7 +181,7 @@ def test_a_result_too_large_for_the_ledger_is_cut_and_its_undo_arguments_are_kep
 TOO_LARGE = Unwritten("MSG_SIZE_TOO_LARGE", too_large=True)
 
 
-def test_an_outcome_larger_than_the_ledger_takes_is_written_without_what_the_call_gave() -> None:
+def test_an_outcome_too_large_for_the_ledger_is_written_without_the_result() -> None:
     world = FlowDriver(writes=[OK, TOO_LARGE, OK])
     assert world.drive(call_flow(call(), TERMS)) == GOOD
     assert world.written() == ["STARTED", "SUCCEEDED", "SUCCEEDED"]
@@ -191,7 +191,7 @@ def test_an_outcome_larger_than_the_ledger_takes_is_written_without_what_the_cal
     assert fact.undo_arguments == b'{"charge":"ch_1"}'
 
 
-def test_of_an_outcome_that_is_too_large_what_the_call_wrote_goes_last() -> None:
+def test_an_oversized_outcome_drops_its_after_image_last() -> None:
     """An undo that compares knows by it what is the call's, so the result is given up before it."""
     body = Returned(Reported({"id": "ch_1"}, {}, written="ours"))
     for refusals, written in ((1, b'"ours"'), (2, None)):

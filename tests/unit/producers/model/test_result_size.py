@@ -44,7 +44,7 @@ def called_back(output: object, ids: Mapping[str, str]) -> Resolution:
 FINDERS = [probed, called_back]
 
 
-def test_a_result_is_kept_whole_up_to_one_limit_whoever_finds_it_out() -> None:
+def test_one_size_limit_applies_to_a_result_from_any_source() -> None:
     largest = "x" * (900 * 1024 - 2)  # and its quotes
     assert Limits().output_bytes_max == ProducerSettings().output_bytes_max == RESULT_BYTES_MAX == 900 * 1024
     sent = call_answer(largest)
@@ -53,7 +53,7 @@ def test_a_result_is_kept_whole_up_to_one_limit_whoever_finds_it_out() -> None:
         assert found == encode_payload(largest)
 
 
-def test_an_id_that_grows_too_long_by_being_escaped_is_left_out_and_not_cut() -> None:
+def test_an_id_that_grows_too_long_by_escaping_is_omitted_and_not_truncated() -> None:
     assert called_back(None, {"odd": "\ud800" * 200, "plain": "7"}).external_resource_ids == {"plain": "7"}
 
 

@@ -78,7 +78,7 @@ def test_an_encoding_that_would_have_to_be_guessed_is_rejected(tmp_path, monkeyp
     assert SECRET not in str(raised.value)
 
 
-def test_a_token_that_is_too_long_is_not_cut(tmp_path):
+def test_a_token_that_is_too_long_is_not_truncated(tmp_path):
     file = tmp_path / "token"
     file.write_text("x" * 70_000)
     with pytest.raises(NoHandler, match="larger than"):

@@ -53,7 +53,7 @@ VALUES = st.recursive(SCALARS, lambda inner: st.lists(inner) | st.dictionaries(K
 
 
 @given(VALUES)
-def test_what_has_a_form_comes_back(value: Any) -> None:
+def test_a_supported_value_survives_a_round_trip(value: Any) -> None:
     data = encode_payload(value)
     assert decode_payload(data) == value
     assert type(decode_payload(data)) is type(value)
@@ -235,7 +235,7 @@ def _circle() -> Any:
         range(3),
     ],
 )
-def test_what_has_no_form_is_recorded_as_text_with_a_digest(value: Any) -> None:
+def test_an_unsupported_value_is_recorded_as_text_with_a_digest(value: Any) -> None:
     found = decode_payload(encode_payload({"it": value}))["it"]
     assert isinstance(found, Opaque)
     assert len(found.digest) == 64
@@ -269,7 +269,7 @@ def test_an_object_that_refers_to_itself_is_recorded_up_to_there() -> None:
     assert "refers to itself" in found["self"][0].text
 
 
-def test_the_same_object_twice_is_no_circle() -> None:
+def test_the_same_object_twice_is_not_a_cycle() -> None:
     shared = {"a": 1}
     assert decode_payload(encode_payload([shared, shared])) == [shared, shared]
 
@@ -285,7 +285,7 @@ def test_a_masked_secret_of_pydantic_is_not_in_the_bytes() -> None:
     assert b"hunter2" not in encode_payload({"password": SecretStr("hunter2")})
 
 
-def test_marks_survive_being_recorded_again() -> None:
+def test_placeholders_survive_being_recorded_again() -> None:
     for mark in (Opaque("a.B", "", "d"), Cut(9, "d", "head"), SecretDigest("d")):
         assert decode_payload(encode_payload({"it": mark})) == {"it": mark}
 
@@ -299,7 +299,7 @@ def test_the_ends_of_ranges_come_back(value: Any) -> None:
 
 
 @given(st.text() | VALUES, st.integers(min_value=256, max_value=600))
-def test_a_bounded_payload_is_whole_or_cut_with_the_digest_of_the_whole(value: Any, limit: int) -> None:
+def test_a_bounded_payload_is_whole_or_truncated_with_the_digest_of_the_whole(value: Any, limit: int) -> None:
     whole, bounded = encode_payload(value), encode_bounded(value, limit)
     assert len(bounded.data) <= limit
     if len(whole) <= limit:
@@ -314,6 +314,6 @@ def test_a_bounded_payload_is_whole_or_cut_with_the_digest_of_the_whole(value: A
 
 @pytest.mark.failure_case("C9")
 @pytest.mark.parametrize("filler", ['"', "\\", "a", "é", "\x01", "\U0001f600", "\ud800"])
-def test_five_megabytes_of_anything_are_cut(filler: str) -> None:
+def test_five_megabytes_of_anything_are_truncated(filler: str) -> None:
     for limit in (256, 1_000, 100_000):
         assert len(encode_bounded(filler * 1_000_000, limit).data) <= limit

@@ -83,7 +83,7 @@ NOISE = [
 
 
 @pytest.mark.parametrize("text", IDS)
-def test_what_could_be_an_id_is_taken_for_one(text: str) -> None:
+def test_an_id_like_value_is_taken_for_an_id(text: str) -> None:
     assert is_id(text)
     assert ids_in({"it": [text]}) == (id_digest(text),)
 
@@ -125,7 +125,7 @@ def test_a_live_output_and_its_record_give_the_same_ids() -> None:
     assert ids_made(output) == ids_recorded(encode_payload(output))
 
 
-def test_what_was_cut_off_or_can_not_be_read_may_have_named_anything() -> None:
+def test_a_truncated_or_unreadable_payload_may_name_any_id() -> None:
     assert ids_recorded(encode_payload(Cut(9_999, "d", "{"))) == (UNKNOWN_ID,)
     assert ids_recorded(b"{") == (UNKNOWN_ID,)
 
@@ -179,5 +179,5 @@ def test_a_call_touches_what_its_tool_declares() -> None:
 
 
 @pytest.mark.parametrize("value", [None, [], SecretDigest("x")])
-def test_a_key_that_can_not_be_found_may_be_any(value: object) -> None:
+def test_an_unresolvable_resource_key_may_name_any_resource(value: object) -> None:
     assert resource_digests(contract_with("input.sku"), {"sku": value}) == (UNKNOWN_ID,)

@@ -41,7 +41,7 @@ def names(records: tuple[type[Record], ...]) -> list[str]:
 
 
 @pytest.mark.parametrize("record", RECORDS, ids=names(RECORDS))
-def test_a_model_and_its_schema_are_one_thing_spelt_twice(record: type[Record]) -> None:
+def test_each_model_matches_its_schema(record: type[Record]) -> None:
     told = "after adding a field: .venv/bin/python tests/compatibility/write_avro.py schemas/amends/schemas/avro"
     assert schema_of(record) == schema(record), told
 
@@ -73,7 +73,7 @@ def test_no_schema_has_an_enum_or_a_union_that_an_old_reader_could_choke_on(reco
 
 @settings(max_examples=400, deadline=None)
 @given(any_record())
-def test_what_is_written_is_read(record: Record) -> None:
+def test_records_survive_a_round_trip(record: Record) -> None:
     assert decode(encode(record)) == record
 
 
@@ -179,7 +179,7 @@ def test_a_record_with_a_flipped_bit_is_unreadable_or_a_record(kind: type[Record
         (encode(least(Timeout))[:HEADER_BYTES] + b"\x02\xff", "utf-8"),
     ],
 )
-def test_what_is_wrong_with_bytes_is_said(data: bytes | None, expected: str) -> None:
+def test_an_unreadable_record_error_names_the_cause(data: bytes | None, expected: str) -> None:
     with pytest.raises(UnreadableRecord, match=expected):
         decode(data)
 

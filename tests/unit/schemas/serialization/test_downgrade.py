@@ -55,7 +55,7 @@ def since(version: str) -> set[tuple[str, str]]:
     return {(name, field) for name, field in now - then if name in known}
 
 
-def test_of_every_field_that_came_after_a_release_it_is_said_whether_it_may_be_left_out() -> None:
+def test_every_field_added_since_a_release_is_classified_as_required_or_droppable() -> None:
     for version in released_versions():
         undecided = [
             pair
@@ -70,7 +70,7 @@ def test_of_every_field_that_came_after_a_release_it_is_said_whether_it_may_be_l
 
 
 @given(any_record())
-def test_what_is_written_as_a_release_bears_its_fingerprint_and_says_the_same(record: Record) -> None:
+def test_a_downgraded_record_has_the_releases_fingerprint_and_the_same_values(record: Record) -> None:
     name, schemas = type(record).__name__, released(OLDEST)
     try:
         data = downgrader(OLDEST)(encode(record))
@@ -91,7 +91,7 @@ def _holds_records(value: Any) -> bool:
     return dataclasses.is_dataclass(value) or (isinstance(value, tuple) and any(map(dataclasses.is_dataclass, value)))
 
 
-def test_the_contract_inside_a_fact_and_the_command_inside_a_dead_letter_are_the_releases_too() -> None:
+def test_the_contract_in_an_event_and_the_command_in_a_dead_letter_are_downgraded_too() -> None:
     contract = Contract("shop.pay", Effect.COMPENSABLE)
     fact = dataclasses.replace(least(StepEvent), contract=encode(contract))
     inner = decode(downgrader(OLDEST)(encode(fact)))
@@ -116,14 +116,14 @@ def test_the_contract_inside_a_fact_and_the_command_inside_a_dead_letter_are_the
     ],
     ids=lambda declared: next(iter(declared)),
 )
-def test_a_tool_that_declares_what_the_release_knows_nothing_of_is_refused(declared: dict[str, Any]) -> None:
+def test_a_contract_option_that_the_release_does_not_know_is_rejected(declared: dict[str, Any]) -> None:
     contract = dataclasses.replace(Contract("shop.pay", Effect.COMPENSABLE), **declared)
     fact = dataclasses.replace(least(StepEvent), status=StepStatus.STARTED, contract=encode(contract))
     with pytest.raises(NewerThanRelease, match=r"Contract\..*RECORDS_OF"):
         downgrader(OLDEST)(encode(fact))
 
 
-def test_a_policy_an_approval_and_a_new_word_are_refused() -> None:
+def test_a_policy_an_approval_and_a_new_enum_value_are_rejected() -> None:
     for record in (
         dataclasses.replace(least(WorkflowEvent), policy=b"{}"),
         full(StepEvent),
@@ -133,7 +133,7 @@ def test_a_policy_an_approval_and_a_new_word_are_refused() -> None:
             downgrader(OLDEST)(encode(record))
 
 
-def test_an_echo_is_told_shorter() -> None:
+def test_a_status_record_is_downgraded_without_its_newer_fields() -> None:
     echo = dataclasses.replace(full(WorkflowEcho), epoch=3)
     found = decode(downgrader(OLDEST)(encode(echo)))
     assert isinstance(found, WorkflowEcho)
@@ -155,7 +155,7 @@ def test_where_there_is_a_schema_registry_the_older_release_is_still_written_for
 
 
 @pytest.mark.parametrize("data", [b"", b"[1,2]", b"\xc3\x01", b"\xc3\x01" + bytes(20), b"\x00\x00\x00\x00\x07body"])
-def test_what_is_no_record_of_this_version_is_left_as_it_is(data: bytes) -> None:
+def test_a_record_that_is_not_of_this_version_is_left_unchanged(data: bytes) -> None:
     assert downgrader(OLDEST)(data) == data
 
 
@@ -171,7 +171,7 @@ def test_an_unknown_release_is_refused_by_name() -> None:
         KafkaSettings(records_of="9.9.9")
 
 
-def test_a_publisher_refuses_at_once_what_the_release_can_not_say() -> None:
+def test_a_publisher_rejects_at_once_a_record_that_the_release_cannot_represent() -> None:
     settings = KafkaSettings(bootstrap_servers="127.0.0.1:1", records_of=OLDEST)
     answers: list[Any] = []
     record = encode(dataclasses.replace(least(WorkflowEvent), policy=b"{}"))

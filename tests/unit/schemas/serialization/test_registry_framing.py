@@ -63,7 +63,7 @@ def known(registry: FakeRegistry) -> Framing:
 
 
 @pytest.mark.parametrize("record", ON_TOPICS, ids=lambda kind: kind.__name__)
-def test_both_framings_are_read_side_by_side(registry: FakeRegistry, record: type[Record]) -> None:
+def test_both_framings_are_read_together(registry: FakeRegistry, record: type[Record]) -> None:
     plain = encode_value(full(record))
     framing = known(registry)
     framed = encode_value(full(record))
@@ -93,7 +93,7 @@ def test_a_contract_within_a_record_is_never_framed(registry: FakeRegistry) -> N
     assert framed_id(encode(full(Contract))) is None
 
 
-def test_our_own_record_is_read_by_its_header_where_nobody_can_be_asked(registry: FakeRegistry) -> None:
+def test_an_amends_record_is_read_by_its_header_without_a_registry(registry: FakeRegistry) -> None:
     known(registry)
     fact = least(Timeout)
     value, headers = encode_value(fact), headers_of(fact, source="/s", event_id="1")
@@ -126,13 +126,13 @@ def test_the_schema_is_named_in_a_header_only_where_there_is_a_registry(registry
     assert SCHEMA_HEADER not in names
 
 
-def test_an_id_that_nobody_knows_makes_the_record_unreadable_with_its_number(registry: FakeRegistry) -> None:
+def test_an_unknown_id_makes_the_record_unreadable_and_is_named(registry: FakeRegistry) -> None:
     with pytest.raises(UnreadableRecord, match="schema id 77 is not in the schema registry"):
         decode(frame(77) + b"\x02a")
 
 
 @pytest.mark.parametrize("data", [b"\x00", b"\x00\x00\x00\x00\x01", b"\x01\x00\x00\x00\x01a"])
-def test_what_is_too_short_for_a_record_or_of_another_magic_is_unreadable(registry: FakeRegistry, data: bytes) -> None:
+def test_a_value_that_is_too_short_or_has_another_magic_byte_is_unreadable(registry: FakeRegistry, data: bytes) -> None:
     with pytest.raises(UnreadableRecord, match="neither"):
         decode(data)
     assert registry.asked == []

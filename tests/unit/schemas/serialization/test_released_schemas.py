@@ -114,7 +114,7 @@ def _removed(s: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("change", [_renamed, _without_default, _retyped, _widened, _removed])
-def test_the_gate_refuses_a_change_that_breaks_readers(change: Any) -> None:
+def test_the_compatibility_check_rejects_a_change_that_breaks_readers(change: Any) -> None:
     older = schema_of(Timeout)
     newer = json.loads(json.dumps(older))
     change(newer)
@@ -125,7 +125,7 @@ def test_the_gate_refuses_a_change_that_breaks_readers(change: Any) -> None:
 
 
 @pytest.mark.parametrize("record", RECORDS, ids=lambda kind: kind.__name__)
-def test_the_gate_lets_a_field_with_a_default_through(record: type[Record]) -> None:
+def test_the_compatibility_check_accepts_a_field_with_a_default(record: type[Record]) -> None:
     newer = json.loads(json.dumps(schema_of(record)))
     newer["fields"].append({"name": "since_then", "type": "string", "default": ""})
     assert incompatibilities(schema_of(record), newer) == []
@@ -147,7 +147,7 @@ def test_releases_are_listed_in_their_order() -> None:
     assert all(released_schemas.released(version) for version in versions)
 
 
-def test_the_gate_finds_a_record_that_is_gone(tmp_path: Path) -> None:
+def test_the_compatibility_check_finds_a_removed_record(tmp_path: Path) -> None:
     released, current = tmp_path / "released" / "0.0.1", tmp_path / "current"
     released.mkdir(parents=True)
     current.mkdir()

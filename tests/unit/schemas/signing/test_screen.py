@@ -94,7 +94,7 @@ def test_the_signature_covers_every_field(keys, field):
     assert "does not match" in why(keys, replace(keys.sign(APPROVAL, NOW), **{field.name: other}))
 
 
-def test_the_signature_covers_the_attributes_and_the_place(keys):
+def test_the_signature_covers_the_attributes_partition_key_and_installation(keys):
     signed = keys.sign(APPROVAL, NOW)
     assert "does not match" in why(keys, replace(signed, attributes={**signed.attributes, "no_effect": "1"}))
     assert "does not match" in why(keys, signed, partition=1)
@@ -122,7 +122,7 @@ def test_a_copy_never_counts(keys):
     assert "it is a copy" in why(keys, signed, 22, NOW + FRESH_MS + 1)  # even for a reader that missed the original
 
 
-def test_old_signatures_are_forgotten(keys):
+def test_old_signatures_are_evicted(keys):
     screen = keys.keyring.screen(0)
     for offset, at_ms in ((20, NOW), (21, NOW + REMEMBERED_MS + 1)):
         assert why(keys, keys.sign(ROLLBACK, at_ms), offset, at_ms, screen=screen) == ""

@@ -76,7 +76,7 @@ def test_a_typed_error_is_no_success(value: Any) -> None:
         ValueError,
     ],
 )
-def test_words_that_sound_like_an_error_are_none(value: Any) -> None:
+def test_text_that_only_sounds_like_an_error_is_not_one(value: Any) -> None:
     assert reported_error(value) is None
 
 

@@ -72,7 +72,7 @@ def test_an_empty_value_is_a_value(value: Any) -> None:
 
 @pytest.mark.failure_case("C20")
 @pytest.mark.parametrize("output", [None, {}, {"id": None}, [], "text", 3, b"id", object(), "\ud800", [[[1]]]])
-def test_what_is_missing_or_null_is_not_resolved(output: Any) -> None:
+def test_a_missing_or_null_value_is_not_resolved(output: Any) -> None:
     assert "finds nothing" in reason(contract(a="output.id"), output=output)
     assert resolve_arguments(contract(a="output.id"), {}, output) is None
 
@@ -105,12 +105,12 @@ def test_an_optional_argument_is_left_out_where_nothing_is_found() -> None:
 
 
 @pytest.mark.parametrize("mark", [SecretDigest("d"), Cut(5, "d"), object(), [object()], {"deep": [object()]}])
-def test_what_was_not_kept_is_never_an_argument(mark: Any) -> None:
+def test_a_value_that_was_not_recorded_is_never_an_argument(mark: Any) -> None:
     assert "not kept" in reason(contract(a="output.a"), output={"a": mark})
     assert "not kept" in reason(contract("a", a="output.a"), output={"a": mark})
 
 
-def test_a_cut_output_resolves_nothing() -> None:
+def test_a_truncated_output_resolves_nothing() -> None:
     cut = decode_payload(encode_bounded({"id": "ch_1", "body": "x" * 10_000}, 1_000).data)
     assert "a truncated value" in reason(contract(a="output.id"), output=cut)
     assert "a truncated value" in reason(contract(a="output.digest"), output=cut)
@@ -196,7 +196,7 @@ def test_arguments_reach_the_handler_in_its_own_types() -> None:
 
 
 @pytest.mark.failure_case("C20")
-def test_arguments_of_the_wrong_type_never_reach_the_handler_and_are_not_told() -> None:
+def test_arguments_of_the_wrong_type_never_reach_the_handler_and_are_not_quoted() -> None:
     @compensable("a.b")
     def call() -> None: ...
 

@@ -74,7 +74,7 @@ def assert_fails_without_the_secret() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("hint", [Password, Token, Login, Account, Box[Login], Form, dict[str, list[Form]]])
-def test_a_mark_counts_behind_an_alias_and_on_a_field(hint: object) -> None:
+def test_a_secret_marker_applies_through_an_alias_and_on_a_field(hint: object) -> None:
     assert is_secret(hint)
 
 
@@ -99,7 +99,7 @@ def test_the_secret_of_a_workflow_within_is_in_no_error_of_the_one_around_it(*, 
         log_in(Account([], Login(password=PASSWORD)))
 
 
-def test_a_mark_above_the_decorator_of_the_tool_is_refused() -> None:
+def test_a_secret_marker_above_the_tool_decorator_is_rejected() -> None:
     with pytest.raises(ContractError, match="below the tool's decorator"):
         secret("spelt")(log_in)
 
@@ -114,6 +114,6 @@ def test_a_field_that_masks_itself_is_in_no_error() -> None:
         unmask(Masked(password=SecretStr(PASSWORD), next=None))
 
 
-def test_all_fields_of_a_secret_go_and_short_ones_leave_other_words_whole() -> None:
+def test_all_fields_of_a_secret_are_redacted_and_short_ones_only_as_whole_words() -> None:
     texts = secret_strings(Box[int].model_validate({"content": 3, "mode": "r", "token": "hunter2"}))
     assert redact_secrets(texts, "503 for order 3, xhunter2") == "503 for order (secret), x(secret)"

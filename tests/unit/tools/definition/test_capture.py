@@ -83,7 +83,7 @@ def test_what_the_call_writes_can_be_declared() -> None:
     assert not [p for p in move.tool.problems() if "inside the call" in p]
 
 
-def test_what_only_the_outcome_tells_is_not_known_before_it() -> None:
+def test_a_value_from_the_outcome_is_unknown_before_it() -> None:
     move = _move()
     move.capture(writes="output.address")(_address_of)
     move.restore(arguments=BACK)(_put_back)
@@ -147,7 +147,7 @@ def test_a_comparison_needs_a_capture() -> None:
         _ = move.tool.contract
 
 
-def test_what_a_call_writes_is_of_use_to_a_comparison_alone() -> None:
+def test_a_declared_write_needs_an_undo_that_compares() -> None:
     move = _move()
     move.capture(writes="input.address")(_address_of)
     move.undo(arguments=BACK)(_put_back)

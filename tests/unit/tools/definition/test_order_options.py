@@ -53,7 +53,7 @@ def test_the_contract_says_what_an_undo_covers_and_with_which_tool_an_agent_does
 
 
 @pytest.mark.parametrize("given", [{"covers": ["no name"]}, {"agent_tool": "no name"}, {"covers": [3]}])
-def test_what_is_no_tool_name_is_refused(given: dict[str, Any]) -> None:
+def test_an_invalid_tool_name_is_rejected(given: dict[str, Any]) -> None:
     @compensable("shop.other")
     def other() -> None: ...
 
@@ -88,7 +88,7 @@ def test_equal_calls_have_one_digest_whatever_their_call_ids() -> None:
     assert first.call_digest == second.call_digest
 
 
-def test_a_call_says_what_it_is_built_on_by_the_ids_of_calls_or_of_steps() -> None:
+def test_a_call_declares_its_dependencies_by_call_id_or_step_id() -> None:
     with memory_runtime() as memory:
         with workflow("w-after"):
             make_cart.options(call_id="cart")("shop-1")
@@ -116,6 +116,6 @@ def test_a_call_in_a_task_records_the_same() -> None:
 
 
 @pytest.mark.parametrize("after", ["cart", [""], [3]])
-def test_what_is_no_list_of_names_is_refused(after: Any) -> None:
+def test_a_value_that_is_not_a_list_of_names_is_rejected(after: Any) -> None:
     with pytest.raises(ValueError, match="pass a list of the call ids"):
         add_item.options(after=after)

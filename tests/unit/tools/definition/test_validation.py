@@ -262,7 +262,7 @@ def test_a_wrong_declaration_is_refused_with_its_line_and_what_to_change(declare
         (lambda **given: None, "output.number"),
     ],
 )
-def test_what_may_fit_is_let_be(handler: Callable[..., Any], text: str) -> None:
+def test_an_expression_that_may_fit_is_accepted(handler: Callable[..., Any], text: str) -> None:
     declared = compensable("a")(_takes_order)
     declared.undo(arguments={"x": text})(handler)
     terms = declared.tool.contract.undo
@@ -419,7 +419,7 @@ def test_an_undo_says_how_long_it_is_tried_again() -> None:
     assert hurried.tool.contract.undo.retry_within_ms == 7_200_000
 
 
-def test_a_tool_says_what_its_remote_can_take_of_undos() -> None:
+def test_a_tool_declares_its_undo_limits() -> None:
     def call() -> None: ...
 
     bounded = compensable("shop.small")(call)

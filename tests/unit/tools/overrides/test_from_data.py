@@ -65,7 +65,7 @@ def recorded(memory: Memory) -> list[Contract]:
 # --- one description ------------------------------------------------------------------------------------------------
 
 
-def test_data_says_what_the_decorators_say_by_the_same_words() -> None:
+def test_data_and_decorators_declare_the_same_contract_with_the_same_names() -> None:
     options: Any = {"key_ttl": "1d", "lease": "9s", "approval": True, "resources": ["input.item"], "version": "2"}
     of_undo: Any = {"window": "30d", "attempts": 3, "lane": "sales", "residue": "a mail"}
 
@@ -128,7 +128,7 @@ def test_data_says_what_the_decorators_say_by_the_same_words() -> None:
         (sending(json={"a": "x" * 40_000}), "bytes, over"),
     ],
 )
-def test_what_cannot_be_kept_is_refused_with_its_path(description: object, words: str) -> None:
+def test_an_invalid_contract_is_rejected_with_its_path(description: object, words: str) -> None:
     with pytest.raises(ContractError, match=words) as raised:
         contract_from("shop.order", description)
     assert raised.value.message.startswith("tools.shop.order")
@@ -144,7 +144,7 @@ PATHS = [
 
 
 @pytest.mark.parametrize("path", PATHS)
-def test_whatever_stands_anywhere_is_a_contract_that_can_be_written_or_an_error_of_ours(path: str) -> None:
+def test_any_value_in_any_field_gives_a_serializable_contract_or_a_contract_error(path: str) -> None:
     description = place = json.loads(json.dumps(undone_by()))
     *above, last = path.split(".")
     for name in above:
@@ -156,14 +156,14 @@ def test_whatever_stands_anywhere_is_a_contract_that_can_be_written_or_an_error_
             assert decode_as(Contract, encode(contract)) == contract
 
 
-def test_the_overlays_of_the_documents_are_taken() -> None:
+def test_the_override_files_in_the_documents_are_valid() -> None:
     blocks = re.findall(
         r"^```yaml\n(.*?)^```", (ROOT / "docs" / "guide" / "contracts.md").read_text("utf-8"), re.M | re.S
     )
     assert [ContractSources(yaml.safe_load(block)) for block in blocks if "python:" not in block]
 
 
-def test_a_class_without_its_undo_counts_as_unclassified_until_one_is_laid_over_it() -> None:
+def test_a_class_without_its_undo_is_unclassified_until_an_override_adds_one() -> None:
     bare = contract_from("shop.order", {"effect": "reversible"})
     assert (bare.effect, bare.attributes) == (Effect.UNCLASSIFIED, {DECLARED: "reversible"})
     assert contract_from("shop.order", {"undo": UNDO}, over=bare).effect is Effect.REVERSIBLE
@@ -172,7 +172,7 @@ def test_a_class_without_its_undo_counts_as_unclassified_until_one_is_laid_over_
 # --- the overlay ----------------------------------------------------------------------------------------------------
 
 
-def test_the_overlay_changes_what_it_says_and_nothing_else() -> None:
+def test_an_override_changes_only_what_it_names() -> None:
     own = order.tool.contract
     assert own.undo is not None
     assert overlaid() == own
@@ -181,7 +181,7 @@ def test_the_overlay_changes_what_it_says_and_nothing_else() -> None:
     )
 
 
-def test_calls_are_no_longer_repeated_freely_once_the_overlay_says_that_a_repeat_is_an_effect() -> None:
+def test_calls_are_no_longer_repeated_freely_once_an_override_says_that_a_repeat_is_an_effect() -> None:
     assert (order.tool.contract.duplicates, overlaid(idempotency="neither").duplicates) == (ALLOW, RESULT)
 
 
@@ -206,7 +206,7 @@ def test_an_undo_that_is_replaced_or_ruled_out_takes_its_verify_with_it() -> Non
         ({"verify": None}, "may run late"),
     ],
 )
-def test_an_overlay_that_does_not_fit_the_function_keeps_it_from_being_called(description: object, words: str) -> None:
+def test_an_override_that_does_not_fit_the_function_keeps_it_from_being_called(description: object, words: str) -> None:
     with memory_runtime() as memory:
         memory.runtime.sources = ContractSources({"tools": {"shop.order": description}})
         with workflow("w"), pytest.raises(ContractError, match=words):
@@ -214,7 +214,7 @@ def test_an_overlay_that_does_not_fit_the_function_keeps_it_from_being_called(de
     assert recorded(memory) == []
 
 
-def test_an_agent_that_is_only_observed_is_stopped_by_no_overlay(caplog: pytest.LogCaptureFixture) -> None:
+def test_no_override_stops_an_observed_agent(caplog: pytest.LogCaptureFixture) -> None:
     with memory_runtime(ProducerSettings(mode="observe")) as memory:
         memory.runtime.sources = ContractSources({"tools": {"shop.other": {"window": "1d"}}})
         with workflow("w"), recorder.step("shop.other") as step:
@@ -223,7 +223,7 @@ def test_an_agent_that_is_only_observed_is_stopped_by_no_overlay(caplog: pytest.
 
 
 @pytest.mark.parametrize("description", [{"undo": UNDO}, {"effect": "irreversible"}])
-def test_a_secret_is_not_encrypted_for_an_undo_that_the_overlay_has_taken_away(description: object) -> None:
+def test_a_secret_is_not_encrypted_for_an_undo_that_an_override_has_removed(description: object) -> None:
     @compensable("shop.pay")
     def pay(card: Annotated[str, Secret]) -> dict[str, int]:
         return {"id": 1}
@@ -240,7 +240,7 @@ def test_a_secret_is_not_encrypted_for_an_undo_that_the_overlay_has_taken_away(d
         contract_from("shop.pay", {"undo": {"agent_tool": "shop.refund"}}, over=pay.tool.contract)
 
 
-def test_an_undo_does_not_cease_to_cover_others_in_silence() -> None:
+def test_an_override_cannot_silently_drop_covers() -> None:
     covering = contract_from("shop.order", undone_by(covers=["shop.add"]))
     with pytest.raises(ContractError, match=r"replaces an undo that covers shop\.add"):
         contract_from("shop.order", undone_by(), over=covering)
@@ -249,7 +249,7 @@ def test_an_undo_does_not_cease_to_cover_others_in_silence() -> None:
     assert contract_from("shop.order", undone_by(covers=[]), over=covering) == contract_from("shop.order", undone_by())
 
 
-def test_a_name_in_the_overlay_that_no_tool_has_is_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_override_for_an_unknown_tool_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "amends")
     with memory_runtime() as memory:
         memory.runtime.sources = ContractSources(
@@ -268,7 +268,7 @@ def test_a_name_in_the_overlay_that_no_tool_has_is_told(caplog: pytest.LogCaptur
     ]
 
 
-def test_a_tool_that_only_reads_by_its_code_is_recorded_if_the_overlay_knows_better() -> None:
+def test_a_read_only_tool_is_recorded_if_an_override_gives_it_an_effect() -> None:
     @read_only("shop.quote")
     def quote() -> dict[str, int]:
         return {"id": 1}
@@ -294,7 +294,7 @@ def test_a_tool_that_only_reads_by_its_code_is_recorded_if_the_overlay_knows_bet
         ("tools: !!python/object/apply:os.getpid []", "cannot read the override file"),
     ],
 )
-def test_an_overlay_file_that_is_wrong_is_refused_at_the_start(tmp_path: Path, text: str | None, words: str) -> None:
+def test_an_invalid_override_file_is_rejected_at_the_start(tmp_path: Path, text: str | None, words: str) -> None:
     file = tmp_path / "contracts.yaml"
     if text is not None:
         file.write_text(text)
@@ -310,7 +310,7 @@ def test_an_overlay_file_that_is_wrong_is_refused_at_the_start(tmp_path: Path, t
     ("by_code", "overlay", "residue"),
     [(False, False, "the server's"), (True, False, "the code's"), (False, True, "ours"), (True, True, "ours")],
 )
-def test_code_wins_over_the_server_and_the_overlay_over_both(by_code: bool, overlay: bool, residue: str) -> None:
+def test_code_wins_over_the_server_and_the_override_file_over_both(by_code: bool, overlay: bool, residue: str) -> None:
     contract = contract_from("shop.order", undone_by(residue="the code's")) if by_code else None
     with memory_runtime() as memory:
         memory.runtime.sources = ContractSources({"tools": {"shop.order": {"residue": "ours"}} if overlay else {}})
@@ -347,7 +347,7 @@ def test_a_server_names_its_own_tools_at_its_own_connection_and_lane() -> None:
         {"accepted_when": f"output[{'9' * 5_000}]"},
     ],
 )
-def test_a_server_that_says_more_than_it_may_has_said_nothing(
+def test_a_servers_contract_with_forbidden_options_is_ignored(
     options: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     sources = ContractSources()

@@ -115,7 +115,7 @@ async def member() -> AsyncIterator[Member]:
     made.close()
 
 
-async def test_who_slept_while_it_took_over_is_silent_before_it_folds(member: Member) -> None:
+async def test_a_member_that_was_suspended_during_recovery_waits_before_it_applies_events(member: Member) -> None:
     member.while_reading = member.sleep
     taking = asyncio.create_task(member.take())
     await turns()
@@ -126,7 +126,7 @@ async def test_who_slept_while_it_took_over_is_silent_before_it_folds(member: Me
     assert [keeper.partition for keeper in member.holding] == [0]
 
 
-async def test_who_slept_and_was_replaced_while_it_took_over_holds_nothing(member: Member) -> None:
+async def test_a_member_that_was_suspended_and_replaced_during_recovery_holds_nothing(member: Member) -> None:
     member.while_reading = member.sleep
     taking = asyncio.create_task(member.take())
     await turns()
@@ -136,7 +136,7 @@ async def test_who_slept_and_was_replaced_while_it_took_over_holds_nothing(membe
     assert list(member.holding) == []
 
 
-async def test_what_was_taken_away_while_its_state_was_read_is_not_held_nor_being_taken(member: Member) -> None:
+async def test_a_partition_revoked_while_its_state_is_read_is_neither_held_nor_recovering(member: Member) -> None:
     taking = asyncio.create_task(member.take())
     await asyncio.sleep(0)
     assert list(member.holding.taking) == [0]
@@ -146,7 +146,7 @@ async def test_what_was_taken_away_while_its_state_was_read_is_not_held_nor_bein
     assert list(member.holding) == []
 
 
-async def test_a_takeover_that_the_broker_kept_from_its_end_is_tried_again(
+async def test_a_recovery_that_a_broker_outage_interrupted_is_retried(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("amends.processors.engines.faust.assignment.TAKE_AGAIN_S", 0.0)
@@ -156,7 +156,7 @@ async def test_a_takeover_that_the_broker_kept_from_its_end_is_tried_again(
     assert [keeper.partition for keeper in member.holding] == [0]
 
 
-async def test_what_is_built_anew_is_so_again_until_a_checkpoint_of_it_is_kept() -> None:
+async def test_a_partition_is_rebuilt_again_until_one_of_its_checkpoints_is_committed() -> None:
     member = Member(refold=[0, 1])
     try:
         await member.take()
@@ -175,7 +175,7 @@ async def test_what_is_built_anew_is_so_again_until_a_checkpoint_of_it_is_kept()
     assert member.holding.kept == 1
 
 
-async def test_an_owner_that_lost_its_partition_in_the_middle_of_a_checkpoint_does_not_seal_it(member: Member) -> None:
+async def test_an_owner_that_loses_its_partition_during_a_checkpoint_writes_no_commit_marker(member: Member) -> None:
     await member.take()
     member.fold()
     (keeper,) = member.holding
@@ -189,7 +189,7 @@ async def test_an_owner_that_lost_its_partition_in_the_middle_of_a_checkpoint_do
     assert member.written() == [b"a"]
 
 
-async def test_a_last_checkpoint_that_takes_too_long_is_broken_off_and_never_sealed(
+async def test_a_last_checkpoint_that_takes_too_long_is_aborted_and_never_committed(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("amends.processors.engines.faust.assignment.LAST_CHECKPOINT_S", 0.05)
@@ -204,7 +204,9 @@ async def test_a_last_checkpoint_that_takes_too_long_is_broken_off_and_never_sea
     assert COMMIT_MARKER_KEY not in member.written()
 
 
-async def test_who_slept_tries_no_last_checkpoint_and_counts_what_it_was_writing_as_refused(member: Member) -> None:
+async def test_a_suspended_member_skips_the_last_checkpoint_and_counts_the_pending_one_as_refused(
+    member: Member,
+) -> None:
     await member.take()
     member.fold()
     (keeper,) = member.holding
@@ -217,7 +219,7 @@ async def test_who_slept_tries_no_last_checkpoint_and_counts_what_it_was_writing
     assert member.holding.refused == 1
 
 
-async def test_a_partition_that_was_given_up_is_not_swept(member: Member) -> None:
+async def test_a_released_partition_gets_no_repair_pass(member: Member) -> None:
     await member.take()
     (keeper,) = member.holding
     await member.holding.give_up(keep=False)
@@ -225,7 +227,7 @@ async def test_a_partition_that_was_given_up_is_not_swept(member: Member) -> Non
     assert member.swept == []
 
 
-async def test_a_sweep_of_a_partition_that_is_given_up_meanwhile_is_broken_off(member: Member) -> None:
+async def test_a_repair_pass_is_aborted_when_its_partition_is_released(member: Member) -> None:
     await member.take()
     (keeper,) = member.holding
     member.sweeps_take_long = True
@@ -236,7 +238,7 @@ async def test_a_sweep_of_a_partition_that_is_given_up_meanwhile_is_broken_off(m
     assert list(member.holding) == []
 
 
-async def test_a_sweep_goes_on_where_the_one_before_ended_and_again_soon_where_it_found_something(
+async def test_a_repair_pass_resumes_where_the_last_ended_and_repeats_soon_after_a_finding(
     member: Member,
 ) -> None:
     await member.take()
@@ -259,7 +261,7 @@ async def test_a_sweep_goes_on_where_the_one_before_ended_and_again_soon_where_i
     assert member.changelog.written == [(late[0], late[2])]
 
 
-async def test_a_takeover_does_not_wait_for_a_sweep(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_recovery_does_not_wait_for_a_repair_pass(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
     is_over = threading.Event()
 
     def read_for_long(*args: object) -> tuple[list[object], int, StateVersion]:

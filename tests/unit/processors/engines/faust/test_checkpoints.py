@@ -58,7 +58,7 @@ class Held:
             await self.writer.done(offset, cast("EventT[Any]", SimpleNamespace(offset=offset)), acknowledge)
 
 
-async def test_the_seal_waits_for_every_change_and_faust_hears_of_the_facts_behind_the_seal() -> None:
+async def test_the_commit_marker_waits_for_every_change_and_events_are_acknowledged_after_it() -> None:
     held = Held()
     await held.facts_done()
     last = asyncio.create_task(held.writer.last())
@@ -75,7 +75,7 @@ async def test_the_seal_waits_for_every_change_and_faust_hears_of_the_facts_behi
     assert not held.owned.dirty
 
 
-async def test_a_change_that_is_not_acknowledged_is_never_sealed() -> None:
+async def test_an_unacknowledged_change_is_never_committed() -> None:
     held = Held()
     await held.facts_done()
     last = asyncio.create_task(held.writer.last())
@@ -87,14 +87,14 @@ async def test_a_change_that_is_not_acknowledged_is_never_sealed() -> None:
     assert held.done == []
 
 
-async def test_a_partition_that_was_taken_away_writes_nothing_more() -> None:
+async def test_a_revoked_partition_writes_nothing_more() -> None:
     held = Held()
     held.writer.drop()
     await held.writer.last()
     assert held.changelog.written == []
 
 
-async def test_what_is_being_written_of_a_partition_that_was_taken_away_is_never_sealed() -> None:
+async def test_a_checkpoint_in_progress_on_a_revoked_partition_is_never_committed() -> None:
     held = Held()
     held.writer.advance(0)
     held.writer.advance(1_000)
@@ -106,7 +106,7 @@ async def test_what_is_being_written_of_a_partition_that_was_taken_away_is_never
     assert COMMIT_MARKER_KEY not in [key for key, _ in held.changelog.written]
 
 
-async def test_of_a_partition_that_was_taken_away_what_waits_for_the_client_is_never_written() -> None:
+async def test_queued_writes_of_a_revoked_partition_are_dropped() -> None:
     held = Held()
     held.changelog.takes.clear()
     held.writer.advance(0)
@@ -118,7 +118,7 @@ async def test_of_a_partition_that_was_taken_away_what_waits_for_the_client_is_n
     assert held.changelog.written == []
 
 
-async def test_a_last_checkpoint_of_a_partition_that_was_taken_away_meanwhile_is_never_sealed() -> None:
+async def test_a_last_checkpoint_of_a_partition_that_was_revoked_meanwhile_is_never_committed() -> None:
     held = Held()
     last = asyncio.create_task(held.writer.last())
     await turns()
@@ -138,7 +138,7 @@ async def kept(held: Held) -> None:
         held.changelog.answer()
 
 
-async def test_no_two_checkpoints_of_an_owner_have_one_rank() -> None:
+async def test_no_two_checkpoints_of_an_owner_have_the_same_version() -> None:
     """Records of a rank whose seal stands would count before they are all there."""
     held = Held()
     held.owned.take(StoredRecord(TOPICS.ledger, 0, 2, 1_000, b"c", b"again 0"))
@@ -151,7 +151,7 @@ async def test_no_two_checkpoints_of_an_owner_have_one_rank() -> None:
     assert seals == [StateVersion(3, 2), StateVersion(3, 2, 1)]
 
 
-async def test_what_others_wrote_beyond_what_counts_is_written_over_in_the_first_checkpoint() -> None:
+async def test_uncommitted_writes_of_other_owners_are_overwritten_in_the_first_checkpoint() -> None:
     held = Held({b"old": b"counts", b"new": None, b"a": b"before"})
     await kept(held)
     first = list(held.changelog.written)
@@ -161,7 +161,7 @@ async def test_what_others_wrote_beyond_what_counts_is_written_over_in_the_first
     assert [key for key, _ in held.changelog.written[len(first) :]] == [b"c", COMMIT_MARKER_KEY]
 
 
-async def test_a_fact_that_the_state_holds_already_is_done_at_once() -> None:
+async def test_an_event_that_is_already_in_the_state_is_acknowledged_at_once() -> None:
     held = Held()
     last = asyncio.create_task(held.writer.last())
     await turns()
@@ -173,7 +173,7 @@ async def test_a_fact_that_the_state_holds_already_is_done_at_once() -> None:
     assert held.done == [0, 1]
 
 
-def test_who_slept_through_its_session_is_silent_until_the_group_has_told() -> None:
+def test_a_member_suspended_past_its_session_waits_for_the_group() -> None:
     now_s = 100.0
     wakefulness = PauseDetector(slept_ms=4_000, silent_ms=3_000, monotonic_s=lambda: now_s)
     now_s += 3.9
@@ -186,7 +186,7 @@ def test_who_slept_through_its_session_is_silent_until_the_group_has_told() -> N
     assert not wakefulness.look()
 
 
-def test_who_was_given_its_partitions_again_is_not_silent() -> None:
+def test_a_member_that_is_assigned_its_partitions_again_stops_waiting() -> None:
     now_s = 100.0
     wakefulness = PauseDetector(slept_ms=4_000, silent_ms=3_000, monotonic_s=lambda: now_s)
     now_s += 5
@@ -207,7 +207,7 @@ class Raising(Tally):
         raise RuntimeError("a bug")
 
 
-async def test_nothing_leaves_the_agents_body_and_the_fact_is_not_done() -> None:
+async def test_an_error_does_not_escape_the_faust_agent_and_the_event_is_not_acknowledged() -> None:
     engine = FaustEngine(KafkaSettings(), ProcessorSettings(), lambda partition: Tally(partition, TOPICS))
     told: list[EngineError] = []
     engine.on_failure = told.append
@@ -232,7 +232,7 @@ class Unkeepable(Tally):
         raise RuntimeError("a bug")
 
 
-async def test_leaving_never_raises_whatever_kept_it_from_a_last_checkpoint_and_gives_everything_up() -> None:
+async def test_leaving_releases_everything_and_never_raises_if_the_last_checkpoint_fails() -> None:
     engine = FaustEngine(KafkaSettings(), ProcessorSettings(), lambda partition: Tally(partition, TOPICS))
     told: list[EngineError] = []
     engine.on_failure = told.append

@@ -30,7 +30,7 @@ from amends.processors.settings import ProcessorSettings
 SECRET = "s3cret-word"
 
 
-def test_without_options_it_is_in_the_clear() -> None:
+def test_without_options_the_connection_is_plaintext() -> None:
     assert build_faust_credentials({}) is None
 
 
@@ -99,7 +99,7 @@ def test_client_credentials_for_a_token() -> None:
         ({"security.protocol": "SSL", "ssl.ca.pem": SECRET}, "given as PEM"),
     ],
 )
-def test_what_cannot_be_expressed_is_refused_with_what_to_change(options: dict[str, str], words: str) -> None:
+def test_an_unsupported_configuration_is_rejected_with_the_fix(options: dict[str, str], words: str) -> None:
     with pytest.raises(OptionRefusedError, match=words) as refused:
         build_faust_credentials(options)
     assert SECRET not in str(refused.value)
@@ -191,7 +191,7 @@ async def test_a_token_is_asked_for_once_in_its_life(endpoint: TokenServer) -> N
     assert endpoint.asked == [(f"am%3Aends:{SECRET}", {"grant_type": ["client_credentials"], "scope": ["kafka"]})]
 
 
-async def test_a_wrong_secret_is_said_so_and_not_shown() -> None:
+async def test_a_wrong_secret_is_reported_and_not_shown() -> None:
     server = TokenServer({"error": "invalid_client"}, status=401)
     try:
         with pytest.raises(NoTokenError, match="401") as refused:
@@ -201,6 +201,6 @@ async def test_a_wrong_secret_is_said_so_and_not_shown() -> None:
         await asyncio.to_thread(server.close)
 
 
-async def test_an_endpoint_that_is_not_there_is_named() -> None:
+async def test_an_unreachable_endpoint_is_named() -> None:
     with pytest.raises(NoTokenError, match=r"127\.0\.0\.1:1"):
         await TokenProvider(ClientCredentials("http://127.0.0.1:1/token", "amends", SECRET)).token()

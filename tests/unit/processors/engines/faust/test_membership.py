@@ -19,7 +19,7 @@ class Group:
         return self.member_id
 
 
-async def test_who_finds_another_under_its_name_has_lost_its_place() -> None:
+async def test_a_member_that_finds_another_under_its_instance_id_fails() -> None:
     group = Group("processor-1-a")
     guard = InstanceIdGuard("processor-1", group.holder)
     await guard.came()
@@ -29,7 +29,7 @@ async def test_who_finds_another_under_its_name_has_lost_its_place() -> None:
 
 
 @pytest.mark.parametrize("then", ["processor-1-a", None], ids=["a rebalance", "its session ended, or nobody tells"])
-async def test_who_finds_itself_or_nobody_may_join_again(then: str | None) -> None:
+async def test_a_member_that_finds_itself_or_no_holder_may_rejoin(then: str | None) -> None:
     group = Group("processor-1-a")
     guard = InstanceIdGuard("processor-1", group.holder)
     await guard.came()
@@ -37,7 +37,7 @@ async def test_who_finds_itself_or_nobody_may_join_again(then: str | None) -> No
     await guard.require()
 
 
-async def test_who_was_not_told_what_the_broker_calls_it_accuses_nobody() -> None:
+async def test_a_member_that_does_not_know_its_member_id_reports_no_conflict() -> None:
     group = Group(None)
     guard = InstanceIdGuard("processor-1", group.holder)
     await guard.came()
@@ -45,7 +45,7 @@ async def test_who_was_not_told_what_the_broker_calls_it_accuses_nobody() -> Non
     await guard.require()
 
 
-async def test_without_a_name_nobody_is_asked() -> None:
+async def test_without_an_instance_id_the_group_is_not_queried() -> None:
     async def holder(_instance_id: str) -> str | None:
         raise AssertionError("asked")
 

@@ -151,7 +151,7 @@ def app() -> Any:
     made.engine.close()
 
 
-async def test_facts_that_faust_loses_in_a_batch_are_read_again_before_those_behind_them(app: ProcessorApp) -> None:
+async def test_events_that_faust_loses_in_a_batch_are_reread_before_later_ones(app: ProcessorApp) -> None:
     ledger = Ledger(again_s=DEADLINE_S)
     ledger.consumer = consumer_of(app, loses={3, 4, 13})
     async with ledger.consumer.reading():
@@ -160,7 +160,7 @@ async def test_facts_that_faust_loses_in_a_batch_are_read_again_before_those_beh
     assert ledger.consumer.seeks == [3, 13], "nothing of the batch at hand came between and made one vain"
 
 
-async def test_what_must_come_next_and_still_does_not_is_asked_for_once_more(app: ProcessorApp) -> None:
+async def test_an_event_that_is_still_missing_is_sought_again(app: ProcessorApp) -> None:
     ledger = Ledger()
     ledger.consumer = consumer_of(app, loses={3}, deaf=1)
     async with asyncio.timeout(DEADLINE_S), ledger.consumer.reading():
@@ -173,7 +173,7 @@ async def test_what_must_come_next_and_still_does_not_is_asked_for_once_more(app
     assert set(ledger.consumer.seeks) == {3}
 
 
-async def test_a_partition_is_read_from_its_first_fact_where_the_group_stands_behind_it(app: ProcessorApp) -> None:
+async def test_a_partition_is_read_from_its_first_event_if_the_groups_offset_is_past_it(app: ProcessorApp) -> None:
     ledger = Ledger()
     ledger.rewinds.hold(ledger.writer, is_passed=True)
     ledger.consumer = consumer_of(app)
@@ -185,7 +185,7 @@ async def test_a_partition_is_read_from_its_first_fact_where_the_group_stands_be
         await ledger.fold()
 
 
-async def test_a_broker_that_did_not_say_where_the_ledger_begins_is_asked_again_without_another_fact(
+async def test_a_failed_query_for_the_ledgers_start_is_retried_without_a_new_event(
     app: ProcessorApp,
 ) -> None:
     ledger, now_s = Ledger(), 100.0
@@ -204,7 +204,7 @@ async def test_a_broker_that_did_not_say_where_the_ledger_begins_is_asked_again_
     assert ledger.consumer.seeks == [0]
 
 
-async def test_a_fact_that_the_ledger_no_longer_holds_ends_it_in_words(app: ProcessorApp) -> None:
+async def test_an_event_that_the_ledger_no_longer_holds_is_an_error_with_a_message(app: ProcessorApp) -> None:
     ledger = Ledger(3)
     ledger.begins = 4
     ledger.consumer = consumer_of(app)
@@ -212,7 +212,7 @@ async def test_a_fact_that_the_ledger_no_longer_holds_ends_it_in_words(app: Proc
         await ledger.take(5)
 
 
-async def test_a_fact_that_stays_away_ends_it_and_many_that_came_back_do_not(
+async def test_an_event_that_stays_missing_is_an_error_and_many_recovered_ones_are_not(
     app: ProcessorApp, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("amends.processors.engines.faust.seek.BATCH_DRAIN_S", 0.0)
@@ -227,7 +227,7 @@ async def test_a_fact_that_stays_away_ends_it_and_many_that_came_back_do_not(
         await ledger.take(FACTS + 2 * REWINDS_MAX)
 
 
-async def test_a_partition_that_is_taken_away_meanwhile_is_left_where_its_next_owner_wants_it(
+async def test_a_partition_that_is_revoked_meanwhile_is_not_sought(
     app: ProcessorApp,
 ) -> None:
     ledger = Ledger()

@@ -18,7 +18,7 @@ app.Worker(loglevel="ERROR").execute_from_commandline()
 """
 
 
-def test_a_broker_that_goes_while_faust_starts_is_to_be_tried_again() -> None:
+def test_a_broker_outage_while_faust_starts_is_retryable() -> None:
     """Found by chaos: the broker had answered when it was looked for, and was away when Faust's client came."""
     ended = subprocess.run(
         [sys.executable, "-c", STARTED_WHEN_THE_BROKER_HAD_GONE], capture_output=True, text=True, timeout=60

@@ -13,7 +13,7 @@ from amends.processors.engines.transactional.rejoin_policy import (
 from amends.processors.runtime.interfaces import EngineError
 
 
-def test_a_lost_partition_is_joined_again_at_once_and_ever_later_without_progress() -> None:
+def test_a_lost_partition_is_rejoined_at_once_and_with_growing_backoff_without_progress() -> None:
     rejoining = RejoinPolicy("processors")
     waits = [rejoining.after(OwnershipLost("gone"), kept=0) for _ in range(8)]
     assert waits[0] < 1_000
@@ -21,7 +21,7 @@ def test_a_lost_partition_is_joined_again_at_once_and_ever_later_without_progres
     assert waits[-1] == WAIT_MAX_MS
 
 
-def test_a_checkpoint_in_between_begins_the_count_anew() -> None:
+def test_a_checkpoint_in_between_resets_the_count() -> None:
     rejoining = RejoinPolicy("processors")
     waits = {rejoining.after(CheckpointFenced("refused"), kept=n) for n in range(1, 100)}
     assert len(waits) == 1
@@ -35,7 +35,7 @@ def test_starts_without_any_progress_end_with_the_last_reason() -> None:
         rejoining.after(CheckpointFenced("refused"), kept=0)
 
 
-def test_two_processes_with_one_instance_id_are_told_apart_by_a_person() -> None:
+def test_a_duplicate_instance_id_stops_the_engine_with_the_fix() -> None:
     with pytest.raises(
         EngineError, match="another process is using the instance id 'processor-1': give each process its own"
     ):
@@ -47,7 +47,7 @@ def test_wrong_topics_end_the_engine() -> None:
         RejoinPolicy("processors").after(TopicsWrong(["no such topic"]), kept=0)
 
 
-def test_a_group_of_another_engine_is_not_joined_again_and_the_words_say_what_to_change() -> None:
+def test_a_group_of_another_engine_is_not_rejoined_and_the_error_names_the_fix() -> None:
     with pytest.raises(EngineError, match="group processors has members of another engine") as refused:
         RejoinPolicy("processors").after(GroupRefused("Broker: Inconsistent group protocol"), kept=0)
     assert refused.value.exit_code == 78
