@@ -37,10 +37,10 @@ class FieldEdit(Edit):
     """Restores the fields of an issue, a comment or a pull request."""
 
     def __init__(self, path: tuple[str, ...], id: str, restorable: tuple[str, ...]) -> None:
-        self._path, self._id, self._restorable = path, id, restorable
+        self._segments, self._id, self._restorable = path, id, restorable
 
     def _path(self, step: Step) -> str:
-        return in_repository(step, *self._path, step.input["path"][self._id])
+        return in_repository(step, *self._segments, step.input["path"][self._id])
 
     def _names(self, step: Step) -> list[str]:
         return ["assignees" if name == "assignee" else name for name in sent_fields(step)]
