@@ -131,11 +131,12 @@ def test_the_starters_test_passes_only_for_undos_that_work():
 
 
 def test_the_starter_keeps_secrets_out_of_git_and_the_image():
-    Path(".gitignore").write_text("# Secrets\ntoken.json\n/conf/prod.yaml\nkeys/\n\n!public.json")
+    Path(".gitignore").write_text("# Secrets\ntoken.json\n/conf/prod.yaml\nkeys/\n!*/\n[!a].txt\n\n!public.json")
+    Path("amends.env").touch()
     run("amends init travel")
     assert Path(".gitignore").read_text().endswith("\n\n!public.json\namends.env\n")
     patterns = Path("Dockerfile.amends.dockerignore").read_text().splitlines()[2:]
-    assert patterns[:4] == ["**/token.json", "conf/prod.yaml", "**/keys", "!**/public.json"]
+    assert patterns[:5] == ["**/token.json", "conf/prod.yaml", "**/keys", "**/[^a].txt", "!**/public.json"]
 
     Path("amends.env").unlink()
     run("amends init travel")

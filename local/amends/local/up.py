@@ -78,10 +78,10 @@ def up(
     uses any more. Keep a renamed tool under its old name too, until its workflows are closed.
 
     With --kafka, it serves only a ledger that it has created from this directory and that no others have served, so set
-    AMENDS_KAFKA__TOPIC_PREFIX to an unused prefix. It stops if another processor joins. For a ledger from 0.3.0, the
-    error gives the `amends serve` command that finishes its undos. By default, it has its own application id and Redis
-    key prefix. The topic prefix and the application id may come from the settings file. The rest of that file, and the
-    other Kafka and Redis variables, are ignored.
+    AMENDS_KAFKA__TOPIC_PREFIX to an unused prefix. It stops once another processor handles a workflow there. For a
+    ledger from 0.3.0, the error gives the `amends serve` command that finishes its undos. By default, it has its own
+    application id and Redis key prefix. The topic prefix and the application id may come from the settings file. The
+    rest of that file, and the other Kafka and Redis variables, are ignored.
 
     Exits with code 1 if a component exits unexpectedly, and with code 2 if the modules, settings or servers are
     unusable, others serve the ledger, or another `amends up` runs in this directory.

@@ -30,7 +30,6 @@ from amends.console.rewind.model import LaterUse, Member, MemberStatus, Rewind, 
 from amends.console.rewind.preview import explain_rollback
 from amends.console.rewind.selection import read_calls, read_trees
 from amends.console.store import Store
-from amends.console.views.effects.claims import list_written_records
 from amends.console.views.effects.footprint import Call, RunTree, list_calls, list_unsettled, with_undone_claims
 from amends.console.views.effects.impact import Fate
 from amends.console.views.effects.order import LaterUses, OtherRollbacks
@@ -50,9 +49,7 @@ class UseWatch:
             trees = read_trees(runs, (list_runs(each)[0] for each in unfinished))
         calls = [list_unsettled(with_undone_claims(trees.get(list_runs(m)[0], {})), m.settled) for m in members]
         watched = [_list_watched(own, each) for own, each in zip(calls, members, strict=True)]
-        compared = {
-            name for own in calls for call in own if call.compares for name in list_written_records(call.claims)
-        }
+        compared = {name for own in calls for call in own for name in call.compared}
         self.is_needed = any(watched) or bool(compared)
         self._later, self._rollbacks = LaterUses[LaterUse](watched), OtherRollbacks(calls)
         self._claims = [{claim for call in own for claim in call.claims} for own in watched]
@@ -99,11 +96,8 @@ class UseWatch:
                 f"Since the preview, {user[0]} used the same resource before the undo, which may have taken back "
                 "that work. Check the resource in the service."
             )
-        # After an incident, an operator has already seen the other value.
-        equal = {
-            c.at_ms for _, c in list_calls(tree) if c.compares and c.fate is Fate.UNDONE and not c.incident_step_id
-        }
-        if writer := next(self._overlaps.find_rewriters(each for each in undos if each.called_at_ms in equal), None):
+        undone = [call for _, call in list_calls(tree) if call.fate is Fate.UNDONE]
+        if writer := next(self._overlaps.find_rewriters(undos, undone), None):
             return (
                 f"Since the preview, {writer[0]} wrote the same record before the undo. If it wrote the same value, "
                 "the undo has taken that back. Check the record in the service."

@@ -109,7 +109,10 @@ def check_undo_credentials(
     left = {} if incident is None else parse_reports(incident.attributes.get(FAILURES, ""))
     checks, name = combine_reports({**left, **reports}, now_ms), "undo_credentials"
     if not checks:
-        advice = "Give the contracts an `undo_credentials` check, and run compensators of 0.4.0 without RECORDS_OF."
+        advice = (
+            "To learn early that an undo's credentials have expired, give its contract an `undo_credentials` check. "
+            "During a rolling upgrade, checks are reported only once RECORDS_OF is unset."
+        )
         return Finding(name, Status.SKIPPED, "unchecked: no running compensator reports a check", advice, lane)
     detail, worst = "\n".join(f"{check.status}: {check}" for check in checks), checks[0].status
     if worst == "failed":

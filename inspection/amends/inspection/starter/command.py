@@ -40,8 +40,7 @@ def init(
             project = inspect_project(sources)
     except (DiscoveryError, ContractError) as error:
         raise Stop(error.message if isinstance(error, ContractError) else str(error), USAGE) from None
-    if not os.path.lexists(SETTINGS):
-        _hide_settings_from_git()
+    _hide_settings_from_git()
     for name, text in render_files(project).items():
         typer.echo(f"Wrote {name}" if _create(Path(name), text) else f"Kept  {name}, which already exists")
     typer.echo("\nNext steps:")

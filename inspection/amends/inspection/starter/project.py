@@ -76,7 +76,9 @@ def inspect_project(sources: Sequence[str]) -> Project:
             calls.append(SampleCall(tool.name, find_reference(tool.function) if tool.function else "", required))
     dependency_file = next((name for name in ("requirements.txt", "pyproject.toml") if Path(name).is_file()), "")
     served = tuple(sorted(lanes)) or ("default",)
-    ignored = (*map(_translate_git_pattern, _read_patterns(GITIGNORE)), *_read_patterns(".dockerignore"))
+    # In Git, `!name/` includes only a directory again. In Docker, it would also include the files in it.
+    for_git = (line for line in _read_patterns(GITIGNORE) if not (line.startswith("!") and line.endswith("/")))
+    ignored = (*map(_translate_git_pattern, for_git), *_read_patterns(".dockerignore"))
     return Project((*modules, CONTRACTS), findings, served, tuple(calls), dependency_file, ignored)
 
 
@@ -93,5 +95,5 @@ def _read_patterns(name: str) -> list[str]:
 
 def _translate_git_pattern(line: str) -> str:
     """Return a pattern in Docker's syntax. Git matches a name at any depth, and Docker only at the top."""
-    negation, pattern = "!" if line.startswith("!") else "", line.removeprefix("!").rstrip("/")
+    negation, pattern = "!" if line.startswith("!") else "", line.removeprefix("!").rstrip("/").replace("[!", "[^")
     return negation + (pattern.lstrip("/") if "/" in pattern else f"**/{pattern}")

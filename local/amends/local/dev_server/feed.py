@@ -21,7 +21,7 @@ class Feed:
     """Create it before the components start, so that it misses none of their records. Raises KafkaFault.
 
     Attributes:
-        other_processor: The name of a processor that has written since then and is not in `ledger.processors`, or "".
+        other_processor: The name of a processor that has written a record and is not in `ledger.processors`, or "".
     """
 
     def __init__(self, reader: PartitionReader, kafka: KafkaSettings, project: Project, ledger: KnownLedger) -> None:
@@ -35,6 +35,7 @@ class Feed:
         for records in reader.read(reader.beginnings(ends), ends):
             for record in records:
                 self._activity.apply(record)
+                self.other_processor = self.other_processor or find_other_processor(record, ledger)
         reader.add(ends | {TopicPartition(kafka.topics.ledger, number): TAIL for number in range(kafka.partitions)})
         self._save_pending()
 

@@ -32,7 +32,7 @@ _RETRY_KEEPS_KEY = (
     "An attempt may have taken effect, so a retry keeps this key. If the service shows that none did or still can, "
     "retry with --no-effect to take a new key."
 )
-_SAFE_TO_REPEAT = "An attempt may have taken effect, but a retry is safe, because the undo is naturally idempotent."
+_SAFE_TO_REPEAT = "An attempt may have taken effect, but repeating this undo does not undo the call twice."
 _NO_KEY_TO_FIND = (
     "An attempt may have taken effect. Look for it at the service by the undo's arguments and time, because there is "
     "no key to look up. A retry that could undo the call twice needs --accept-risk."

@@ -199,7 +199,8 @@ def test_the_incident_names_the_command_that_decides_it_and_says_nothing_of_an_u
 
 
 @pytest.mark.parametrize(
-    ("idempotency", "advice"), [(Idempotency.NATURAL, "a retry is safe"), (Idempotency.NEITHER, "needs --accept-risk")]
+    ("idempotency", "advice"),
+    [(Idempotency.NATURAL, "does not undo the call twice"), (Idempotency.NEITHER, "needs --accept-risk")],
 )
 def test_the_advice_after_a_failed_undo_depends_on_its_idempotency(idempotency, advice):
     contract = contract_of("x")

@@ -1,9 +1,11 @@
 """Good workflows that use what a rewind takes back, before its preview or after it."""
 
 import pytest
+from tests.support.rewind_bench import UNDO
 
 from amends.console.rewind.model import MemberQuery
-from amends.tools import compensable
+from amends.schemas.facts import Decision, Party, Resolution
+from amends.tools import compensable, reversible
 
 
 def later(service, rewind):
@@ -135,6 +137,51 @@ def test_an_undo_that_compares_needs_a_check_after_a_later_write_of_the_same_val
     notes = {each.workflow_id: each.note for each in service.members(preview.id, MemberQuery()).rows}
     assert "good wrote the same record" in notes["w1"]
     assert notes["w2"] == ""
+
+
+def declare_setter(bench, outages):
+    """Return a tool without declared resources, whose undo compares, and fails while `outages` is not empty."""
+
+    @reversible("shop.put", idempotency="natural", settles_in="1s")
+    def put(key: str, value: int, ticket: str) -> None:
+        bench.records[key] = value
+
+    @put.capture
+    def read(key: str) -> int:
+        return bench.records.get(key, 0)
+
+    @put.restore(arguments={"key": "input.key", "value": "captured"}, **UNDO)
+    def put_back(key: str, value: int) -> None:
+        if outages:
+            raise ConnectionError("down")
+        bench.records[key] = value
+
+    bench.pipeline.tools.add(put)
+    return put
+
+
+@pytest.mark.parametrize(("key", "status"), [("ada", "needs-check"), ("bob", "undone")])
+@pytest.mark.parametrize("ticket", ["tkt_8f3a91c2", "tkt_77b0e4d1"])
+def test_an_equal_write_is_found_by_its_record_and_not_by_other_ids(bench, service, key, status, ticket):
+    put = declare_setter(bench, [])
+    bench.run("w1", (put, "ada", 1, "tkt_8f3a91c2"))
+    preview = bench.preview(service)
+    bench.run("good", (put, key, 1, ticket), agent="good")
+    assert bench.rewind(service, preview).states == {status: 1}
+
+
+def test_an_equal_write_needs_a_check_after_an_operator_retries_a_failed_undo(bench, service):
+    put = declare_setter(bench, outages := ["down"])
+    bench.run("w1", (put, "ada", 1, ""))
+    preview = bench.preview(service)
+    bench.run("good", (put, "ada", 1, ""), agent="good")
+    assert bench.rewind(service, preview).states == {"stuck": 1}
+    outages.clear()
+    [incident] = bench.pipeline.incidents.values()
+    bench.pipeline.add(Resolution("w1", Decision.RETRY, Party.PERSON, "ann", step_id=incident.step_id))
+    bench.pipeline.work(5)
+    bench.settle(service)
+    assert service.get(preview.id).states == {"needs-check": 1}
 
 
 def test_the_preview_names_the_tools_whose_undos_overwrite_without_comparing(bench, service):

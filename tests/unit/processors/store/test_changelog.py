@@ -50,6 +50,7 @@ RELEASED_NAMES = {
     "rollback_at_ms": "turned_at_ms",
     "rollback_reason": "turned_reason",
     "decision_digest": "ruling",
+    "parent_link": "family",
 }
 """The names that renamed fields had in layout 2. Renaming a field does not change the stored rows."""
 

@@ -362,7 +362,7 @@ def _crash_warnings(name: str, contract: Contract, undo: UndoTerms, predicts: bo
     """Yield the cases in which a crash leaves an outcome that cannot be resolved automatically."""
     compares = contract.restores == COMPARE
     if contract.verify is None and not compares and undo.idempotency is Idempotency.NEITHER:
-        yield f"the undo of {name} takes no key and has no verify: a crash inside it needs an operator"
+        yield f"the undo of {name} takes no idempotency key and has no verify: a crash inside it needs an operator"
     if compares:
         if not predicts and (not contract.writes or needs_outcome_for(contract.writes)):
             yield (
@@ -371,7 +371,7 @@ def _crash_warnings(name: str, contract: Contract, undo: UndoTerms, predicts: bo
                 "needs an operator"
             )
     elif contract.probe is None and contract.call.idempotency is Idempotency.NEITHER:
-        yield f"{name} takes no key and has no probe: a call with an unknown outcome needs an operator"
+        yield f"{name} takes no idempotency key and has no probe: a call with an unknown outcome needs an operator"
 
 
 def check_argument_types(tool: ToolDeclaration, found: Resolved) -> Resolved | Unresolved:

@@ -65,8 +65,7 @@ def list_claims(
         if flow.touches or tables:
             pass
         elif overwrites:
-            as_keys = {id_digest(json.dumps(value, ensure_ascii=False)) for value in address}  # as `touches` has them
-            written |= (inputs - {UNKNOWN_ID}) | (values | as_keys or {UNKNOWN_ID})
+            written |= (inputs - {UNKNOWN_ID}) | (values | _as_resources(address) or {UNKNOWN_ID})
         elif not (contract.undo.commutes or step.generated_id):
             written |= inputs | ({id_digest("\n".join(sorted(address)))} if address else set())
             written = written or {id_digest(step.tool_name)}
@@ -89,9 +88,21 @@ def is_unchecked(contract: Contract | None) -> bool:
     return undo is not None and not undo.commutes
 
 
-def list_written_records(claims: Iterable[str]) -> list[str]:
-    """Return the names that identify the record that a call wrote. A table or a whole lane identifies none."""
-    return [claim[1:] for claim in claims if claim[0] == WRITES and not claim[1:].startswith((TABLE, ANY_RECORD))]
+def list_compared_names(step: Step, contract: Contract | None, claims: Iterable[str]) -> list[str]:
+    """Return the names of the record that a call's undo compares. A table or a whole lane identifies no record.
+
+    There are none once the undo has found another value, because an operator has then seen that.
+    """
+    if contract is None or contract.restores == PLAIN or any(each.kind == "changed_since" for each in step.incidents):
+        return []
+    written = {claim[1:] for claim in claims if claim[0] == WRITES and not claim[1:].startswith((TABLE, ANY_RECORD))}
+    address = set((step.flow or _NO_FLOW).touches) or _as_resources(record_address(step, contract))
+    return sorted(written & address or written)
+
+
+def _as_resources(values: Iterable[str]) -> set[str]:
+    """Return the names that values have as declared resources."""
+    return {id_digest(json.dumps(value, ensure_ascii=False)) for value in values}
 
 
 def _list_parents(path: str) -> list[str]:

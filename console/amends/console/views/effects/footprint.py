@@ -8,7 +8,7 @@ from itertools import islice
 
 from msgspec import Struct, structs
 
-from amends.console.views.effects.claims import OVERWRITES, is_unchecked, list_claims
+from amends.console.views.effects.claims import OVERWRITES, is_unchecked, list_claims, list_compared_names
 from amends.console.views.effects.impact import GONE, Fate, ToolTotals, Totals, group_by_tool
 from amends.console.views.money import Money
 from amends.console.views.row_counts import RowCounts
@@ -18,7 +18,7 @@ from amends.processors.model.state import ABSENT, CLOSED_UNDO, NO_EFFECT, UNDO_N
 from amends.processors.model.step_queries import call_status
 from amends.processors.transitions.child_side import waits_for_operator
 from amends.schemas.commands import Phase
-from amends.schemas.contract import PLAIN, Contract, Effect
+from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Origin
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 
@@ -42,7 +42,7 @@ class Call(Struct, array_like=True, frozen=True, gc=False):
     is_unchecked: bool = False  # Its undo neither compares nor commutes.
     lane: str = ""  # of its undo
     incident_step_id: str = ""  # its step, if that has had an incident
-    compares: bool = False  # Its undo runs only if the record still has the value that the call wrote.
+    compared: tuple[str, ...] = ()  # the names of the record that its undo compares with what the call wrote
 
     @property
     def overwrites(self) -> bool:
@@ -129,7 +129,7 @@ def build_footprint(
             is_unchecked=is_unchecked(contract),
             lane=contract.undo.lane if contract and contract.undo else "",
             incident_step_id=step.step_id if step.incidents else "",
-            compares=contract is not None and contract.restores != PLAIN,
+            compared=tuple(list_compared_names(step, contract, claims)),
         )
         calls.append(call)
     link = header.parent_link

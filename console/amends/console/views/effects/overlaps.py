@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Sequence
 from math import inf
 
-from amends.console.views.effects.claims import ANY_RECORD, OVERWRITES, READS, WRITES, list_written_records
+from amends.console.views.effects.claims import ANY_RECORD, OVERWRITES, READS, WRITES
 from amends.console.views.effects.footprint import Call, Reversal, RunId
 
 
@@ -42,13 +42,15 @@ class Overlaps:
                         uses = self._uses.get(role + claim[1:], {})
                         yield from (run for run, at_ms in uses.items() if at_ms <= (each.undone_at_ms or inf))
 
-    def find_rewriters(self, own: Iterable[Reversal]) -> Iterator[RunId]:
-        """Yield the runs that wrote a call's record before its undo had finished.
+    def find_rewriters(self, own: Iterable[Reversal], calls: Sequence[Call]) -> Iterator[RunId]:
+        """Yield the runs that wrote the record that a call's undo compares, before that undo had finished.
 
         A run must have written all of the record's names, so that another record of the same account is no match.
         """
-        for each in own:
-            if writers := [self._find_writers(name, each.undone_at_ms) for name in list_written_records(each.claims)]:
+        undone_at_ms = {each.called_at_ms: each.undone_at_ms for each in own}
+        for call in calls:
+            if call.compared and call.at_ms in undone_at_ms:
+                writers = (self._find_writers(name, undone_at_ms[call.at_ms]) for name in call.compared)
                 yield from sorted(set.intersection(*writers))
 
     def _find_writers(self, name: str, until_ms: int | None) -> set[RunId]:
