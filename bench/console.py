@@ -3,6 +3,10 @@
 Synthetic ledger records go through the processor's state machine, and then, with its output, into the store. Their rows
 are copied until the database has the wanted size, and the real `amends console` serves it. No Kafka is involved: the
 console is pointed at a closed local port.
+
+Each workflow has two calls. One in ten is rolled back, and one in a thousand has an open incident and a dead letter.
+One client requests the pages, and its searches mix ids, id prefixes, agents, tools, tenants and resource ids. A million
+workflows need about 3.5 GB of disk.
 """
 
 from __future__ import annotations

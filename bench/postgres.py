@@ -2,6 +2,10 @@
 
 Writes are compared with the same transaction in a database without amends, by the CPU time of the backend process.
 The interception and the undo are the real ones, and the ledger is the sandbox's.
+
+The two databases take turns in short rounds, with `fsync` off, and the figure is the median ratio. Inside a workflow,
+it includes the tag, the trigger and the summary before COMMIT, which reads the transaction's locks to find writes that
+have no trigger. Each undo runs in a new process, and a checksum must show that the table is restored.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ After the drain, the benchmark writes three releases of successful workflows, ea
 
 When the processor has evicted them, each release is rewound through the console's API. A rewind's time runs from its
 start to its last UNDONE, by the broker's clock. Meanwhile, an agent keeps failing workflows of its own.
+
+The bytes that each component has received from Kafka include background work, and leave out closed connections. The
+console fetches an evicted workflow's records by offset and gets whole batches, so workflows that run in turn cost more.
 """
 
 from __future__ import annotations

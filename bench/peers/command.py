@@ -1,4 +1,19 @@
-"""Compare amends with Restate and DBOS. Every server starts once; then the engines take turns at each job and load."""
+"""Compare amends with Restate and DBOS. Every server starts once; then the engines take turns at each job and load.
+
+amends runs one agent on uvloop, one processor, one compensator, Redis, and one Apache Kafka broker with 8 partitions,
+no replication, no TLS and no fsync. Restate's server is downloaded, and runs with its default configuration and one
+Hypercorn worker on uvloop. DBOS runs synchronous workflows, and needs PostgreSQL. The engines run under the same closed
+loop. After each window, the tools must have seen exactly the expected numbers of effects and undos.
+
+The comparison is uneven in these ways:
+
+- The step latency leaves out amends' first step, which waits for the workflow's start to be confirmed, and the peers'
+  last. The command also prints it with all steps, and the latency of whole workflows.
+- Under load the processor pauses for up to 10 ms between batches. That favours tool calls over rollbacks.
+- Restate's workflows are started over HTTP, which costs its generator some CPU.
+- amends writes twice per step, rejects duplicate ids, and undoes in another process. The peers write once per step and
+  undo in the workflow's own code.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,16 @@
-"""`python -m bench protect`: the overhead of a protected call, and leftover effects with and without `protect`."""
+"""`python -m bench protect`: the overhead of a protected call, and leftover effects with and without `protect`.
+
+For the overhead, one agent calls a no-op tool with a 1 kB result in three ways: bare, decorated inside a workflow, and
+protected. They take turns in one process, on a real Kafka with a processor. The ratio is (protected - bare) /
+(decorated - bare), from the medians of the calls, so it excludes the framework's cost. The ratio of whole runs includes
+the framework, the start and end of the workflow, and what `protect` does between calls.
+
+Each task books a flight, a hotel, and a car or else a taxi; in the last, an email replaces the hotel. The plain model
+tries each tool twice and then apologises. The cancelling model first cancels the bookings that it knows of. The
+protected agent has the plain model, `retries=1`, the taxi as an alternative, and a contract with an undo and a probe.
+It runs in the sandbox. The booking service's own records decide the result: a leftover is an effect that remains
+although no completely booked trip needs it.
+"""
 
 from __future__ import annotations
 
