@@ -109,6 +109,7 @@ def multiply(path: Path, copies: int) -> None:
                 columns = (special.get(row[1], row[1]) for row in db.execute(f"PRAGMA table_info({table})"))
                 source = f"original_{table}" if table in _BY_KEY else f"{table} WHERE rowid <= {last[table] or 0}"
                 db.execute(f"INSERT INTO {table} SELECT {', '.join(columns)} FROM {source}")
+            db.execute("INSERT INTO positions SELECT topic, ?, next, at_ms FROM positions WHERE part = 0", (copy,))
             db.commit()
 
 

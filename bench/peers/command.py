@@ -38,6 +38,8 @@ FINISH_WITHIN_S = 240
 PEER_WARM_S = 3.0
 """Only Kafka has a JIT compiler to warm up."""
 QUIET_CORES, QUIET_SAMPLE_S, QUIET_WITHIN_S = 0.1, 0.3, 3.0
+IN_FLIGHT_MAX = {"dbos": 64}
+"""With more workflows in flight, DBOS's default pool of database connections times out."""
 _window_numbers = itertools.count()
 
 
@@ -98,6 +100,9 @@ def run_rounds(running: list[Engine], options: argparse.Namespace) -> list[Figur
     for number, job, load in itertools.product(range(options.rounds), options.jobs, options.loads):
         # Every other round is reversed, so that a drift in the machine's speed favours no engine.
         for engine in running[:: -1 if number % 2 else 1]:
+            if int(load) > IN_FLIGHT_MAX.get(engine.name, int(load)):
+                print(f"  round {number + 1}, job {job}, {load} in flight, {engine.name}: SKIPPED", flush=True)
+                continue
             await_quiet(running)
             idle = [other for other in running if other is not engine]
             window = run_window(engine, idle, JOBS[job], load, options.seconds)

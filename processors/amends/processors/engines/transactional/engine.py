@@ -287,7 +287,8 @@ class TransactionalEngine:
             self._driver.hold(writer.owned)
         self._report()
         took_s = time.monotonic() - began_at
-        logger.info("took over ledger partitions %s in %.1f s; restored %s", format_ranges(partitions), took_s, moved)
+        owned, restored = format_ranges(partitions), format_ranges(moved)
+        logger.info("took over ledger partitions %s in %.1f s; restored %s", owned, took_s, restored)
         return {writer.topic_partition: writer.owned.next_offset for writer in self._writers.values()}
 
     def _find_unmoved(self, consumer: GroupConsumer, assigned: list[int]) -> set[int]:
