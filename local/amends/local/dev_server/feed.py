@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from amends.kafka.consume.group_consumer import TAIL, PartitionReader
-from amends.kafka.records import TopicPartition
+from amends.kafka.records import Record, TopicPartition
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings
 from amends.local.dev_server.activity import Activity
@@ -34,18 +34,15 @@ class Feed:
             ends |= reader.ends(topic, range(reader.partitions_of(topic)))
         for records in reader.read(reader.beginnings(ends), ends):
             for record in records:
-                self._activity.apply(record)
-                self.other_processor = self.other_processor or find_other_processor(record, ledger)
+                self._apply(record)
         reader.add(ends | {TopicPartition(kafka.topics.ledger, number): TAIL for number in range(kafka.partitions)})
         self._save_pending()
 
     def poll(self) -> None:
         """Wait briefly for records, and print their lines."""
         records = self._reader.poll_batch(POLL_MS).records
-        for line in filter(None, map(self._activity.apply, sorted(records, key=lambda each: each.appended_at_ms))):
+        for line in filter(None, map(self._apply, sorted(records, key=lambda each: each.appended_at_ms))):
             say_event(line)
-        for record in records:
-            self.other_processor = self.other_processor or find_other_processor(record, self._ledger)
         if records:
             self._save_pending()
 
@@ -54,6 +51,11 @@ class Feed:
         until = time.monotonic() + CATCH_UP_S
         while time.monotonic() < until:
             self.poll()
+
+    def _apply(self, record: Record) -> str:
+        """Take a record, and return its line, or an empty string."""
+        self.other_processor = self.other_processor or find_other_processor(record, self._ledger)
+        return self._activity.apply(record)
 
     def _save_pending(self) -> None:
         if (pending := self._activity.describe_pending()) != self._ledger.pending:

@@ -4,6 +4,10 @@ import pytest
 from tests.support.rewind_bench import UNDO
 
 from amends.console.rewind.model import MemberQuery
+from amends.console.views.effects.claims import WRITES
+from amends.console.views.effects.footprint import Call, Reversal
+from amends.console.views.effects.impact import Fate
+from amends.console.views.effects.overlaps import Overlaps
 from amends.schemas.facts import Decision, Party, Resolution
 from amends.tools import compensable, reversible
 
@@ -182,6 +186,16 @@ def test_an_equal_write_needs_a_check_after_an_operator_retries_a_failed_undo(be
     bench.pipeline.work(5)
     bench.settle(service)
     assert service.get(preview.id).states == {"needs-check": 1}
+
+
+def test_an_equal_write_is_found_if_two_calls_began_in_the_same_millisecond():
+    def build_call(name, at_ms):
+        return Call(0, "put", Fate.UNDONE, True, at_ms, None, None, (), (WRITES + name,), compared=(name,))
+
+    overlaps = Overlaps({"ada", "bob"})
+    overlaps.add(("good", 0), [build_call("ada", 25)], ())
+    undos = [Reversal(10, 30, (WRITES + "ada",)), Reversal(10, 20, (WRITES + "bob",))]
+    assert list(overlaps.find_rewriters(undos, [build_call("ada", 10), build_call("bob", 10)])) == [("good", 0)]
 
 
 def test_the_preview_names_the_tools_whose_undos_overwrite_without_comparing(bench, service):

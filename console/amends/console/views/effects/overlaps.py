@@ -47,7 +47,8 @@ class Overlaps:
 
         A run must have written all of the record's names, so that another record of the same account is no match.
         """
-        undone_at_ms = {each.called_at_ms: each.undone_at_ms for each in own}
+        # Calls of the same millisecond cannot be told apart, so the last of their undos counts.
+        undone_at_ms = {u.called_at_ms: u.undone_at_ms for u in sorted(own, key=lambda u: u.undone_at_ms or inf)}
         for call in calls:
             if call.compared and call.at_ms in undone_at_ms:
                 writers = (self._find_writers(name, undone_at_ms[call.at_ms]) for name in call.compared)
