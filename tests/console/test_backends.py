@@ -31,6 +31,21 @@ def wait_for_phase(deployment, workflow_id, phase):
     eventually(lambda: getattr(read_workflow_status(deployment.settings, workflow_id), "phase", None) is phase)
 
 
+def fail_after_a_mail(deployment):
+    """Open an incident on the lane `mail`, which has no topics, because its only tool has no undo."""
+
+    @irreversible("mail.send", pivot=False)
+    def send(to: str, token: Annotated[str, Secret]) -> str:
+        return "message-7"
+
+    name = f"mail-{uuid.uuid4().hex[:8]}"
+    with suppress(ZeroDivisionError), workflow(name, runtime=deployment.runtime):
+        send("customer@example.com", "hunter2-hunter2")
+        raise ZeroDivisionError
+    deployment.wait_for_incidents([name])
+    return name
+
+
 @pytest.fixture(scope="module")
 def scene(deployment):
     """A state that does not change by itself, so that two commands can be compared."""
@@ -44,13 +59,14 @@ def scene(deployment):
     with Publisher(deployment.settings) as publisher:
         publisher.publish_sync(deployment.settings.topics.ledger, key=b"garbled", value=b"\xff\x00garbage")
     deployment.wait_for_incidents(["garbled"])
-    wire = deployment.request_approval()
+    mailed, wire = fail_after_a_mail(deployment), deployment.request_approval()
     wait_for_phase(deployment, done, Phase.SUCCEEDED)
     letters = eventually(
         lambda: json.loads(deployment.cli("dead-letters", "list", "--workflow", stuck[0], "--json")[1])
     )
     return SimpleNamespace(
         done=done,
+        mailed=mailed,
         not_unicode="\udcff",
         stuck=stuck[0],
         incident=deployment.open_incidents(stuck[0])[0].incident_id[:10],
@@ -111,6 +127,8 @@ DRY = "--reason why --by bob --dry-run"
         ("dead-letters show {letter}", 0),
         ("dead-letters show payments:0:999", 3),
         ("dead-letters show nonsense", 2),
+        ("dead-letters show mail:0:0", 2),
+        ("dead-letters list --lane mail", 2),
         ("ledger dump --workflow {done} --payloads", 0),
         ("ledger dump --workflow {stuck} --limit 2", 0),
         ("ledger dump --workflow garbled", 0),
@@ -235,20 +253,11 @@ def test_the_page_and_the_command_show_a_transactions_rows_by_table(deployment):
     assert shown["tables"] == [{"table": table, **tables[table]}]
 
 
-def test_an_incident_prints_the_arguments_of_its_call_without_secrets(deployment):
-    @irreversible("mail.send", pivot=False)
-    def send(to: str, token: Annotated[str, Secret]) -> str:
-        return "message-7"
-
-    name = f"mail-{uuid.uuid4().hex[:8]}"
-    with suppress(ZeroDivisionError), workflow(name, runtime=deployment.runtime):
-        send("customer@example.com", "hunter2-hunter2")
-        raise ZeroDivisionError
-    deployment.wait_for_incidents([name])
-    (incident,) = deployment.open_incidents(name)
+def test_an_incident_prints_the_arguments_of_its_call_without_secrets(deployment, scene):
+    (incident,) = deployment.open_incidents(scene.mailed)
     for options in ((), ("--json",)):
         out = deployment.cli("incidents", "show", incident.incident_id, *options, api=True)[1]
         assert ("customer@example.com" in out, "message-7" in out, "hunter2" in out) == (True, True, False)
-    for api in (False, True):  # `mail` has no topics, because its only tool has no undo
+    for api in (False, True):
         assert incident.incident_id[:8] in deployment.cli("incidents", "list", "--lane", "mail", api=api)[1]
         assert deployment.cli("dead-letters", "list", api=api)[2] == ""

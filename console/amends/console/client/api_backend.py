@@ -51,7 +51,7 @@ from amends.console.operations.write_decision import login_name
 from amends.console.store.audit.coverage import Coverage
 from amends.console.store.audit.report import Report, ReportQuery
 from amends.console.store.filters import AuditQuery, WorkflowQuery
-from amends.console.store.rows import AuditRow, Case, IncidentRow, PauseRow, WorkflowRow
+from amends.console.store.rows import AuditRow, Case, IncidentRow, LaneRow, PauseRow, WorkflowRow
 from amends.console.views.read_model import DeadLetterRow, IncidentFilter, WorkflowFilter
 from amends.console.views.steps import LedgerEntry
 from amends.schemas.commands import Incident, WorkflowEcho
@@ -199,7 +199,7 @@ class ApiBackend(Backend):
         return Listing([row.incident for row in found.rows], found.total)
 
     def dead_letter_lanes(self, *, configured_too: bool = False) -> list[str]:
-        return list(self.names(NameKind.LANE))
+        return [row.lane for row in self._one(list[LaneRow], "/lanes")]
 
     def find_dead_letters(
         self, lane: str | None, tool: str | None, workflow: str | None, open_only: bool, limit: int
