@@ -19,7 +19,7 @@ from tests.support.kafka_helpers import eventually, settings_of
 from tests.support.moto_server import aws_environment, running_moto
 
 from amends.console.actions.kafka_ledger import KafkaLedger
-from amends.console.rewind.model import Selection
+from amends.console.rewind.model import MemberQuery, Selection
 from amends.console.rewind.service import RewindService
 from amends.console.settings import ConsoleSettings
 from amends.console.store import Follower, Store
@@ -38,6 +38,8 @@ DEADLINE_S, GRACE_MS, WORKFLOWS = 180, 3_000, 5
 KINDS = ("tool", "http", "dynamodb", "s3", "postgres")
 OTHER_WRITES = {"alone": (None, None), "between": (3, "theirs"), "reverted": (5, "v4")}
 """For each scene, the workflow after which another actor writes to the record, and the value that it writes."""
+LATE_WRITES = {"same": "state = 'v1'", "other": "state = 'v1', note = 'theirs'", "earlier": "note = 'theirs'"}
+"""What a workflow outside the selection sets in a row: after the preview, or, in the last scene, before it."""
 
 
 class Records:
@@ -130,8 +132,34 @@ def await_eviction(store, runtime, ids):
     eventually(is_evicted, DEADLINE_S)
 
 
-def rewind_all(rewinds, scenes):
-    started = []
+def start_beside_other_workflows(rewinds, store, database, runtime):
+    """Start one rewind for each of `LATE_WRITES`, and return their ids."""
+
+    def update(name, scene, values):
+        with (
+            intercept(contracts=["postgres"]),
+            workflow(name, runtime=runtime, confirm="raise"),
+            psycopg.connect(database.url) as connection,
+        ):
+            connection.execute(f"update {scene} set {values}")
+        assert store.catch_up(timeout_s=DEADLINE_S)
+
+    started = {}
+    for scene, values in LATE_WRITES.items():
+        database.run(f"create table {scene} (id int primary key, state text, note text)")
+        database.run(f"insert into {scene} values (1, 'v0')")
+        update(f"bad-{scene}", scene, "state = 'v1'")
+        if scene == "earlier":
+            update(f"good-{scene}", scene, values)
+        preview = rewinds.preview(Selection(ids=(f"bad-{scene}",)), "ann")
+        if scene != "earlier":
+            update(f"good-{scene}", scene, values)
+        started[scene] = rewinds.start(preview.id, preview.version, "ann", "a bad release").id
+    return started
+
+
+def rewind_all(rewinds, scenes, others):
+    started = list(others)
     for kind, scene in scenes:
         preview = rewinds.preview(Selection(release=f"{kind}-{scene}", since_ms=1), "ann")
         assert (preview.count, preview.longest_chain) == (WORKFLOWS, WORKFLOWS), preview
@@ -181,9 +209,13 @@ def world(request, postgres, kafka, redis_url, tmp_path_factory):
         ids = run_agents(records, runtime, [rewound_tools.declare_page_edit(service.url), "aws", "postgres"])
         await_eviction(store, runtime, ids)
         ledger = stack.enter_context(closing(KafkaLedger(cluster)))
-        rewind_all(stack.enter_context(closing(RewindService(store, ledger, ConsoleSettings()))), ids)
+        rewinds = stack.enter_context(closing(RewindService(store, ledger, ConsoleSettings())))
+        late = start_beside_other_workflows(rewinds, store, database, runtime)
+        rewind_all(rewinds, ids, late.values())
         assert store.catch_up(timeout_s=DEADLINE_S)
-        yield SimpleNamespace(records=records, ids=ids, store=store, service=service)
+        yield SimpleNamespace(
+            records=records, ids=ids, store=store, service=service, database=database, rewinds=rewinds, late=late
+        )
 
 
 def list_incidents(world, kind, scene):
@@ -220,3 +252,17 @@ def test_a_revert_of_the_last_workflow_is_kept_and_reaches_an_operator(world, ki
 @pytest.mark.parametrize(("scene", "value"), [("between", "theirs"), ("reverted", "v4")])
 def test_another_actors_version_in_a_bucket_is_kept_without_an_operator(world, scene, value):
     assert (world.records.read("s3", scene), list_incidents(world, "s3", scene)) == (value, [])
+
+
+@pytest.mark.parametrize(
+    ("scene", "row", "status", "note"),
+    [
+        ("same", ("v1", None), "stuck", "changed_since"),
+        ("other", ("v0", "theirs"), "needs-check", "other columns of the row (id = 1) of other"),
+        ("earlier", ("v0", "theirs"), "undone", ""),
+    ],
+)
+def test_another_workflows_write_to_a_row_after_the_preview_is_reported(world, scene, row, status, note):
+    [member] = world.rewinds.members(world.late[scene], MemberQuery()).rows
+    assert (world.database.run(f"select state, note from {scene}"), member.status) == ([row], status)
+    assert note in member.note

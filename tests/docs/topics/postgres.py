@@ -13,6 +13,7 @@ SECTIONS = {
     "Drivers": "amends.integrations.postgres.drivers",
     "Conflicts": "amends.integrations.postgres.undo.restore",
     "Rows and keys": "amends.integrations.postgres.undo.rows",
+    "Writes of the same value": "amends.integrations.postgres.undo.later_writes",
     "MCP servers": "amends.integrations.catalog.postgres",
 }
 

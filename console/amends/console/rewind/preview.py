@@ -110,7 +110,7 @@ def warn_of_unseen(candidates: Iterable[Candidate], members: Iterable[Member]) -
     if any(each.busy and is_included(each) for each in members):
         warning += (
             f" Several of these workflows share an id, such as an account's, with {LATER_MAX} or more later workflows. "
-            "Their undos run even if more workflows use that id after this preview, unless they share another resource."
+            "Their undos run even if more workflows use that id after the preview, unless they share another resource."
         )
     return warning.strip()
 

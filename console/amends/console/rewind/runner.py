@@ -133,10 +133,11 @@ class Runner:
 
     def _find_conflicts(self, rewind: Rewind, ended: Sequence[tuple[Member, RunTree]]) -> dict[int, str]:
         """Return what has interfered with the undos of members that have just ended, by number."""
-        if not ended or not (watch := self._open_watch(rewind)).is_needed:
+        if not ended:
             return {}
-        self._state.refresh()
-        watch.catch_up()
+        if (watch := self._open_watch(rewind)).is_needed:
+            self._state.refresh()
+            watch.catch_up()
         return {each.number: conflict for each, tree in ended if (conflict := watch.explain_conflict(each, tree))}
 
     def _open_watch(self, rewind: Rewind) -> UseWatch:

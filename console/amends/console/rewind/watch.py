@@ -14,8 +14,8 @@ result.
   "Needs a check" and names it. A change made outside amends is overwritten unnoticed, so the preview names the tools
   that restore a value in this way.
 - An undo that compares cannot notice a write of the same value. If it runs although another workflow has written its
-  record since the preview, the report says "Needs a check" too. For PostgreSQL, a rewind knows only the tables, so it
-  does not report that.
+  record since the preview, the report says "Needs a check" too. A PostgreSQL undo
+  [finds most such writes itself](postgres.md#writes-of-the-same-value), and the report names the row for the others.
 """
 
 from __future__ import annotations
@@ -102,7 +102,8 @@ class UseWatch:
                 f"Since the preview, {writer[0]} wrote the same record before the undo. If it wrote the same value, "
                 "the undo has taken that back. Check the record in the service."
             )
-        return ""
+        updates = (call.later_update for call in undone if call.later_update)
+        return next((f"{text}. Check the row." for at_ms, text in updates if at_ms >= self._since_ms), "")
 
 
 def _list_watched(calls: Sequence[Call], member: Member) -> list[Call]:

@@ -18,6 +18,9 @@ begin
     if to_regoperator('amends.#(none, record)') is null then
         execute format('create operator amends.# (rightarg = record, function = %s.hstore)', home);
     end if;
+    -- A row is identified by its primary key, or else by all its values.
+    execute format('create or replace function amends.hash_row(image %1$s.hstore, keys text[]) returns int '
+        'language sql immutable return %1$s.hstore_hash(coalesce(%1$s.slice(image, keys), image))', home);
     if to_regclass('amends.changes') is null then
         execute format('create table amends.changes (
             tag uuid not null,
@@ -25,9 +28,12 @@ begin
             relation regclass not null,
             operation "char" not null, -- I, U, D or T
             before %1$s.hstore,
-            after %1$s.hstore
+            after %1$s.hstore,
+            row_hash int, -- of the last image
+            written_at timestamptz not null default clock_timestamp()
         )', home);
         create index changes_tag on amends.changes (tag);
+        create index changes_row on amends.changes (row_hash, written_at);
         alter table amends.changes replica identity full; -- or a publication of all tables would prevent pruning
     end if;
 end $$;
@@ -52,7 +58,8 @@ create table if not exists amends.declarations (
 create table if not exists amends.closed (
     tag uuid primary key,
     is_undone boolean not null default false,
-    remainder text -- what an undo that skipped conflicts has left
+    remainder text, -- what an undo that skipped conflicts has left
+    evidence text -- what a complete undo has reported, in case its answer is lost
 );
 
 create or replace function amends.version() returns int language sql immutable return 1;
@@ -165,25 +172,40 @@ declare
     added bigint := 1;
     total bigint;
     rows_max text := current_setting('amends.rows_max', true);
+    keys text[];
 begin
     if current_setting('amends.entered', true) is distinct from current_setting('amends.tag') then
         perform amends.enter();
+    end if;
+    if current_setting('amends.keys_of', true) = tg_relid::text then
+        keys := nullif(current_setting('amends.keys'), '');
+    else -- A trigger's arguments could name the key too, but a migration would outdate them.
+        select array_agg(attname::text) into keys
+        from pg_constraint join pg_attribute on attrelid = conrelid and attnum = any(conkey)
+        where conrelid = coalesce(pg_partition_root(tg_relid), tg_relid) and contype = 'p';
+        perform set_config('amends.keys_of', tg_relid::text, true),
+            set_config('amends.keys', coalesce(keys::text, ''), true);
     end if;
     if tg_op = 'TRUNCATE' then
         if current_setting('transaction_isolation') in ('repeatable read', 'serializable') then
             perform set_config('amends.unprotected', 'a TRUNCATE above READ COMMITTED, which may miss rows', true);
         end if;
         execute format(
-            'insert into amends.changes (tag, relation, operation, before) '
-            'select $1, $2, $3, operator(amends.#) t.* from only %s t',
+            'insert into amends.changes (tag, relation, operation, before, row_hash) '
+            'select $1, $2, $3, image, amends.hash_row(image, $4) '
+            'from (select operator(amends.#) t.* as image from only %s t offset 0) images',
             tg_relid::regclass
-        ) using left(current_setting('amends.tag'), 36)::uuid, tg_relid, 'T'::"char";
+        ) using left(current_setting('amends.tag'), 36)::uuid, tg_relid, 'T'::"char", keys;
         get diagnostics added = row_count;
     else
-        insert into amends.changes (tag, relation, operation, before, after)
-        values (left(current_setting('amends.tag'), 36)::uuid, tg_relid, left(tg_op, 1)::"char",
-            case when tg_op <> 'INSERT' then operator(amends.#) old end,
-            case when tg_op <> 'DELETE' then operator(amends.#) new end);
+        insert into amends.changes (tag, relation, operation, before, after, row_hash)
+        select left(current_setting('amends.tag'), 36)::uuid, tg_relid, left(tg_op, 1)::"char", before, after,
+            amends.hash_row(coalesce(after, before), keys)
+        from (
+            select case when tg_op <> 'INSERT' then operator(amends.#) old end as before,
+                case when tg_op <> 'DELETE' then operator(amends.#) new end as after
+            offset 0
+        ) images;
     end if;
     if rows_max <> '' then
         total := coalesce(nullif(current_setting('amends.rows', true), ''), '0')::bigint + added;
@@ -227,7 +249,8 @@ begin
     for held in
         select relation, mode from pg_lock_status()
         where pid = pg_backend_pid() and locktype = 'relation' and mode in ('RowExclusiveLock', 'AccessExclusiveLock')
-            and relation not in ('amends.changes'::regclass, 'amends.changes_tag'::regclass)
+            and relation not in ('amends.changes'::regclass, 'amends.changes_tag'::regclass,
+                'amends.changes_row'::regclass)
             -- The loop is costly, so skip indexes and covered tables. OFFSET prevents a scan of all triggers.
             and (mode = 'AccessExclusiveLock' or pg_index_has_property(relation, 'clusterable') is null
                 and not exists (select from pg_trigger

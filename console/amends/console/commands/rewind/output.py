@@ -96,8 +96,8 @@ def show_rewind(rewinds: Rewinds, rewind: Rewind, kafka: str | None, console_url
         if rewind.with_later:
             title = "Later workflows used the same resources. These undos may fail, or take back their work"
             show_some(title, MemberQuery(MemberStatus.READY, with_later=True), "--status ready --with-later")
-        if rewind.count and rewind.warning:
-            show_text(f"\n{escape_line(rewind.warning)}")
+    if rewind.count and rewind.warning:
+        show_text(f"\n{escape_line(rewind.warning)}")
     show_status("Left out", MemberStatus.LEFT_OUT)
     _show_reach(rewinds, rewind, kafka)
     for obstacle in rewind.obstacles:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
+from amends.schemas.rules.later_updates import describe_later_update
 from amends.tools import Step, current_step
 from amends.tools.answers import (
     Absent,
@@ -49,6 +50,7 @@ class _Log(NamedTuple):
     rows: int
     is_undone: bool
     remainder: str | None
+    evidence: str
     may_be_pruned: bool
 
 
@@ -81,7 +83,7 @@ def undo(
     try:
         with _closed(step) as (database, log):
             if log.is_undone:
-                return InUse(log.remainder) if log.remainder else AlreadyUndone()
+                return InUse(log.remainder) if log.remainder else AlreadyUndone(log.evidence)
             if _is_lost(step, log):
                 return NotUndone(f"{_PRUNED}, or has lost it in a failover", retryable=False)
             if not log.rows:
@@ -97,9 +99,12 @@ def undo(
             if restored.skipped:
                 counts = f"{restored.rows} row(s) were restored and {restored.skipped} left"
                 remainder = f"{counts}. {_AFTER_SKIPPING}. Of those, {restored.example}"
+            evidence = f"{restored.rows} row(s) were restored"
+            if restored.later_update:
+                evidence += f". {describe_later_update(*restored.later_update)}"
             database.execute(
-                f"update amends.closed set is_undone = true, remainder = {literal(remainder)} "
-                f"where tag = '{_tag_of(step)}'"
+                f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
+                f"evidence = {literal(evidence)} where tag = '{_tag_of(step)}'"
             )
             is_committing = True
     except ConflictError as conflict:
@@ -107,7 +112,7 @@ def undo(
         return InUse(f"Nothing was restored, because {conflict}" + (f". {_CHOICES}" if may_skip else ""))
     except DatabaseError as error:
         return Unknown(str(error)) if is_committing else NotUndone(str(error))
-    return InUse(remainder) if remainder else Undone(f"{restored.rows} row(s) were restored")
+    return InUse(remainder) if remainder else Undone(evidence)
 
 
 def verify(step: Step) -> Undone | StillThere | Unknown:
@@ -117,7 +122,7 @@ def verify(step: Step) -> Undone | StillThere | Unknown:
     try:
         with _closed(step) as (_, log):
             remains = bool(log.remainder) if log.is_undone else log.rows or _is_lost(step, log)
-            return StillThere() if remains else Undone()
+            return StillThere() if remains else Undone(log.evidence)
     except DatabaseError as error:
         return Unknown(str(error))
 
@@ -145,9 +150,8 @@ def _closed(step: Step) -> Iterator[tuple[Database, _Log]]:
         database.execute(f"select pg_advisory_xact_lock(hashtextextended('{tag}', 0))")
         database.execute(f"insert into amends.closed values ('{tag}') on conflict do nothing")
         rows = f"select count(*) from amends.changes where tag = '{tag}'"
-        query = (
-            f"select ({rows}), is_undone, remainder, tag < amends.oldest_tag() from amends.closed where tag = '{tag}'"
-        )
+        fields = f"({rows}), is_undone, remainder, coalesce(evidence, ''), tag < amends.oldest_tag()"
+        query = f"select {fields} from amends.closed where tag = '{tag}'"
         yield database, _Log(*fetch_one(database, query))
 
 

@@ -20,11 +20,15 @@ with `ENABLE ALWAYS` or `ENABLE REPLICA` would run during the undo, so it needs 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import functools
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from datetime import datetime
+from itertools import chain
 
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.constraints import add_swapped_twins, find_violations
+from amends.integrations.postgres.undo.later_writes import LaterWrites, find_later_writes
 from amends.integrations.postgres.undo.rows import Rows
 from amends.integrations.postgres.undo.tables import NET, ConflictError, DefinitionError, Table, names_of, read_table
 
@@ -67,11 +71,15 @@ where attrelid = {{oid}} and attnum > 0 and not attisdropped
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """How many rows an undo has restored, and how many it has left because of a conflict, such as `example`."""
+    """How many rows an undo has restored, and how many it has left because of a conflict, such as `example`.
+
+    `later_update` has the time and the row of another workflow's last update of other columns in the restored rows.
+    """
 
     rows: int = 0
     skipped: int = 0
     example: str = ""
+    later_update: tuple[datetime, str] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,22 +104,26 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
     database.execute("set local session_replication_role = replica")
     database.execute(_CREATE_NET)
     of_tag, total = f"tag = {literal(tag)}", Restored()
-    query = f"select distinct transaction::text::numeric from amends.changes where {of_tag} order by 1 desc"
-    for (transaction,) in database.execute(query).fetchall():
+    query = f"select transaction, max(written_at) from amends.changes where {of_tag} group by 1 order by 1 desc"
+    for transaction, last_write in database.execute(query).fetchall():
         database.execute(f"truncate {NET}")
         logged = f"{of_tag} and transaction = '{transaction}'"
         parts = list(_load_parts(database, logged, is_forced=is_forced, skips_conflicts=skips_conflicts))
         database.execute(f"analyze {NET}")
         for part in parts if is_forced else ():
             part.rows.overrule()
-        _restore_parts(database, parts, logged, is_forced=is_forced, skips_conflicts=skips_conflicts)
+        find_later = functools.partial(find_later_writes, database, tag=tag, own_last=last_write)
+        updates = _restore_parts(
+            database, parts, logged, find_later, is_forced=is_forced, skips_conflicts=skips_conflicts
+        )
         for part in parts:
             if part.was_truncated:
                 _advance_sequences(database, part.rows.table)
         counts = "coalesce(sum(copies) filter (where problem is {}), 0)::bigint"
         rows, skipped = fetch_one(database, f"select {counts.format('null')}, {counts.format('not null')} from {NET}")
         problems = filter(None, (part.rows.describe_problem() for part in parts if skipped))
-        total = Restored(total.rows + rows, total.skipped + skipped, total.example or next(problems, ""))
+        update = max(filter(None, [total.later_update, *updates]), default=None)
+        total = Restored(total.rows + rows, total.skipped + skipped, total.example or next(problems, ""), update)
     return total
 
 
@@ -163,19 +175,31 @@ def _mark_moved(database: Database, table: Table, logged: str) -> None:
 
 
 def _restore_parts(
-    database: Database, parts: list[_Part], logged: str, *, is_forced: bool, skips_conflicts: bool
-) -> None:
-    """Restore the rows. When skipping, start again without those that turn out to break a constraint."""
+    database: Database,
+    parts: list[_Part],
+    logged: str,
+    find_later: Callable[[Table], LaterWrites],
+    *,
+    is_forced: bool,
+    skips_conflicts: bool,
+) -> list[tuple[datetime, str] | None]:
+    """Restore the rows, and return each table's `LaterWrites.update`.
+
+    When skipping, start again without the rows that turn out to break a constraint or to have been written again.
+    """
     for _ in range(_ROUNDS_MAX):
         database.execute("savepoint amends_round")
         for part in parts:
             part.rows.restore()
             if not skips_conflicts:
                 _require_no_problem(part)
-        marks = []
+        marks, updates = [], []
         for part in parts:
             table = part.rows.table
-            for violation in find_violations(database, table, logged, is_forced=is_forced):
+            later = LaterWrites(None, None) if is_forced else find_later(table)
+            updates.append(later.update)
+            violations = find_violations(database, table, logged, is_forced=is_forced)
+            for violation in chain(violations, filter(None, [later.conflict])):
                 problem = literal(violation.problem)
                 marks.append(f"update {NET} set problem = {problem} where id = any('{violation.ids}'::bigint[])")
                 if not skips_conflicts:
@@ -186,7 +210,7 @@ def _restore_parts(
             if skips_conflicts and fetch_one(database, outcomes)[0] > 1:
                 marks.append(f"update {NET} n set problem = '{_MOVED}' where {moved}")
         if not marks:
-            return
+            return updates
         database.execute("rollback to savepoint amends_round")
         for mark in marks:
             database.execute(mark)

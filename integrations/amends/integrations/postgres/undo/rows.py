@@ -34,7 +34,6 @@ CHANGED = "changed"
 Statement = Callable[[str], str]
 """Builds the queries of a WITH clause for the rows of `NET` that meet a condition. `done` returns each restored id."""
 
-_KEY_CHARACTERS_MAX = 80
 _CONSTRAINED = """
 select string_agg(distinct attname, ', ') from pg_depend
 join pg_attribute on attrelid = refobjid and attnum = refobjsubid and refclassid = 'pg_class'::regclass
@@ -108,12 +107,12 @@ class Rows:
         """Return what is wrong with the first row that has a problem, and how many have one."""
         table = self.table
         image = "coalesce(n.after, n.before)"
-        key = " || ', ' || ".join(f"{literal(each.name + ' = ')} || {each.text_in(image)}" for each in table.keys)
         written = f"n.after - coalesce(n.before, '') - {names_of(self._loose)}"
         counted = f"case when {UPDATED} then {names_of(self._counters)} else '{{}}' end"
         current = f"select akeys({written} - {counted} - hstore(t.*)) from {table.sql} t where {table.matches(image)}"
         found = self._database.execute(
-            f"select problem, total, {DELETED}, {key or 'null'}, ({current + ' limit 1' if key else 'null'}) "
+            f"select problem, total, {DELETED}, {table.key_text(image)}, "
+            f"({current + ' limit 1' if table.keys else 'null'}) "
             f"from (select *, count(*) over () as total from {NET} n "
             f"where n.relation = {table.oid} and problem is not null "
             f"order by problem <> '{CHANGED}', id limit 1) n"  # a changed row can cause the other problems
@@ -128,8 +127,7 @@ class Rows:
         elif problem == CHANGED:
             where = f"another value in {', '.join(columns or ['a counter'])} now"
             problem = "has been deleted since" if columns is None else f"has {where}"
-        row = f"the row ({key[:_KEY_CHARACTERS_MAX]})" if key else "a row"
-        return f"{row} of {table.name} {problem}" + (f" ({total} of its rows have a conflict)" if total > 1 else "")
+        return f"{table.describe_row(key)} {problem}" + (f" ({total} of its rows have a conflict)" if total > 1 else "")
 
     # --- statements -------------------------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ NET = "pg_temp.amends_net"
 INSERTED, DELETED = "n.before is null", "n.after is null"
 UPDATED = "n.before is not null and n.after is not null"
 
+_KEY_CHARACTERS_MAX = 80
 _COLUMNS = """
 select attname::text, format_type(atttypid, -1), attgenerated <> '',
     attnum = any(select unnest(conkey) from pg_constraint where conrelid = attrelid and contype = 'p'),
@@ -90,6 +91,14 @@ class Table:
     def matches(self, image: str) -> str:
         """Return the condition that `t` has the primary key of an image."""
         return " and ".join(f"t.{each.sql} = {each.value_in(image)}" for each in self.keys)
+
+    def key_text(self, image: str) -> str:
+        """Return the SQL for an image's primary key as `describe_row` takes it."""
+        pairs = (f"{literal(each.name + ' = ')} || {each.text_in(image)}" for each in self.keys)
+        return " || ', ' || ".join(pairs) or "null"
+
+    def describe_row(self, key: str | None) -> str:
+        return f"the row ({key[:_KEY_CHARACTERS_MAX]}) of {self.name}" if key else f"a row of {self.name}"
 
 
 def read_table(database: Database, oid: int) -> Table:
