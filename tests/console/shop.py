@@ -160,3 +160,19 @@ update.capture(_read)
 @update.restore(arguments={"path": "input.path", "before": "captured"}, lane=LANE, settles_in="10ms")
 def put_back(path: str, before: dict[str, object]) -> None:
     Path(path).write_text(json.dumps(before))
+
+
+@reversible("crm.overwrite", resources=["input.path"], settles_in="10ms")
+def overwrite(path: str, value: object) -> None:
+    """Replace a file's value. Its undo does not compare."""
+    Path(path).write_text(json.dumps(value))
+
+
+overwrite.capture(_read)
+
+
+@overwrite.undo(
+    arguments={"path": "input.path", "before": "captured"}, idempotency="neither", lane=LANE, settles_in="10ms"
+)
+def overwrite_again(path: str, before: object) -> None:
+    Path(path).write_text(json.dumps(before))

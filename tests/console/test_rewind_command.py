@@ -7,9 +7,11 @@ import json
 import uuid
 
 import pytest
+from tests.console import shop as tools
 from tests.support.kafka_helpers import eventually
 
 from amends.console.client.local_rewinds import LocalRewinds
+from amends.producers import workflow
 
 pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 on_kafka, through_api = (pytest.mark.parametrize("operator", [each], indirect=True) for each in ("kafka", "api"))
@@ -134,3 +136,13 @@ def test_bad_input_starts_nothing(operator):
     for wrong in (("--agent", "a"), ("--ids", "missing.csv"), ("--since", "1h", "--until", "2h")):
         assert operator.run(*wrong, *GO)[0] == 2
     assert operator.run("--agent", "", "--since", "1h", *GO)[0] == 2  # an unset shell variable must not select all
+
+
+@through_api
+def test_the_report_repeats_the_previews_warning(operator, tmp_path):
+    (note := tmp_path / "note.json").write_text("1")
+    with workflow(f"{operator.agent}-1", agent=operator.agent, runtime=operator.deployment.runtime):
+        tools.overwrite(str(note), 2)
+    code, rewind = operator.json(*operator.selection, *GO)
+    assert (code, note.read_text()) == (0, "1")
+    assert "The undos of crm.overwrite restore an earlier value without" in operator.run("show", rewind["id"])[1]

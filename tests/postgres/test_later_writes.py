@@ -1,6 +1,7 @@
 """An undo does not take back the same value that another workflow has written since."""
 
 import contextvars
+import re
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
@@ -87,7 +88,7 @@ def test_a_write_of_the_same_value_is_a_conflict(shop, sandbox, case):
         written = shop.contents()
     [incident] = sandbox.incidents()
     assert (incident.kind, shop.contents()) == ("changed_since", written)
-    assert f"{named} was written again in a workflow" in incident.detail
+    assert f"{named} was written again by another workflow" in incident.detail
     assert "secret" not in repr([incident, sandbox.events("own")])
 
 
@@ -111,7 +112,7 @@ def test_an_unrelated_write_does_not_stop_the_undo(shop, sandbox, case):
     fail_before(sandbox, shop, own, other)
     assert (sandbox.incidents(), shop.contents()["orders"]) == ([], before["orders"])
     assert len(shop.contents()["labels"]) == 1 + (other == LABEL)
-    assert find_later_update(read_evidence(sandbox)) is None
+    assert find_later_update(read_evidence(sandbox)) == ""
 
 
 @pytest.mark.parametrize("lost_answers", [0, 1])
@@ -120,10 +121,44 @@ def test_an_update_of_other_columns_is_kept_and_named(shop, sandbox, lost_answer
         sandbox.lose_undo_answer("postgres.transaction")
     fail_before(sandbox, shop, "update orders set state = 'secret'", "update orders set note = 'secret' where id = 2")
     assert shop.run("select state, note from orders where id = 2") == [("open", "secret")]
-    at_ms, text = find_later_update(read_evidence(sandbox))
+    text = find_later_update(read_evidence(sandbox))
     assert "other columns of the row (id = 2) of orders" in text
     assert "secret" not in text
-    assert [(at_ms,)] == shop.run("select floor(extract(epoch from max(written_at)) * 1000) from amends.changes")
+
+
+def test_the_result_names_the_updated_rows_of_every_table(shop, sandbox):
+    shop.run("insert into orders (id) select generate_series(4, 9)")
+    statements = "update orders set {0} = 'a'; update twin set {0} = 'a' where id < 3"
+    fail_before(sandbox, shop, statements.format("state"), statements.format("note"))
+    orders, twin = find_later_update(read_evidence(sandbox)).split(", and of ")
+    assert re.search(r"of orders and 8 more \((id = \d; ){4}\.\.\.\)$", orders), orders
+    assert set(re.findall(r"id = \d|twin and 1 more", twin)) == {"id = 1", "id = 2", "twin and 1 more"}
+
+
+@pytest.mark.parametrize("decision", ["undo-anyway", "edit-args"])
+def test_every_row_that_another_workflow_wrote_is_named_before_or_after_a_decision(shop, sandbox, decision):
+    others = "update orders set state = 'paid' where id = 2", "update orders set note = 'n' where id = 3"
+    fail_before(sandbox, shop, "update orders set state = 'secret'", CANCEL, *others)
+    [incident] = sandbox.incidents()
+    named = "(id = 2) of orders has another value in state now, and there are conflicts in 1 more (id = 1)"
+    assert f"{named}. To restore only the rows" in incident.detail
+    sandbox.decide(incident, decision, arguments={"skip_conflicts": True} if decision == "edit-args" else None)
+    result = sandbox.incidents()[0].detail if decision == "edit-args" else read_evidence(sandbox)
+    assert "other columns of the row (id = 3) of orders. If it also wrote the same value" in result
+
+
+def test_skipping_is_not_offered_for_a_single_row(shop, sandbox):
+    fail_before(sandbox, shop, CANCEL, CANCEL)
+    assert "To restore only the rows" not in sandbox.incidents()[0].detail
+
+
+def test_a_workflows_own_transaction_that_was_repaired_by_hand_is_no_conflict(shop, sandbox):
+    with sandbox.failing_workflow():
+        commit(shop, INSERT, "update orders set note = 'own' where id in (1, 4)")
+        shop.run("update orders set note = 'theirs' where id = 1")
+    shop.run("update orders set note = null")
+    sandbox.decide(next(each for each in sandbox.incidents() if each.kind == "changed_since"), "mark-undone")
+    assert (sandbox.incidents(), column(shop, "select id from orders")) == ([], [1, 2, 3])
 
 
 def test_an_earlier_write_of_the_same_value_is_no_conflict(shop, sandbox):

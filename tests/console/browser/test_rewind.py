@@ -195,3 +195,16 @@ def test_a_bulk_rollback_shows_its_calls_and_its_limits(deployment, visit, tmp_p
     assert find_violations(page) == []
     page.get_by_role("link", name="Preview a rewind instead").click()
     expect(page.get_by_label("Agent", exact=True)).to_have_value(agent)
+
+
+def test_the_report_repeats_the_previews_warning_about_undos_that_do_not_compare(deployment, visit, tmp_path):
+    agent, note = new_agent(), tmp_path / "note.json"
+    note.write_text("1")
+    with workflow(f"{agent}-1", agent=agent, runtime=deployment.runtime):
+        tools.overwrite(str(note), 2)
+    page = visit("/rewinds/new", user="wes")
+    preview(page, agent)
+    start(page, "Rewind 1 workflow")
+    expect(page.locator("#heading")).to_contain_text("Finished")
+    expect(page.locator("#unseen")).to_contain_text("The undos of crm.overwrite restore an earlier value without")
+    assert note.read_text() == "1"

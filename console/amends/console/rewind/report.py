@@ -1,7 +1,8 @@
 """The rows of a rewind's report: one for each workflow, tool, outcome and currency. No I/O.
 
 The report has one row for each workflow, tool, outcome and currency. An irreversible call counts as remaining, even
-after its loss is accepted. The operator's reason expires with the ledger.
+after its loss is accepted. So does a transaction that was restored only in part, with all its rows. The operator's
+reason expires with the ledger.
 """
 
 from __future__ import annotations

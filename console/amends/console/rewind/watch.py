@@ -15,7 +15,8 @@ result.
   that restore a value in this way.
 - An undo that compares cannot notice a write of the same value. If it runs although another workflow has written its
   record since the preview, the report says "Needs a check" too. A PostgreSQL undo
-  [finds most such writes itself](postgres.md#writes-of-the-same-value), and the report names the row for the others.
+  [finds most such writes itself](postgres.md#writes-of-the-same-value), even from before the preview. For the others,
+  the report says "Needs a check" and names the rows.
 """
 
 from __future__ import annotations
@@ -34,6 +35,8 @@ from amends.console.views.effects.footprint import Call, RunTree, list_calls, li
 from amends.console.views.effects.impact import Fate
 from amends.console.views.effects.order import LaterUses, OtherRollbacks
 from amends.console.views.effects.overlaps import Overlaps
+
+_UPDATES_MAX = 5
 
 
 class UseWatch:
@@ -102,8 +105,8 @@ class UseWatch:
                 f"Since the preview, {writer[0]} wrote the same record before the undo. If it wrote the same value, "
                 "the undo has taken that back. Check the record in the service."
             )
-        updates = (call.later_update for call in undone if call.later_update)
-        return next((f"{text}. Check the row." for at_ms, text in updates if at_ms >= self._since_ms), "")
+        updates = [f"{call.later_update}." for call in list_unsettled(tree, member.settled) if call.later_update]
+        return " ".join([*updates[:_UPDATES_MAX], "Check the rows."]) if updates else ""
 
 
 def _list_watched(calls: Sequence[Call], member: Member) -> list[Call]:

@@ -37,7 +37,7 @@ def install(
         Names, typer.Option(metavar="COLUMN", help="A numeric column to undo by difference, such as stock.quantity.")
     ] = None,
     ignore: Annotated[
-        Names, typer.Option(metavar="COLUMN", help="A column whose later change is no conflict, such as updated_at.")
+        Names, typer.Option(metavar="COLUMN", help="A column that every write sets, such as updated_at.")
     ] = None,
     exclude: Annotated[
         Names, typer.Option(metavar="TABLE", help="A table that is never undone, such as audit_log or 'audit.*'.")

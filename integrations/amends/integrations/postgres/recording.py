@@ -25,6 +25,7 @@ from amends.integrations.postgres.transactions import (
     Writer,
     choose_owner,
     find_writer,
+    new_tag,
     read_summary,
 )
 from amends.producers.extension import WorkflowHandle
@@ -118,11 +119,12 @@ def begin_statement(link: Link) -> Flow[None]:
     yield from fail_statement(link)  # a second cancellation can interrupt the rollback of a wrapper
     is_open = link.in_transaction()
     if state.transaction is None or not is_open:
-        state.transaction = None if writer is None else Transaction()
+        state.transaction = None if writer is None else Transaction(new_tag(writer))
     if (transaction := state.transaction) is None:
         return
     if transaction.changes_hands(writer) and (yield functools.partial(link.fetch, _ONLY_READ)):
-        transaction = state.transaction = Transaction()  # a reader's outcome must not decide about later writes
+        # A reader's outcome must not decide about later writes.
+        transaction = state.transaction = Transaction(new_tag(writer))
     if (setting := transaction.enlist(writer)) == transaction.setting:
         return
     yield from _check_tag(link)

@@ -8,6 +8,7 @@ import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from amends.integrations.outgoing.registry import Rules, active
 from amends.integrations.outgoing.steps import is_exempt
@@ -20,10 +21,16 @@ from amends.tools.errors import AmendsError, Rejected
 
 TRANSACTION = POSTGRES_TRANSACTION
 
+BLOCK_IN_TAG = slice(14, 23)
+"""The characters that the tags of one workflow block share, so that an undo can tell other workflows' writes."""
 
-def new_tag() -> str:
+_block_ids = WeakKeyDictionary[object, bytes]()
+
+
+def new_tag(writer: Writer | None = None) -> str:
     """Return a UUID that begins with the time, by which the database prunes its log."""
-    return str(uuid.UUID(bytes=clock.wall_ms().to_bytes(6) + os.urandom(10)))
+    block = os.urandom(4) if writer is None else _block_ids.setdefault(writer.handle.identity, os.urandom(4))
+    return str(uuid.UUID(bytes=clock.wall_ms().to_bytes(6) + block + os.urandom(6)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +81,7 @@ class Transaction:
         has_lost_tag: The caller's SQL has changed the setting, for example with RESET ALL.
     """
 
-    tag: str = field(default_factory=new_tag)
+    tag: str
     writers: list[Writer] = field(default_factory=list)
     setting: str | None = None
     is_wrapper: bool = False

@@ -122,6 +122,10 @@ class RewindSession:
             self.show(self._pause(rewind_id, by))
             raise Stop("interrupted", INTERRUPTED) from None
         if not self.backend.console_url:  # nothing runs it after this command
+            if rewind.status is RewindStatus.RUNNING:
+                show_note(
+                    "Without a console, a rewind runs only while this command does, so it is paused in your name."
+                )
             rewind = self._pause(rewind_id, by)
         if not self.as_json:
             typer.echo()

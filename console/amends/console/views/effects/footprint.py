@@ -44,7 +44,7 @@ class Call(Struct, array_like=True, frozen=True, gc=False):
     lane: str = ""  # of its undo
     incident_step_id: str = ""  # its step, if that has had an incident
     compared: tuple[str, ...] = ()  # the names of the record that its undo compares with what the call wrote
-    later_update: tuple[int, str] | None = None  # when and where its undo saw that a workflow had updated its rows
+    later_update: str = ""  # its undo's report that another workflow had updated its rows
 
     @property
     def overwrites(self) -> bool:
@@ -132,7 +132,7 @@ def build_footprint(
             lane=contract.undo.lane if contract and contract.undo else "",
             incident_step_id=step.step_id if step.incidents else "",
             compared=tuple(list_compared_names(step, contract, claims)),
-            later_update=find_later_update(step.undo.evidence) if step.undo and fate is Fate.UNDONE else None,
+            later_update=find_later_update(step.undo.evidence) if step.undo and fate is Fate.UNDONE else "",
         )
         calls.append(call)
     link = header.parent_link

@@ -79,7 +79,7 @@ def undo(
     from amends.integrations.postgres.undo.restore import restore
     from amends.integrations.postgres.undo.tables import ConflictError, DefinitionError
 
-    is_forced, is_committing, remainder = current_step().forced, False, None
+    is_forced, is_committing, remainder, may_skip = current_step().forced, False, None, False
     try:
         with _closed(step) as (database, log):
             if log.is_undone:
@@ -93,22 +93,22 @@ def undo(
                     f"Nothing was restored, because the transaction also has {'; '.join(unprotected)}. Revert that "
                     "yourself, and use undo-anyway for the rest"
                 )
+            may_skip = log.rows > 1 and not skip_conflicts
             restored = restore(database, _tag_of(step), is_forced=is_forced, skips_conflicts=skip_conflicts is True)
             if restored.skipped and not restored.rows:
                 raise ConflictError(f"every row has a conflict: {restored.example}")
+            updated = f". {describe_later_update(', and of '.join(restored.updated))}" if restored.updated else ""
+            evidence = f"{restored.rows} row(s) were restored{updated}"
             if restored.skipped:
                 counts = f"{restored.rows} row(s) were restored and {restored.skipped} left"
-                remainder = f"{counts}. {_AFTER_SKIPPING}. Of those, {restored.example}"
-            evidence = f"{restored.rows} row(s) were restored"
-            if restored.later_update:
-                evidence += f". {describe_later_update(*restored.later_update)}"
+                remainder = f"{counts}. {_AFTER_SKIPPING}. Of those, {restored.example}{updated}"
             database.execute(
                 f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
                 f"evidence = {literal(evidence)} where tag = '{_tag_of(step)}'"
             )
             is_committing = True
     except ConflictError as conflict:
-        may_skip = not (skip_conflicts or isinstance(conflict, DefinitionError))
+        may_skip &= not isinstance(conflict, DefinitionError)
         return InUse(f"Nothing was restored, because {conflict}" + (f". {_CHOICES}" if may_skip else ""))
     except DatabaseError as error:
         return Unknown(str(error)) if is_committing else NotUndone(str(error))

@@ -1,16 +1,24 @@
 """Finds the writes that other workflows have made to an undo's rows without changing the values that it compares.
 
-A comparison cannot notice that another writer has set the same value, but the log has every write of a workflow. Such a
-write is a conflict until it has been undone itself, if it:
+A comparison cannot notice that another writer has set the same value, but the log has the rows that workflows wrote.
+Until amends has undone it too, another workflow's later write is a conflict if it:
 
-- changed nothing but ignored columns, as a repeated UPDATE or an upsert of the same values does;
-- changed a column back to the value that the transaction gave it, or inserted the row again with that value;
-- is to a row that the transaction inserted or deleted.
+- changed nothing but ignored columns. A repeated UPDATE or upsert does that, and cannot be told from one that only sets
+  `updated_at`.
+- changed a column other than a counter back to the transaction's value, or inserted the row again with that value.
+- is to a row that the transaction inserted or deleted. Without a primary key, it must have updated or deleted a row
+  that equals one that the transaction wrote.
+
+A parent, a child and a resumed workflow count as other workflows. So if parallel children upsert the same row, their
+parent's rollback may need `undo-anyway`.
 
 The log does not say which columns an UPDATE named. If one changed only other columns, the undo runs and keeps them. Its
-result on the workflow's timeline then names the row, and [a rewind](rewind.md#changes-after-the-preview) asks for a
-check if the UPDATE came after its preview. Counters have no such conflict. Writes outside workflows are not logged, so
-the undo takes back a same value that they wrote.
+result on the workflow's timeline then names the rows, and a rewind reports "Needs a check".
+
+Writes outside workflows are not logged, and neither are statements that write no row, such as an upsert with `DO
+NOTHING` or with a WHERE clause that excludes the row. The undo takes back a value that they relied on.
+
+The undo reads each later logged write of its rows while it locks them, unless it restores only counters.
 """
 
 from __future__ import annotations
@@ -18,23 +26,25 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
-from amends.integrations.postgres.database import Database, fetch_one, literal
+from amends.integrations.postgres.database import Database, literal
+from amends.integrations.postgres.transactions import BLOCK_IN_TAG
 from amends.integrations.postgres.undo.constraints import Violation
-from amends.integrations.postgres.undo.tables import NET, UPDATED, Table, names_of
-from amends.schemas.rules.later_updates import format_write_time
+from amends.integrations.postgres.undo.tables import KEYS_SHOWN, NET, UPDATED, Table, describe_more, names_of
 
 _IMAGE = "coalesce(n.after, n.before)"
+_PROBLEM = "was written again by another workflow, which may have set the same value"
 
-# OFFSET makes the planner look each row up in the index, however old the log's statistics are.
 _LATER = f"""
-{NET} n, lateral (select {{restored}} as restored offset 0) r, lateral (
-    select c.written_at, {{is_same_value}} as is_conflict from amends.changes c
+select is_conflict, count(*), array_agg(n.id) filter (where is_conflict)::text,
+    (array_agg({{key}} order by n.id))[:{KEYS_SHOWN}]
+from {NET} n, lateral (select {{restored}} as restored offset 0) r, lateral (
+    select bool_or({{is_same_value}}) as is_conflict from amends.changes c
     where ({{is_compared}}) and c.row_hash = amends.hash_row({_IMAGE}, {{keys}}) and c.written_at > {{own_last}}
         and coalesce(pg_partition_root(c.relation), c.relation)::oid = n.relation and {{is_relevant}}
+        and substr(c.tag::text, {BLOCK_IN_TAG.start + 1}, {BLOCK_IN_TAG.stop - BLOCK_IN_TAG.start}) <> {{own_block}}
         and not exists (select from amends.closed u where u.tag = c.tag and is_undone and remainder is null)
-        and c.tag <> {{tag}}
-    offset 0) later
-where {{rows}}
+    ) later
+where {{rows}} and is_conflict is not null group by 1
 """
 
 
@@ -44,14 +54,14 @@ class LaterWrites:
 
     Attributes:
         conflict: The rows to which they may have written the same value.
-        update: The time and the row of their last update of other columns.
+        updated: Names the rest of the rows, in which they have changed other columns. It is "" if there are none.
     """
 
     conflict: Violation | None
-    update: tuple[datetime, str] | None
+    updated: str
 
 
-def find_later_writes(database: Database, table: Table, tag: str, own_last: datetime | None) -> LaterWrites:
+def find_later_writes(database: Database, table: Table, tag: str, own_last: datetime) -> LaterWrites:
     """Find the writes after `own_last`. Call it once the rows are restored, because no writer is in flight then."""
     loose = names_of(each for each in table.columns if each.is_generated or each.declared == "ignore")
     counters = names_of(each for each in table.columns if each.declared == "counter")
@@ -66,26 +76,27 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
     else:  # An insertion of the same values is another row.
         is_relevant = "c.operation <> 'I' and coalesce(c.after, c.before) = n.after"
         is_compared, is_same_value = "n.after is not null", "true"
-    later = _LATER.format(
+    query = _LATER.format(
+        key=table.key_text(_IMAGE),
         restored=f"n.after - n.before - {loose} - {counters}",
         keys=keys if table.keys else "null",
         own_last=literal(own_last),
-        tag=literal(tag),
+        own_block=literal(tag[BLOCK_IN_TAG]),
         rows=table.rows,
         is_compared=is_compared,
         is_relevant=is_relevant,
         is_same_value=is_same_value,
     )
-    ids, conflict_at, update_at = fetch_one(
-        database,
-        "select array_agg(distinct n.id) filter (where is_conflict)::text, max(written_at) filter (where is_conflict), "
-        f"max(written_at) from {later}",
-    )
-    if ids is not None:
-        when = format_write_time(conflict_at)
-        problem = f"was written again in a workflow, which may have set the same value (last write: {when})"
-        return LaterWrites(Violation(ids, problem), None)
-    if update_at is None:
-        return LaterWrites(None, None)
-    query = f"select {table.key_text(_IMAGE)} from {later} and written_at = {literal(update_at)} limit 1"
-    return LaterWrites(None, (update_at, table.describe_row(fetch_one(database, query)[0])))
+    # With statistics from a log of few rows, the planner would scan the whole log for each restored row.
+    database.execute("set local enable_seqscan = off")
+    groups = database.execute(query).fetchall()
+    database.execute("set local enable_seqscan to default")
+    conflict, updated = None, ""
+    for is_conflict, count, ids, shown in groups:
+        if is_conflict:
+            conflict = Violation(ids, _PROBLEM)
+        else:
+            updated = table.describe_row(shown[0]) + (
+                f" and {describe_more(shown[1:], count - 1)}" if count > 1 else ""
+            )
+    return LaterWrites(conflict, updated)

@@ -1,14 +1,18 @@
 """Undoes the logged transactions of a tag, newest first, inside the caller's transaction. Rows stay in the database.
 
 The undo restores a transaction's net effect, all or nothing, and the newest transaction first. It compares only the
-columns that the transaction changed. A conflict opens a `changed_since` incident, which takes these decisions:
+columns that the transaction changed. A conflict opens a `changed_since` incident. That names a few rows of the first
+table with a conflict, and further rows and tables may have one too. The incident takes these decisions:
 
 - `retry` checks again.
-- `undo-anyway` overwrites the other writer's values. It does not bring back rows that they deleted, or break a
-  constraint.
+- `undo-anyway` overwrites other writers' values in all of the transaction's rows. It does not bring back rows that they
+  deleted, or break a constraint.
 - `edit-args` with `{"skip_conflicts": true}` restores only the rows without a conflict. A new incident reports the
   rest, which you accept or repair. Check any totals that counted them.
 - `accept-loss` leaves the whole transaction in place.
+
+To see the old and the written values, take the `tag` from the step's arguments, and run `select relation, before, after
+from amends.changes where tag = '...'`.
 
 If the transaction updated or deleted rows, an earlier one may hold their last copy, so it gets an `undo_withheld`
 incident. That closes by itself once the conflict is undone. After `accept-loss`, it needs a decision of its own.
@@ -23,11 +27,9 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from datetime import datetime
-from itertools import chain
 
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
-from amends.integrations.postgres.undo.constraints import add_swapped_twins, find_violations
+from amends.integrations.postgres.undo.constraints import Violation, add_swapped_twins, find_violations
 from amends.integrations.postgres.undo.later_writes import LaterWrites, find_later_writes
 from amends.integrations.postgres.undo.rows import Rows
 from amends.integrations.postgres.undo.tables import NET, ConflictError, DefinitionError, Table, names_of, read_table
@@ -73,13 +75,13 @@ where attrelid = {{oid}} and attnum > 0 and not attisdropped
 class Restored:
     """How many rows an undo has restored, and how many it has left because of a conflict, such as `example`.
 
-    `later_update` has the time and the row of another workflow's last update of other columns in the restored rows.
+    `updated` names the restored rows in which other workflows have changed other columns, for each table.
     """
 
     rows: int = 0
     skipped: int = 0
     example: str = ""
-    later_update: tuple[datetime, str] | None = None
+    updated: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +115,7 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
         for part in parts if is_forced else ():
             part.rows.overrule()
         find_later = functools.partial(find_later_writes, database, tag=tag, own_last=last_write)
-        updates = _restore_parts(
+        updated = _restore_parts(
             database, parts, logged, find_later, is_forced=is_forced, skips_conflicts=skips_conflicts
         )
         for part in parts:
@@ -122,8 +124,8 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
         counts = "coalesce(sum(copies) filter (where problem is {}), 0)::bigint"
         rows, skipped = fetch_one(database, f"select {counts.format('null')}, {counts.format('not null')} from {NET}")
         problems = filter(None, (part.rows.describe_problem() for part in parts if skipped))
-        update = max(filter(None, [total.later_update, *updates]), default=None)
-        total = Restored(total.rows + rows, total.skipped + skipped, total.example or next(problems, ""), update)
+        example = total.example or next(problems, "")
+        total = Restored(total.rows + rows, total.skipped + skipped, example, (*total.updated, *filter(None, updated)))
     return total
 
 
@@ -182,26 +184,28 @@ def _restore_parts(
     *,
     is_forced: bool,
     skips_conflicts: bool,
-) -> list[tuple[datetime, str] | None]:
-    """Restore the rows, and return each table's `LaterWrites.update`.
+) -> list[str]:
+    """Restore the rows, and return each table's `LaterWrites.updated`.
 
     When skipping, start again without the rows that turn out to break a constraint or to have been written again.
     """
     for _ in range(_ROUNDS_MAX):
         database.execute("savepoint amends_round")
+        marks, updated = [], []
         for part in parts:
             part.rows.restore()
+            later = find_later(part.rows.table)
+            updated.append(later.updated)
+            if later.conflict and not is_forced:
+                marks.append(_build_mark(later.conflict))
+                if not skips_conflicts:
+                    database.execute(marks[-1])
             if not skips_conflicts:
                 _require_no_problem(part)
-        marks, updates = [], []
         for part in parts:
             table = part.rows.table
-            later = LaterWrites(None, None) if is_forced else find_later(table)
-            updates.append(later.update)
-            violations = find_violations(database, table, logged, is_forced=is_forced)
-            for violation in chain(violations, filter(None, [later.conflict])):
-                problem = literal(violation.problem)
-                marks.append(f"update {NET} set problem = {problem} where id = any('{violation.ids}'::bigint[])")
+            for violation in find_violations(database, table, logged, is_forced=is_forced):
+                marks.append(_build_mark(violation))
                 if not skips_conflicts:
                     database.execute(marks[-1])
                     _require_no_problem(part)
@@ -210,11 +214,15 @@ def _restore_parts(
             if skips_conflicts and fetch_one(database, outcomes)[0] > 1:
                 marks.append(f"update {NET} n set problem = '{_MOVED}' where {moved}")
         if not marks:
-            return updates
+            return updated
         database.execute("rollback to savepoint amends_round")
         for mark in marks:
             database.execute(mark)
     raise ConflictError("too many rows depend on each other to restore only some of them")
+
+
+def _build_mark(violation: Violation) -> str:
+    return f"update {NET} set problem = {literal(violation.problem)} where id = any('{violation.ids}'::bigint[])"
 
 
 def _require_no_problem(part: _Part) -> None:

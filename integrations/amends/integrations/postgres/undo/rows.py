@@ -20,11 +20,13 @@ from amends.integrations.postgres.database import Database, fetch_one, identifie
 from amends.integrations.postgres.undo.tables import (
     DELETED,
     INSERTED,
+    KEYS_SHOWN,
     NET,
     UPDATED,
     Column,
     DefinitionError,
     Table,
+    describe_more,
     names_of,
 )
 
@@ -104,7 +106,7 @@ class Rows:
         )
 
     def describe_problem(self) -> str | None:
-        """Return what is wrong with the first row that has a problem, and how many have one."""
+        """Return what is wrong with the first row that has a problem, and which others have one."""
         table = self.table
         image = "coalesce(n.after, n.before)"
         written = f"n.after - coalesce(n.before, '') - {names_of(self._loose)}"
@@ -115,11 +117,11 @@ class Rows:
             f"({current + ' limit 1' if table.keys else 'null'}) "
             f"from (select *, count(*) over () as total from {NET} n "
             f"where n.relation = {table.oid} and problem is not null "
-            f"order by problem <> '{CHANGED}', id limit 1) n"  # a changed row can cause the other problems
-        ).fetchone()
-        if found is None:
+            f"order by problem <> '{CHANGED}', id limit {KEYS_SHOWN}) n"  # a changed row can cause the other problems
+        ).fetchall()
+        if not found:
             return None
-        problem, total, was_deleted, key, columns = found
+        problem, total, was_deleted, key, columns = found[0]
         if problem == CHANGED and not table.keys:
             problem = "has been changed or deleted since"
         elif problem == CHANGED and was_deleted:
@@ -127,7 +129,8 @@ class Rows:
         elif problem == CHANGED:
             where = f"another value in {', '.join(columns or ['a counter'])} now"
             problem = "has been deleted since" if columns is None else f"has {where}"
-        return f"{table.describe_row(key)} {problem}" + (f" ({total} of its rows have a conflict)" if total > 1 else "")
+        more = f", and there are conflicts in {describe_more([row[3] for row in found[1:]], total - 1)}"
+        return f"{table.describe_row(key)} {problem}" + (more if total > 1 else "")
 
     # --- statements -------------------------------------------------------------------------------------------------
 

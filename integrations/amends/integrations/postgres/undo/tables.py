@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
@@ -13,6 +13,7 @@ NET = "pg_temp.amends_net"
 INSERTED, DELETED = "n.before is null", "n.after is null"
 UPDATED = "n.before is not null and n.after is not null"
 
+KEYS_SHOWN = 5
 _KEY_CHARACTERS_MAX = 80
 _COLUMNS = """
 select attname::text, format_type(atttypid, -1), attgenerated <> '',
@@ -95,10 +96,18 @@ class Table:
     def key_text(self, image: str) -> str:
         """Return the SQL for an image's primary key as `describe_row` takes it."""
         pairs = (f"{literal(each.name + ' = ')} || {each.text_in(image)}" for each in self.keys)
-        return " || ', ' || ".join(pairs) or "null"
+        return " || ', ' || ".join(pairs) or "null::text"
 
     def describe_row(self, key: str | None) -> str:
         return f"the row ({key[:_KEY_CHARACTERS_MAX]}) of {self.name}" if key else f"a row of {self.name}"
+
+
+def describe_more(keys: Sequence[str | None], count: int) -> str:
+    """Return a text such as "7 more (id = 2; id = 3; ...)", with as many of the keys as fit an incident's message."""
+    shown = [each for each in keys if each]
+    while len("; ".join(shown)) > _KEY_CHARACTERS_MAX:
+        shown.pop()
+    return f"{count} more" + (f" ({'; '.join(shown)}{'; ...' * (len(shown) < count)})" if shown else "")
 
 
 def read_table(database: Database, oid: int) -> Table:
