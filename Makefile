@@ -17,14 +17,16 @@ endif
 # Suites that start servers mostly wait, so they run two files at once, each process with its own servers.
 # Servers named in the environment (see tests/README.md) are used by one process only.
 AT_ONCE ?= $(if $(AMENDS_TEST_KAFKA)$(AMENDS_TEST_REDIS)$(AMENDS_TEST_SERVERS),0,2)
-WITH_SERVERS := -q -n $(AT_ONCE) --dist loadfile
+# Tests run in a new random order each time. ORDER=<number> gives the same order again.
+SHUFFLE := $(if $(ORDER),--randomly-seed=$(ORDER))
+WITH_SERVERS := -q -n $(AT_ONCE) --dist loadfile $(SHUFFLE)
 SLOW_SUITES := $(addprefix tests/,console services postgres contract security upgrades installs mcp_proxy chaos killing containers)
 ifdef ARGS
 test: $(STAMP)
 	$(BIN)/python -m pytest $(ARGS)
 else
 test: $(STAMP)
-	$(BIN)/python -m pytest -q -n 2 $(addprefix --ignore=,tests/integration tests/frameworks tests/engines $(SLOW_SUITES))
+	$(BIN)/python -m pytest -q -n 2 $(SHUFFLE) $(addprefix --ignore=,tests/integration tests/frameworks tests/engines $(SLOW_SUITES))
 	FRAMEWORKS=langchain,tool_loop $(BIN)/python -m pytest $(WITH_SERVERS) tests/integration tests/frameworks
 endif
 
