@@ -187,13 +187,15 @@ def read_exports(up: subprocess.Popen[str]) -> dict[str, str]:
     """Read what `amends up` prints, up to the last of its `export` lines."""
     exports: dict[str, str] = {}
     assert up.stdout is not None
+    printed = ""
     for line in up.stdout:
+        printed += line
         if line.strip().startswith("export "):
             name, _, value = line.strip().removeprefix("export ").partition("=")
             exports[name] = value
             if name == "AMENDS_COMPENSATOR__REDIS_URL":
-                break
-    return exports
+                return exports
+    pytest.fail(f"`amends up` ended before it was ready:\n{printed}")
 
 
 def wait_for_states(database: Path) -> list[tuple[str, str]]:

@@ -211,6 +211,18 @@ def test_a_taken_port_is_refused_before_anything_is_written(start, tmp_path):
 
 @pytest.mark.kafka
 @pytest.mark.slow
+def test_kafka_starts_although_another_process_has_taken_its_controller_port(tmp_path, monkeypatch, request):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        ports = [free_port(), other.getsockname()[1]]
+        monkeypatch.setattr("amends.local.servers.kafka.free_port", ports.pop)
+        server = start_kafka(data_dir=tmp_path)
+    request.addfinalizer(server.stop)
+    admin = AdminClient({"bootstrap.servers": server.bootstrap_servers})
+    assert (len(admin.list_topics(timeout=60).brokers), ports) == (1, [])
+
+
+@pytest.mark.kafka
+@pytest.mark.slow
 def test_two_processes_that_fetch_the_jars_at_once_both_get_them_whole(tmp_path: Path) -> None:
     program = (
         "from amends.local.servers import kafka_jars as jars; "

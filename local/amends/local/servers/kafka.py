@@ -13,7 +13,7 @@ from amends.local.servers import kafka_jars
 from amends.local.servers.data_checks import find_kafka_damage
 from amends.local.servers.java import java_environment
 from amends.local.servers.kafka_jars import BrokerSetup
-from amends.local.servers.launch import launch, start_in_folder
+from amends.local.servers.launch import STARTS_MAX, launch, start_in_folder
 from amends.local.servers.readiness import kafka_answers
 from amends.local.supervision.child_process import Child, free_port, remove_folder
 
@@ -21,6 +21,7 @@ Preference = Literal["any", "apache", "embedded"]
 
 START_DEADLINE_MS = 120_000
 REMEDY = "Restore the folder from a copy, or give up its pending undos with `amends up --fresh` or an empty --data."
+_CONTROLLER_PORT_TAKEN = b"Unable to start acceptor for CONTROLLER"
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,14 +98,24 @@ class KafkaServer:
         if self._plan is None or self.folder is None:
             raise ServerUnavailable(f"{self.bootstrap_servers} is an external broker: amends does not start or stop it")
         port = int(self.bootstrap_servers.rpartition(":")[2])
-        self._child = launch(
-            f"Kafka on port {port}",
-            self._plan.command(port, self.folder),
-            self.folder / "broker.log",
-            lambda: kafka_answers("127.0.0.1", port),
-            START_DEADLINE_MS,
-            java_environment(),
-        )
+        log = self.folder / "broker.log"
+        # Another process may take the controller's port while Java starts, and each command has a new one.
+        for tries_left in reversed(range(STARTS_MAX)):
+            begins_at = log.stat().st_size if log.exists() else 0
+            try:
+                self._child = launch(
+                    f"Kafka on port {port}",
+                    self._plan.command(port, self.folder),
+                    log,
+                    lambda: kafka_answers("127.0.0.1", port),
+                    START_DEADLINE_MS,
+                    java_environment(),
+                )
+            except ServerUnavailable:
+                if not (tries_left and _CONTROLLER_PORT_TAKEN in log.read_bytes()[begins_at:]):
+                    raise
+            else:
+                return
 
 
 def start_kafka(

@@ -154,7 +154,7 @@ def free_port() -> int:
     """
     with _ports_lock:
         for _ in range(200):
-            port = random.randrange(PORT_FIRST, PORT_LAST)  # noqa: S311 - not a secret
+            port = random.SystemRandom().randrange(PORT_FIRST, PORT_LAST)  # processes may share the global seed
             if port not in _ports_given and can_be_bound(port):
                 _ports_given.append(port)
                 return port
