@@ -1,6 +1,7 @@
-"""A test's own view of a database. Its statements never belong to a workflow, so it is also the second writer."""
+"""A test's own view of a database. A `Database` never writes in a workflow, so it is also the second writer."""
 
 import contextvars
+import time
 
 import psycopg
 
@@ -35,3 +36,22 @@ class Database:
         """Return the text of every row of every table, sorted."""
         tables = [name for (name,) in self.run(_TABLES)]
         return {name: sorted(row for (row,) in self.run(f"select (t.*)::text from only {name} t")) for name in tables}
+
+
+def commit(database, *transactions):
+    with psycopg.connect(database.url) as connection:
+        for each in transactions:
+            connection.execute(each)
+            connection.commit()
+
+
+def wait_for_waiters(database, count=1):
+    deadline = time.monotonic() + 60
+    query = "select count(*) from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
+    while database.run(query)[0][0] < count:
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def column(database, query):
+    return [value for (value,) in database.run(f"{query} order by 1")]

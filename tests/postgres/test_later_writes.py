@@ -7,11 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
-from tests.postgres.test_undo_conflicts import column, commit, wait_for_waiters
+from tests.postgres.databases import column, commit, wait_for_waiters
 
 from amends.producers import workflow
 from amends.schemas.facts import UndoEvent, UndoStatus
-from amends.schemas.rules.later_updates import find_later_update
+from amends.schemas.later_updates import find_later_update
 
 SHOP = """
 create table orders (id int primary key, state text, note text, stock int, updated_at int);

@@ -1,15 +1,13 @@
 """Other writers' work survives an undo, or stops it until an operator decides."""
 
 import threading
-import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 
-import psycopg
 import pytest
-from tests.postgres.databases import Database
+from tests.postgres.databases import Database, column, commit, wait_for_waiters
 
 from amends.integrations.mcp_proxy.sql_tool import load_contract
 from amends.integrations.postgres.transactions import TRANSACTION, new_tag
@@ -40,13 +38,6 @@ def shop(database):
     return database
 
 
-def commit(database, *transactions):
-    with psycopg.connect(database.url) as connection:
-        for each in transactions:
-            connection.execute(each)
-            connection.commit()
-
-
 def fail(sandbox, database, own, other):
     """Roll back one transaction after another writer's, and return the incident, with nothing restored."""
     with sandbox.failing_workflow():
@@ -56,18 +47,6 @@ def fail(sandbox, database, own, other):
     [incident] = sandbox.incidents()
     assert (incident.kind, database.contents()) == ("changed_since", written)
     return incident
-
-
-def wait_for_waiters(database, count=1):
-    deadline = time.monotonic() + 60
-    query = "select count(*) from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
-    while database.run(query)[0][0] < count:
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
-def column(database, query):
-    return [value for (value,) in database.run(f"{query} order by 1")]
 
 
 def test_changes_to_other_columns_and_rows_survive(shop, sandbox):

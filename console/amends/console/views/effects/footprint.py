@@ -20,8 +20,8 @@ from amends.processors.transitions.child_side import waits_for_operator
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Origin
+from amends.schemas.later_updates import find_later_update
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
-from amends.schemas.rules.later_updates import find_later_update
 
 RunId = tuple[str, int]
 """A workflow id, and the offset at which the run began."""

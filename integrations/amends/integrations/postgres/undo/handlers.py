@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
-from amends.schemas.rules.later_updates import describe_later_update
+from amends.schemas.later_updates import describe_later_update
 from amends.tools import Step, current_step
 from amends.tools.answers import (
     Absent,
