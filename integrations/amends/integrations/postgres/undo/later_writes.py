@@ -29,9 +29,8 @@ from datetime import datetime
 from amends.integrations.postgres.database import Database, literal
 from amends.integrations.postgres.transactions import BLOCK_IN_TAG
 from amends.integrations.postgres.undo.constraints import Violation
-from amends.integrations.postgres.undo.tables import KEYS_SHOWN, NET, UPDATED, Table, describe_more, names_of
+from amends.integrations.postgres.undo.tables import IMAGE, KEYS_SHOWN, NET, UPDATED, Table, describe_more, names_of
 
-_IMAGE = "coalesce(n.after, n.before)"
 _PROBLEM = "was written again by another workflow, which may have set the same value"
 
 _LATER = f"""
@@ -39,7 +38,7 @@ select is_conflict, count(*), array_agg(n.id) filter (where is_conflict)::text,
     (array_agg({{key}} order by n.id))[:{KEYS_SHOWN}]
 from {NET} n, lateral (select {{restored}} as restored offset 0) r, lateral (
     select bool_or({{is_same_value}}) as is_conflict from amends.changes c
-    where ({{is_compared}}) and c.row_hash = amends.hash_row({_IMAGE}, {{keys}}) and c.written_at > {{own_last}}
+    where ({{is_compared}}) and c.row_hash = amends.hash_row({IMAGE}, {{keys}}) and c.written_at > {{own_last}}
         and coalesce(pg_partition_root(c.relation), c.relation)::oid = n.relation and {{is_relevant}}
         and substr(c.tag::text, {BLOCK_IN_TAG.start + 1}, {BLOCK_IN_TAG.stop - BLOCK_IN_TAG.start}) <> {{own_block}}
         and not exists (select from amends.closed u where u.tag = c.tag and is_undone and remainder is null)
@@ -63,12 +62,12 @@ class LaterWrites:
 
 def find_later_writes(database: Database, table: Table, tag: str, own_last: datetime) -> LaterWrites:
     """Find the writes after `own_last`. Call it once the rows are restored, because no writer is in flight then."""
-    loose = names_of(each for each in table.columns if each.is_generated or each.declared == "ignore")
+    loose = names_of(each for each in table.columns if each.is_loose)
     counters = names_of(each for each in table.columns if each.declared == "counter")
     keys, effect = names_of(table.keys), f"(c.after - coalesce(c.before, '') - {loose})"
     if table.keys:
         is_relevant = (
-            f"slice(coalesce(c.after, c.before), {keys}) = slice({_IMAGE}, {keys}) "
+            f"slice(coalesce(c.after, c.before), {keys}) = slice({IMAGE}, {keys}) "
             f"and (not ({UPDATED}) or r.restored - c.after <> r.restored)"
         )
         is_compared = f"not ({UPDATED}) or r.restored <> ''"
@@ -77,7 +76,7 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
         is_relevant = "c.operation <> 'I' and coalesce(c.after, c.before) = n.after"
         is_compared, is_same_value = "n.after is not null", "true"
     query = _LATER.format(
-        key=table.key_text(_IMAGE),
+        key=table.key_text,
         restored=f"n.after - n.before - {loose} - {counters}",
         keys=keys if table.keys else "null",
         own_last=literal(own_last),

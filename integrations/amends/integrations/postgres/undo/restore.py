@@ -32,7 +32,15 @@ from amends.integrations.postgres.database import Database, fetch_one, identifie
 from amends.integrations.postgres.undo.constraints import Violation, add_swapped_twins, find_violations
 from amends.integrations.postgres.undo.later_writes import LaterWrites, find_later_writes
 from amends.integrations.postgres.undo.rows import Rows
-from amends.integrations.postgres.undo.tables import NET, ConflictError, DefinitionError, Table, names_of, read_table
+from amends.integrations.postgres.undo.tables import (
+    IMAGE,
+    NET,
+    ConflictError,
+    DefinitionError,
+    Table,
+    names_of,
+    read_table,
+)
 
 _ROUNDS_MAX = 50
 _MOVED = "may be the same row as one that has a conflict"
@@ -172,7 +180,7 @@ def _mark_moved(database: Database, table: Table, logged: str) -> None:
     if table.is_partitioned and fetch_one(database, query)[0]:
         is_move += " or operation in ('I', 'D')"
     moved = f"select unnest(array[slice(before, {keys}), slice(after, {keys})]) from {log} and ({is_move})"
-    own = f"slice(coalesce(n.after, n.before), {keys})"
+    own = f"slice({IMAGE}, {keys})"
     database.execute(f"update {NET} n set is_moved = true where {table.rows} and {own} in ({moved})")
 
 

@@ -19,6 +19,7 @@ import psycopg
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.tables import (
     DELETED,
+    IMAGE,
     INSERTED,
     KEYS_SHOWN,
     NET,
@@ -69,10 +70,10 @@ class Rows:
         # New columns come last, so one among the logged ones has given its name to another.
         if renamed := [each.name for each in table.columns[: len(logged)] if each.name not in logged]:
             raise DefinitionError(f"a column of {table.name} has been renamed to {renamed[0]}")
-        self._loose = [each for each in self._logged if each.is_generated or each.declared == "ignore"]
+        self._loose = [each for each in self._logged if each.is_loose]
         self._counters = [each for each in self._logged if each.declared == "counter" and not each.is_generated]
         # A value that has been written to a newer column would be lost with its row, so it is a conflict.
-        added = [each for each in table.columns[len(logged) :] if not each.is_generated and each.declared != "ignore"]
+        added = [each for each in table.columns[len(logged) :] if not each.is_loose]
         self._compared = [*self._logged, *added]
         if logged and added:
             initial = f"hstore({names_of(added)}, array[{', '.join(literal(each.initial) for each in added)}]::text[])"
@@ -93,7 +94,7 @@ class Rows:
         table = self.table
         if not table.keys:
             return
-        matches = table.matches("coalesce(n.after, n.before)")
+        matches = table.matches(IMAGE)
         self._database.execute(
             f"delete from {NET} n where {table.rows} and n.after is not null and not n.is_moved "
             f"and not exists (select from {table.sql} t where {matches})"
@@ -108,12 +109,11 @@ class Rows:
     def describe_problem(self) -> str | None:
         """Return what is wrong with the first row that has a problem, and which others have one."""
         table = self.table
-        image = "coalesce(n.after, n.before)"
         written = f"n.after - coalesce(n.before, '') - {names_of(self._loose)}"
         counted = f"case when {UPDATED} then {names_of(self._counters)} else '{{}}' end"
-        current = f"select akeys({written} - {counted} - hstore(t.*)) from {table.sql} t where {table.matches(image)}"
+        current = f"select akeys({written} - {counted} - hstore(t.*)) from {table.sql} t where {table.matches(IMAGE)}"
         found = self._database.execute(
-            f"select problem, total, {DELETED}, {table.key_text(image)}, "
+            f"select problem, total, {DELETED}, {table.key_text}, "
             f"({current + ' limit 1' if table.keys else 'null'}) "
             f"from (select *, count(*) over () as total from {NET} n "
             f"where n.relation = {table.oid} and problem is not null "

@@ -12,6 +12,8 @@ NET = "pg_temp.amends_net"
 
 INSERTED, DELETED = "n.before is null", "n.after is null"
 UPDATED = "n.before is not null and n.after is not null"
+IMAGE = "coalesce(n.after, n.before)"
+"""The last image of a row in `NET`."""
 
 KEYS_SHOWN = 5
 _KEY_CHARACTERS_MAX = 80
@@ -50,6 +52,11 @@ class Column:
     @property
     def sql(self) -> str:
         return identifier(self.name)
+
+    @property
+    def is_loose(self) -> bool:
+        """Whether an undo leaves the column out of its comparison."""
+        return self.is_generated or self.declared == "ignore"
 
     def text_in(self, image: str) -> str:
         return f"({image} -> {literal(self.name)})"
@@ -93,9 +100,10 @@ class Table:
         """Return the condition that `t` has the primary key of an image."""
         return " and ".join(f"t.{each.sql} = {each.value_in(image)}" for each in self.keys)
 
-    def key_text(self, image: str) -> str:
-        """Return the SQL for an image's primary key as `describe_row` takes it."""
-        pairs = (f"{literal(each.name + ' = ')} || {each.text_in(image)}" for each in self.keys)
+    @property
+    def key_text(self) -> str:
+        """The SQL for the primary key of a row in `NET`, as `describe_row` takes it."""
+        pairs = (f"{literal(each.name + ' = ')} || {each.text_in(IMAGE)}" for each in self.keys)
         return " || ', ' || ".join(pairs) or "null::text"
 
     def describe_row(self, key: str | None) -> str:
