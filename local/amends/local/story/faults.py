@@ -37,6 +37,7 @@ class FaultSwitches:
         self._armed: dict[str, tuple[str, int]] = {}
         self._held: dict[int, HeldCall] = {}
         self._let_go = threading.Event()
+        self._drawn = threading.local()
 
     def set(self, call: str, fault: str, times: int) -> None:
         """Arm `fault` for the next `times` requests to `call`. Raises ValueError for an unknown fault."""
@@ -56,12 +57,13 @@ class FaultSwitches:
             if times <= 0:
                 return None
             self._armed[call] = (fault, times - 1)
+            self._drawn.let_go = self._let_go
             return fault
 
     def hold(self, held: HeldCall) -> None:
-        """Block until `let_go` is called, or for at most `HELD_MAX_S`."""
+        """Block until `let_go` has been called since this thread drew its fault, or for at most `HELD_MAX_S`."""
         with self._lock:
-            waits = self._let_go
+            waits = getattr(self._drawn, "let_go", self._let_go)
             self._held[id(held)] = held
         waits.wait(HELD_MAX_S)
         with self._lock:
@@ -72,7 +74,7 @@ class FaultSwitches:
             return [asdict(call) for call in self._held.values()]
 
     def let_go(self) -> None:
-        """Release all currently held calls. Later calls can be held again."""
+        """Release all held calls, and those that are about to be held. Later calls can be held again."""
         with self._lock:
             self._let_go.set()
             self._let_go = threading.Event()

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from amends.local.story import shipping, warehouse
+from amends.local.story.faults import FaultSwitches, HeldCall
 from amends.local.story.gate import make_fault_proxy, payment_call_pattern
 from amends.local.story.http_service import Routes, Service, make_server, parse_route
 from amends.local.story.remote import NotFound, Refused, Unavailable, call
@@ -186,3 +187,13 @@ def test_calls_are_named_by_method_and_pattern() -> None:
     assert parse_route("GET", "/labels") == ("GET /labels", ())
     assert payment_call_pattern("POST", "/v1/payment_intents/pi_1/confirm") == "POST /v1/payment_intents/{}/confirm"
     assert payment_call_pattern("POST", "/v1/refunds") == "POST /v1/refunds"
+
+
+@pytest.mark.timeout(60)
+def test_letting_go_releases_a_call_that_is_still_on_its_way_to_being_held():
+    switches = FaultSwitches()
+    switches.set("POST /refunds", "hang_after_effect", 1)
+    fault = switches.next_for("POST /refunds")
+    switches.let_go()
+    switches.hold(HeldCall("POST /refunds", fault, 1, ""))
+    assert switches.held() == []
