@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
+import signal
 import subprocess
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -59,6 +61,25 @@ async def works(registry: Registry) -> bool:
         return False
     renewed = await registry.renew(key, 0, answer.fence, LEASE_MS, workflow)
     return renewed and await registry.settle(key, 0, answer.fence, State.FAILED, None, workflow)
+
+
+def open_sockets() -> list[asyncio.Transport]:
+    """Return the transports of the running event loop whose sockets are still open."""
+    transports = asyncio.get_running_loop()._transports.values()
+    return [each for each in transports if each.get_extra_info("socket").fileno() != -1]
+
+
+@pytest.fixture(autouse=True)
+async def sockets_are_closed() -> AsyncIterator[None]:
+    """Keep the event loop running until its sockets are closed, so that a leak fails the test that caused it.
+
+    After an error, redis-py closes a connection without waiting for the end of its TLS session.
+    """
+    yield
+    give_up_at = time.monotonic() + 60
+    while left := open_sockets():
+        assert time.monotonic() < give_up_at, left
+        await asyncio.sleep(0.01)
 
 
 @dataclass
@@ -115,6 +136,25 @@ async def test_a_least_privilege_user_runs_every_operation_over_tls_without_a_wa
         await asyncio.to_thread(servers.boss("good").script_flush)
         assert await works(registry), "a server that was started anew has no scripts"
     assert caplog.text == ""
+
+
+async def test_closing_the_registry_closes_its_tls_socket(servers: Servers) -> None:
+    async with opened_registry(settings(servers.ports["good"], **servers.tls()), lambda: None) as registry:
+        assert await works(registry)
+        assert open_sockets()
+    assert open_sockets() == []
+
+
+async def test_the_registry_closes_although_redis_does_not_end_the_tls_session(servers: Servers) -> None:
+    with contextlib.closing(servers.boss("good")) as admin:
+        pid = admin.info("server")["process_id"]
+    try:
+        async with opened_registry(settings(servers.ports["good"], **servers.tls()), lambda: None) as registry:
+            assert await works(registry)
+            os.kill(pid, signal.SIGSTOP)
+        assert open_sockets(), "a stopped Redis cannot have ended the session"
+    finally:
+        os.kill(pid, signal.SIGCONT)
 
 
 async def test_user_and_password_may_be_in_the_url(servers: Servers) -> None:

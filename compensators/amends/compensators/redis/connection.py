@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, cast
 
 import hiredis
@@ -57,7 +58,7 @@ class RedisWire:
                 await connection.send_packed_command([packed], check_health=False)
                 return [await _answer(connection) for _ in range(count)]
         except BaseException:  # late replies must not be mistaken for those of the next batch
-            await self.close()
+            await self.close(waits=False)
             raise
 
     async def _open_connection(self) -> Any:
@@ -67,12 +68,18 @@ class RedisWire:
         self._connection = connection
         return connection
 
-    async def close(self) -> None:
-        """Disconnect and return the connection to the pool. Safe to call twice."""
+    async def close(self, *, waits: bool = True) -> None:
+        """Disconnect and return the connection to the pool. Safe to call twice.
+
+        Args:
+            waits: Whether to wait, within the connect timeout, until the socket is closed. With TLS that needs an
+                answer from Redis, so the socket stays open if the event loop ends first.
+        """
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.socket_timeout = self._within_s
-            await connection.disconnect(nowait=True)
+            with suppress(TooLate):
+                await connection.disconnect(nowait=not waits)
             await self._pool.release(connection)
 
 

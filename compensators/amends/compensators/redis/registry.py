@@ -256,7 +256,7 @@ class RedisRegistry:
         if failed is not None:
             self._went_away(failed)
             if self._wire is not None:  # reconnect: after a failover, the address may lead to the new primary
-                await self._wire.close()
+                await self._wire.close(waits=False)
         elif self._away:
             self._away = False
             log.warning("the idempotency registry's Redis is back")
