@@ -35,6 +35,7 @@ from amends.console.views.effects.footprint import (
     list_unsettled,
     list_uses,
     sum_calls,
+    warn_of_database_undos,
     warn_of_overwrites,
 )
 from amends.console.views.effects.impact import build_impact
@@ -107,18 +108,13 @@ def explain_rollback(other_id: str) -> str:
 def warn_of_unseen(candidates: Iterable[Candidate], members: Iterable[Member]) -> str:
     """Return which undos can take back changes that the preview cannot show, or "" if there are none."""
     calls = [call for each in candidates if each.cause is None for call in list_uses(each.tree)]
-    warning = warn_of_overwrites(calls)
-    if any(call.tables for call in calls):
-        warning += (
-            " A database undo cannot see who has only read its rows, or has written the same value outside a workflow. "
-            "It subtracts a counter's difference even from a value that someone has set since."
-        )
+    warnings = [warn_of_overwrites(calls), warn_of_database_undos(calls)]
     if any(each.busy and is_included(each) for each in members):
-        warning += (
-            f" Several of these workflows share an id, such as an account's, with {LATER_MAX} or more later workflows. "
+        warnings.append(
+            f"Several of these workflows share an id, such as an account's, with {LATER_MAX} or more later workflows. "
             "Their undos run even if more workflows use that id after the preview, unless they share another resource."
         )
-    return warning.strip()
+    return " ".join(filter(None, warnings))
 
 
 def _name_resources(found: Mapping[LaterUse, str]) -> tuple[LaterUse, ...]:

@@ -7,6 +7,7 @@ from amends.console.advisor.service import Advisor
 from amends.console.advisor.settings import AdvisorSettings
 from amends.console.api.services import Services
 from amends.console.decisions.incidents import Refused
+from amends.console.decisions.model import Action, BulkFilter
 from amends.console.decisions.planning.plan import Conflict
 from amends.console.rewind import selection
 from amends.console.rewind.controls import ALONE_WITHIN_MS
@@ -170,6 +171,8 @@ def test_transactions_of_one_database_are_counted_and_ordered_by_table(bench, se
         bench.run(name, (commit, "shop", rows), agent="good" if name == "good" else "bad")
     preview = bench.preview(service)
     assert (preview.longest_chain, preview.impact.to_undo.rows, later(service, preview)) == (2, 9, {"b": ["good"]})
+    assert preview.warning.startswith("A database undo cannot see")
+    assert preview.warning in bench.service().preview(Action.UNDO, BulkFilter(agent="bad"), "ann").notices
 
 
 @pytest.mark.parametrize("tool", ["set", "overwrite"])

@@ -22,6 +22,7 @@ from amends.console.views.effects.footprint import (
     list_unsettled,
     list_uses,
     sum_calls,
+    warn_of_database_undos,
     warn_of_overwrites,
 )
 from amends.console.views.effects.impact import Fate, build_impact, total_with_fate
@@ -65,6 +66,7 @@ def plan_rollbacks(bulk: Bulk, context: Context) -> Bulk:
         _describe_reach(bulk.filter, context),
         _describe_later([ready[n].id for n in order.sequence], [calls[n] for n in order.sequence], own, context),
         warning and f"{warning} They can also bring back the value of an older workflow that is already rolled back.",
+        warn_of_database_undos(call for each in calls for call in each),
         _name("The totals lack these workflows, which cannot be replayed", [r for (r, _), f in trees.items() if not f]),
         _name(
             "These running workflows are stopped and rolled back at once, although newer ones share their resources",

@@ -230,6 +230,16 @@ def warn_of_overwrites(calls: Iterable[Call]) -> str:
     )
 
 
+def warn_of_database_undos(calls: Iterable[Call]) -> str:
+    """Return a warning of what the undos of database transactions cannot see, or "" if there are none."""
+    if not any(call.tables for call in calls):
+        return ""
+    return (
+        "A database undo cannot see who has only read its rows, or has written the same value outside a workflow. "
+        "It subtracts a counter's difference even from a value that someone has set since."
+    )
+
+
 def has_no_undo_left(tree: RunTree) -> bool:
     """Return whether a rollback has ended, or only awaits decisions on irreversible calls, which nothing can undo."""
     root = next(iter(tree.values()))
