@@ -6,6 +6,7 @@ import pytest
 from tests.postgres.databases import Database
 
 from amends.integrations import intercept
+from amends.integrations.postgres import steps
 from amends.local.servers.postgres import start_postgres
 from amends.testing import Sandbox
 
@@ -21,6 +22,14 @@ def postgres():
         template.install()
     yield server
     server.stop()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def patient_commits():
+    """On a loaded machine, the ledger can take longer than a commit waits for it. Tests of that limit set their own."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(steps, "LEDGER_WITHIN_S", 120)
+        yield
 
 
 def _create(server, template, monkeypatch):

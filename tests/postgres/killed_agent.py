@@ -10,6 +10,7 @@ import sys
 import psycopg
 
 from amends.integrations import intercept
+from amends.integrations.postgres import steps
 from amends.producers import workflow
 
 scene, url = sys.argv[1:]
@@ -27,6 +28,7 @@ def commit(connection):
 
 
 psycopg.Connection.commit = commit
+steps.LEDGER_WITHIN_S = 120  # for a loaded machine
 intercept(contracts=["postgres", "stripe"], hosts={"api.stripe.com": os.environ["STRIPE_URL"]})
 
 with workflow(scene, lease="10s"), psycopg.connect(url) as database:

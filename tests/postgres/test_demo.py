@@ -5,14 +5,23 @@ import re
 import subprocess
 import sys
 
+import psycopg
 import pytest
+from tests.postgres.clients import ITEMS, numbers, open_transactions
+from tests.support.kafka_helpers import eventually
 from tests.support.processes import left_running, new_mark
 
 from amends.common.extras import install_command
+from amends.integrations.postgres import steps
 from amends.local.scenarios.rewind import audit_charges
 from amends.local.scenarios.sql import audit_rows
 from amends.local.story.audit import ServiceEffect
 from amends.local.story.billing.tables import CUSTOMERS
+from amends.local.story.retries import commit_with_retries
+from amends.producers import workflow
+from amends.schemas.facts import StepEvent, StepStatus
+from amends.testing import _agents
+from amends.tools.errors import LedgerUnavailable
 
 
 def demo(*options, before="pass", scene="sql"):
@@ -49,6 +58,28 @@ def test_without_a_terminal_the_demo_rewinds_the_bad_release_itself(kafka, redis
     assert done.returncode == 0, done.stdout + done.stderr
     assert re.search(r"cancelled customers +200 +0 +200\n", done.stdout)
     assert re.search(r"charges in effect +0 +400 +200\n", done.stdout)
+
+
+def test_an_example_agent_repeats_a_transaction_that_a_slow_ledger_rolled_back(database, sandbox, monkeypatch):
+    write, attempts = _agents._Connection.write, []
+
+    def write_late_at_first(ledger, event):
+        if len(attempts) == 1 and isinstance(event, StepEvent) and event.status is StepStatus.STARTED:
+            eventually(lambda: not open_transactions(database))
+        return write(ledger, event)
+
+    def add_one(connection):
+        attempts.append(connection)
+        monkeypatch.setattr(steps, "LEDGER_WITHIN_S", 0.05 if len(attempts) == 1 else 120)
+        connection.execute("update items set n = n + 1 where id = 1")
+
+    database.run(ITEMS)
+    monkeypatch.setattr(_agents._Connection, "write", write_late_at_first)
+    with workflow("test", lease="10m"), psycopg.connect(database.url, autocommit=True) as connection:
+        commit_with_retries(add_one, connection)
+        with sandbox.ledger_down(), pytest.raises(LedgerUnavailable):
+            commit_with_retries(connection.execute, "update items set n = 7")
+    assert (len(attempts), numbers(database), sandbox.incidents()) == (2, [1, 0, 0], [])
 
 
 def test_a_wrong_refund_is_always_a_problem_and_a_missing_one_once_the_rewind_has_finished():

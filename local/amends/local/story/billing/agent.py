@@ -10,6 +10,7 @@ import psycopg
 from amends.integrations import intercept
 from amends.local.story.billing import tables
 from amends.local.story.billing.tools import charge
+from amends.local.story.retries import commit_with_retries
 from amends.producers import workflow
 
 NAME = "billing"
@@ -24,7 +25,7 @@ def main(payment_method: str, url: str) -> None:
             for customer in tables.CUSTOMERS[first::THREADS]:
                 with workflow(customer.workflow_id, agent=NAME, tenant=customer.tenant, release=customer.release):
                     charge(customer.workflow_id, payment_method, customer.cents, customer.currency)
-                    tables.record_renewal(connection, customer)
+                    commit_with_retries(tables.record_renewal, connection, customer)
 
     with ThreadPoolExecutor(THREADS) as pool:
         list(pool.map(renew_each, range(THREADS)))

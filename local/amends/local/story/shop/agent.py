@@ -11,6 +11,7 @@ import time
 import psycopg
 
 from amends.integrations import intercept
+from amends.local.story.retries import commit_with_retries
 from amends.producers import workflow
 
 PLAN = (
@@ -32,7 +33,7 @@ def main(workflow_id: str, url: str) -> None:
             time.sleep(THINKING_S)
             say(f"wants to {intention}:")
             say(f"    {statement}")
-            connection.execute(statement)
+            commit_with_retries(connection.execute, statement)
         time.sleep(THINKING_S)
         say(WAITING)
         time.sleep(600)  # the demo kills it here
