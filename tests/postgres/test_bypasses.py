@@ -20,7 +20,7 @@ from amends.integrations.postgres.transactions import new_tag
 from amends.producers import ProducerSettings, workflow
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.testing import Sandbox, _agents
-from amends.tools.errors import LedgerUnavailable, Rejected
+from amends.tools.errors import LedgerUnavailable, OutcomeUnknown, Rejected
 
 UPDATE = "update items set n = n + 1 where id = 1"
 SECOND = "update items set n = n + 1 where id = 2"
@@ -105,6 +105,20 @@ def test_what_cannot_be_undone_follows_the_unclassified_policy(database, connect
             is_loud = policy != "allow" and not is_blocked
             assert (database.contents() == before) == is_blocked, text
             assert (bool(sandbox.incidents(f"w{number}")), "amends cannot undo" in caplog.text) == (is_loud,) * 2, text
+
+
+@pytest.mark.parametrize("name", ["psycopg", "psycopg2", "asyncpg"])
+async def test_a_write_that_committed_before_the_ledger_failed_is_not_safe_to_retry(database, sandbox, name):
+    database.run(f"{ITEMS}; {UNCOVERED}")
+    async with connect(name, database.url) as client, workflow("test"):
+        await client.run("select 1")
+        with sandbox.ledger_down():
+            with pytest.raises(LedgerUnavailable):
+                await client.run("call batches()")
+            assert numbers(database) == [0, 0, 0]
+            with pytest.raises(OutcomeUnknown, match="The SQL has run") as raised:
+                await client.run(f"commit; {UPDATE}")
+    assert (numbers(database), raised.value.retry_safe) == ([1, 0, 0], False)
 
 
 def test_a_begin_among_other_statements_leaves_the_transaction_open(database, sandbox, connection):

@@ -6,6 +6,9 @@ transaction that commits after its workflow has failed, or that has the writes o
 raises `Rejected`. The ledger gets the tables and their row counts, which the console and `amends workflows show`
 display, and the rows stay in the database.
 
+Statements that follow a COMMIT or ROLLBACK in the same text are recorded only after they have run. If the ledger does
+not answer then, they raise `OutcomeUnknown`. Do not repeat them.
+
 The ledger gets the message of any exception that fails a workflow, also of a database error. amends removes the row
 that a constraint violation quotes, but not the value of a failed cast, a trigger's message or the SQL.
 """
@@ -36,7 +39,7 @@ from amends.integrations.postgres.transactions import TRANSACTION, Summary, Writ
 from amends.tools.calling.blocks import Binding, find_owner
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.definition.tool import Tool
-from amends.tools.errors import LedgerUnavailable, Rejected
+from amends.tools.errors import LedgerUnavailable, LedgerUncertain, OutcomeUnknown, Rejected
 
 logger = logging.getLogger(__name__)
 
@@ -82,7 +85,15 @@ def record_unprotected(link: Link, writer: Writer, why: str, send: Action | None
     _admit(writer, why, has_run=send is None)
     action = send or (functools.partial(asyncio.sleep, 0) if link.is_async else lambda: None)
     arguments = {"tag": new_tag(), "unprotected": [why]}
-    return (yield _build_action(link, writer, _unprotected_tool(), arguments, lambda _: action(), _judge_statement))
+    try:
+        return (yield _build_action(link, writer, _unprotected_tool(), arguments, lambda _: action(), _judge_statement))
+    except (LedgerUnavailable, LedgerUncertain) as error:
+        if send is not None:
+            raise
+        # These errors invite a retry, which would write twice.
+        unknown = OutcomeUnknown(f"The SQL has run, but the ledger did not record it, and amends cannot undo {why}.")
+        unknown.what_to_do = "Don't repeat it: check in the database what it has committed."
+        raise unknown from error
 
 
 def _admit(writer: Writer, why: str, *, has_run: bool = False) -> None:

@@ -11,7 +11,7 @@ ATTEMPTS = 15
 
 
 def commit_with_retries(transaction: Callable[..., object], *arguments: object) -> None:
-    """Run a transaction until it commits. It waits only two seconds for the ledger, which a busy machine can exceed."""
+    """Run a transaction until it commits. On a busy machine, the ledger can miss its limit of two seconds."""
     for _ in range(ATTEMPTS - 1):
         with suppress(LedgerUnavailable, LedgerUncertain):  # nothing was committed
             transaction(*arguments)
