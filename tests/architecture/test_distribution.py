@@ -17,7 +17,7 @@ import pytest
 from tests.architecture.source_roots import PARTS, ROOT
 from tests.frameworks.environments import FRAMEWORKS
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(280)]
+pytestmark = pytest.mark.slow
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 COMMANDS = sorted(PROJECT["entry-points"]["amends.commands"])

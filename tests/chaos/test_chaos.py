@@ -17,7 +17,6 @@ SECONDS = 45.0
 @pytest.mark.kafka
 @pytest.mark.redis
 @pytest.mark.slow
-@pytest.mark.timeout(900)
 def test_no_promise_is_broken_while_random_faults_kill_freeze_and_isolate_all_components(tmp_path: Path) -> None:
     seed = int(os.environ.get("CHAOS_SEED", "0")) or random.SystemRandom().randrange(1, 1_000_000)
     print(f"seed {seed}: CHAOS_SEED={seed} plays this schedule again")

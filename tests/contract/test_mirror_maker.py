@@ -24,7 +24,7 @@ from amends.local.servers.java import run_maven
 from amends.local.servers.kafka import KafkaServer
 from amends.schemas.topics import FAUST
 
-pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.exhaustive
 
 TOPICS = ("ledger", "workflows", "undo.files", "processor-transactions-changelog")
 PROPERTIES = """

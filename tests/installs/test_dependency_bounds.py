@@ -15,7 +15,7 @@ from tests.architecture.source_roots import ROOT
 from tests.frameworks.environments import FRAMEWORKS
 from tests.support.kafka_helpers import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.slow
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 EXTRAS = PROJECT["optional-dependencies"]

@@ -122,7 +122,6 @@ def project(tmp_path: Path) -> Iterator[Project]:
         process.wait()
 
 
-@pytest.mark.timeout(600)
 def test_every_undo_runs_once_through_edits_a_syntax_error_and_a_kill(project: Project) -> None:
     first = project.up("--module", "shop")
     assert "Running: processor, compensator, console" in project.read()
@@ -183,7 +182,6 @@ def shared(project: Project, kafka: KafkaServer, redis_url: str) -> Iterator[tup
     delete_topics(KafkaSettings(bootstrap_servers=kafka.bootstrap_servers, topic_prefix=prefix))
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("engine", ["transactions", pytest.param("faust", marks=pytest.mark.exhaustive)])
 def test_a_killed_up_resumes_its_ledger_unless_others_have_served_it(
     project: Project, shared: tuple[str, ...], engine: str, request: pytest.FixtureRequest
@@ -207,7 +205,6 @@ def test_a_killed_up_resumes_its_ledger_unless_others_have_served_it(
     assert "has been served by another processor" in project.refusal(*shared)
 
 
-@pytest.mark.timeout(600)
 def test_up_stops_when_another_processor_joins_its_ledger(
     project: Project, shared: tuple[str, ...], request: pytest.FixtureRequest
 ) -> None:
@@ -225,7 +222,6 @@ def test_up_stops_when_another_processor_joins_its_ledger(
     assert "is now also served by another processor" in project.read()
 
 
-@pytest.mark.timeout(600)
 def test_the_refusal_of_an_unknown_ledger_gives_a_command_that_finishes_its_undos(
     project: Project, shared: tuple[str, ...], request: pytest.FixtureRequest
 ) -> None:

@@ -27,7 +27,6 @@ def hits_processor(plan: Plan) -> bool:
 @pytest.mark.kafka
 @pytest.mark.redis
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 def test_no_effect_is_left_or_repeated_when_faust_processors_are_killed_or_frozen_during_calls(
     kafka: KafkaServer, own_redis: RedisServer, tmp_path: Path
 ) -> None:

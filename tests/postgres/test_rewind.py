@@ -31,6 +31,7 @@ from amends.producers import ProducerSettings, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.keys import partition_for
 from amends.schemas.topics import FAUST, TRANSACTIONS
+from amends.tools.calling.exemption import exempt
 
 pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.slow]
 
@@ -106,17 +107,18 @@ def id_on(partition, name):
     return next(each for each in ids if partition_for(each.encode(), WORKFLOWS) == partition)
 
 
-def run_agents(records, runtime, contracts):
+def run_agents(records, runtime):
     """Run the workflows of all scenes, and return their ids by scene, oldest first."""
     ids = {}
     for kind, (scene, (after, theirs)) in itertools.product(KINDS, OTHER_WRITES.items()):
         release = f"{kind}-{scene}"
         ids[kind, scene] = [id_on(partition, release) for partition in range(WORKFLOWS)]
         for number, name in enumerate(ids[kind, scene], start=1):
-            with intercept(contracts=contracts), workflow(name, runtime=runtime, release=release, confirm="raise"):
+            with workflow(name, runtime=runtime, release=release, confirm="raise"):
                 records.write(kind, scene, f"v{number}", is_agent=True)
             if number == after:
-                records.write(kind, scene, theirs, is_agent=False)
+                with exempt():  # as in a process without amends
+                    records.write(kind, scene, theirs, is_agent=False)
     return ids
 
 
@@ -206,7 +208,8 @@ def world(request, postgres, kafka, redis_url, tmp_path_factory):
         patient = ProducerSettings.model_validate(dict.fromkeys(waits, DEADLINE_S * 1_000))
         runtime = stack.enter_context(closing(kafka_runtime(cluster, patient)))
         records = Records(service, database)
-        ids = run_agents(records, runtime, [rewound_tools.declare_page_edit(service.url), "aws", "postgres"])
+        with intercept(contracts=[rewound_tools.declare_page_edit(service.url), "aws", "postgres"]):
+            ids = run_agents(records, runtime)
         await_eviction(store, runtime, ids)
         ledger = stack.enter_context(closing(KafkaLedger(cluster)))
         rewinds = stack.enter_context(closing(RewindService(store, ledger, ConsoleSettings())))

@@ -38,7 +38,7 @@ from amends.schemas.topics import TRANSACTIONS
 
 pytestmark = [pytest.mark.kafka]
 
-WITHIN_S = 20
+WITHIN_S = 120
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import os
 import signal
@@ -36,7 +37,9 @@ from tests.support.processes import free_port_with_a_bus
 from tests.support.redis_cli import find_redis_cli
 
 from amends.compensators.core.idempotency_registry import ClaimGranted, ClaimRequest, Registry, State
+from amends.compensators.redis.client import create_redis_client
 from amends.compensators.redis.registry import RegistryUnusable
+from amends.compensators.service import startup
 from amends.compensators.service.startup import opened_registry
 from amends.compensators.settings import CompensatorSettings
 from amends.local.supervision.child_process import free_port
@@ -80,6 +83,12 @@ async def sockets_are_closed() -> AsyncIterator[None]:
     while left := open_sockets():
         assert time.monotonic() < give_up_at, left
         await asyncio.sleep(0.01)
+
+
+@pytest.fixture
+def patient_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a loaded machine, Redis can take longer to answer than the client waits by default."""
+    monkeypatch.setattr(startup, "create_redis_client", functools.partial(create_redis_client, timeout_ms=60_000))
 
 
 @dataclass
@@ -128,6 +137,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
         yield made
 
 
+@pytest.mark.usefixtures("patient_client")
 async def test_a_least_privilege_user_runs_every_operation_over_tls_without_a_warning(
     servers: Servers, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -138,6 +148,7 @@ async def test_a_least_privilege_user_runs_every_operation_over_tls_without_a_wa
     assert caplog.text == ""
 
 
+@pytest.mark.usefixtures("patient_client")
 async def test_closing_the_registry_closes_its_tls_socket(servers: Servers) -> None:
     async with opened_registry(settings(servers.ports["good"], **servers.tls()), lambda: None) as registry:
         assert await works(registry)
@@ -157,6 +168,7 @@ async def test_the_registry_closes_although_redis_does_not_end_the_tls_session(s
         os.kill(pid, signal.SIGCONT)
 
 
+@pytest.mark.usefixtures("patient_client")
 async def test_user_and_password_may_be_in_the_url(servers: Servers) -> None:
     url = f"redis://{USER}:word-of%3Aamends%2F%25@127.0.0.1:{servers.ports['plain']}/0"
     given = CompensatorSettings.model_validate({"redis_url": url})
@@ -164,6 +176,7 @@ async def test_user_and_password_may_be_in_the_url(servers: Servers) -> None:
         assert await works(registry)
 
 
+@pytest.mark.usefixtures("patient_client")
 async def test_a_client_certificate_with_a_password_is_presented_if_redis_requires_one(servers: Servers) -> None:
     me = servers.authority.sign("amends", password="pass phrase")
     own = {
@@ -321,6 +334,7 @@ def _replicas_of(sentinel: Any) -> int:
     return int(sentinel.sentinel_masters()["registry"]["num-slaves"])
 
 
+@pytest.mark.usefixtures("patient_client")
 async def test_with_sentinels_the_registry_continues_on_the_new_primary(
     watched: Watched, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -377,6 +391,7 @@ def cluster(tmp_path: Path) -> Iterator[Servers]:
         yield Servers({"first": ports[0]}, authority, tmp_path)
 
 
+@pytest.mark.usefixtures("patient_client")
 async def test_a_cluster_with_tls_and_a_least_privilege_user_serves_many_workflows(
     cluster: Servers, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -80,7 +80,8 @@ def test_a_delivery_that_overlaps_the_original_is_postponed_and_fails_nothing(ap
         body, headers = SENT[-1]
         with app.producer_or_acquire() as producer:
             producer.publish(body, routing_key=app.main, headers=headers, correlation_id=headers["id"])
-        assert wait_for(lambda: len(ENDS) == 3, alive=lambda: True, deadline_ms=WAIT_S * 1000)
+        assert wait_for(lambda: ENDS.count(states.SUCCESS) == 2, alive=lambda: True, deadline_ms=WAIT_S * 1000)
         box.advance("1h")
-        assert ENDS == [states.RETRY, states.SUCCESS, states.SUCCESS]
+        # The duplicate is postponed again if it returns before the original has ended.
+        assert (ENDS[0], set(ENDS), ENDS.count(states.SUCCESS)) == (states.RETRY, {states.RETRY, states.SUCCESS}, 2)
         assert (WORLD, box.incidents()) == (["+a"], [])

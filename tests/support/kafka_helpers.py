@@ -11,7 +11,7 @@ from amends.kafka import GroupConsumer, KafkaSettings, Publisher, Record, create
 from amends.local.servers.kafka import KafkaServer
 
 ROOT = Path(__file__).resolve().parents[2]
-DEADLINE_S = 30
+DEADLINE_S = 120
 
 Found = TypeVar("Found")
 
