@@ -16,11 +16,11 @@ from tests.killing.components import Components, signal_tree
 from tests.killing.external_services import FaultProxies, gates
 from tests.killing.fault_proxy import pause
 from tests.killing.kill_plans import FROZEN_MS, Act, AgentExit, Plan, Strike, allowed
+from tests.killing.late_calls import CallListener
 
 from amends.kafka.settings import KafkaSettings
 from amends.local.scenarios.event_text import CLOSED, Line
 from amends.local.scenarios.services import DemoServices, demo_services, payment_method
-from amends.local.scenarios.topic_listener import TopicListener
 from amends.local.servers.provision import Servers
 from amends.local.story.agent import FAILED as REFUSED_EXIT
 from amends.local.story.audit import ServiceEffect, audit_effects
@@ -77,7 +77,7 @@ class KillRunner:
         self.runs: dict[str, Run] = {}
         self.stage = stage or Components(parts, self._tell)
         self.stage.told = self._tell
-        self.listener = TopicListener(settings, self._heard)
+        self.listener = CallListener(settings, self._heard)
         self.orders = gates.orders
         self.orders.hit = self._hit
         self.lines: list[str] = []
@@ -162,12 +162,19 @@ class KillRunner:
             phase = self.listener.ask(lambda narrator: narrator.phase(run.order))
             incidents = self.listener.ask(lambda narrator: narrator.open_incidents(run.order))
             run.phase = str(phase.value)
-            if phase in CLOSED or (incidents and phase not in CLOSED and self._stands_still(run)):
+            is_closed = phase in CLOSED and not self._will_reopen(run)
+            if is_closed or (incidents and not is_closed and self._stands_still(run)):
                 return
             if self.listener.failure is not None:
                 raise self.listener.failure
             time.sleep(LOOK_EVERY_S)
         run.problems.append(f"not closed after {CLOSED_DEADLINE_S:.0f} s: {run.phase}")
+
+    def _will_reopen(self, run: Run) -> bool:
+        """Whether an agent that woke after its rollback has made effects that the processor has yet to read."""
+        if not self.listener.has_late_call(run.order):
+            return False
+        return any(thing.order == run.order and thing.is_in_effect for thing in self.outside.world())
 
     def _stands_still(self, run: Run) -> bool:
         """Whether an open incident has stood for half the deadline: it may still be closed by a late fact."""
