@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from amends.producers.execution import clock
 from amends.producers.execution.runtime import Runtime
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
+from amends.producers.model.error_messages import TURNED_PHASES
 from amends.producers.model.ledger import History, Listener, OnWritten
 from amends.producers.settings import ProducerSettings
 from amends.producers.standalone import use
@@ -229,7 +230,8 @@ class MemoryLedger:
             return False
         fenced = isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED and FENCE in fact.attributes
         if fact.epoch != state.epoch:
-            return fenced or fact.status is WorkflowStatus.ROLLBACK_REQUESTED or RESOLVE in fact.attributes
+            is_late = isinstance(fact, StepEvent) and state.phase in TURNED_PHASES
+            return fenced or is_late or fact.status is WorkflowStatus.ROLLBACK_REQUESTED or RESOLVE in fact.attributes
         if isinstance(fact, StepEvent):
             if fact.approval is not None or fact.step_id in state.approvals:
                 self._approval(state, fact, offset)

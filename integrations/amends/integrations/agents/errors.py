@@ -7,6 +7,7 @@ from typing import Any
 
 from amends.producers import Story
 from amends.producers.extension.model import NotDone
+from amends.schemas.commands import Phase
 from amends.tools.errors import AmendsError, CallEffect, Fault, NotApproved, WorkflowTurned
 
 
@@ -27,6 +28,11 @@ class RolledBack(WorkflowTurned):
         super().__init__(message, workflow_id=workflow_id, phase=phase)
         self.report = report or Story(message)
         self.result = result
+
+
+def build_bare_report(error: WorkflowTurned) -> Story:
+    """Return the report of a rollback whose status could not be looked up."""
+    return Story(error.message, complete=error.phase != Phase.TURNED)
 
 
 class NotProtected(AmendsError):

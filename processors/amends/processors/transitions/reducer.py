@@ -245,7 +245,8 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         after = _after_success(step, after, offset, at_ms)
     if status is not _HEARTBEAT:
         after = approvals.after_step_event(workflow, after, event, offset, at_ms)
-    if status is _STARTED and FENCE in event.attributes:
+    # The agent of a late call takes its rollback for unfinished until it has a status as of that call.
+    if (status is _STARTED and FENCE in event.attributes) or (status is not _HEARTBEAT and workflow.is_rolled_back):
         workflow.put_header(replace(workflow.header, fenced_offset=offset))
     failed = status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
     may_be_retry = event.may_repeat or (

@@ -36,7 +36,7 @@ from amends.producers.model.ledger import (
     filter_by_run,
 )
 from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure, qualified_name
-from amends.producers.model.rollback_report import is_rollback_over
+from amends.producers.model.rollback_report import build_workflow_story, is_rollback_over
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 
 __all__ = [
@@ -78,6 +78,7 @@ __all__ = [
     "Tracking",
     "Unwritten",
     "Write",
+    "build_workflow_story",
     "failure",
     "filter_by_run",
     "is_rollback_over",

@@ -68,6 +68,7 @@ class StatusView(SelectiveRecord):
     attributes: Mapping[str, str] = field(default_factory=dict)
     folded_to: int = UNKNOWN_OFFSET
     started_at_ms: int = 0  # the append time of the STARTED that began the workflow; 0 if it is not known
+    omits_calls: bool = False  # it reports a rollback as of before the agent's latest call; see `with_unread_calls`
 
     _NOT_COMPARED = ("attributes", "folded_to", "started_at_ms")
 

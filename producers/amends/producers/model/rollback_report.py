@@ -6,8 +6,14 @@ from dataclasses import dataclass
 
 from amends.producers.model.effects import StatusView
 from amends.producers.model.error_messages import TURNED_PHASES
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.facts import PAUSED
+
+_UNREAD_CALLS = (
+    "The agent's latest calls may still be in effect. The rollback covers them once the processor has read them. "
+    "Its report from before them is:"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +80,18 @@ def build_workflow_story(status: StatusView | WorkflowEcho) -> Story:
 def is_rollback_over(status: StatusView | WorkflowEcho) -> bool:
     """Whether every step that is to be undone, if any, has been undone or waits for an operator."""
     return not status.open_undos and not (isinstance(status, StatusView) and status.stopped)
+
+
+def with_unread_calls(status: StatusView) -> StatusView:
+    """Return a status that is older than one of the agent's calls, with any rollback shown as unfinished.
+
+    An agent that has lost its lease makes calls until it hears of that, so its rollback may have closed without them.
+    """
+    is_whole = status.phase in TURNED_PHASES and not status.stopped
+    if status.omits_calls or (status.known and not is_whole):
+        return status
+    status = replace(status, story=f"{_UNREAD_CALLS} {status.story}".rstrip(), omits_calls=True)
+    return replace(status, phase=Phase.TURNED, open_undos=max(1, status.open_undos)) if is_whole else status
 
 
 def build_rollback_report(asked: str, status: StatusView) -> Story:

@@ -30,7 +30,7 @@ from amends.integrations.agents.adapter import Verdict
 from amends.integrations.agents.conversation.notes import save_notes
 from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after
 from amends.integrations.agents.ending import Ending, find_missing, find_unrecovered, why_failed
-from amends.integrations.agents.errors import NotProtected, RolledBack
+from amends.integrations.agents.errors import NotProtected, RolledBack, build_bare_report
 from amends.integrations.agents.identity import task_workflow_id
 from amends.integrations.agents.run.approvals import RunApprovals
 from amends.integrations.agents.run.start import REPEATED_ID
@@ -334,7 +334,7 @@ class RunEnd(RunApprovals):
             self._workflow.abandon(step_id)
 
     def _turned(self, error: WorkflowTurned, report: Story | None) -> str:
-        self.report = report or Story(error.message)
+        self.report = report or build_bare_report(error)
         return "its success was not accepted"
 
     def _notify(self) -> None:

@@ -42,7 +42,7 @@ from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.notes import save_notes
 from amends.integrations.agents.conversation.open_tasks import OpenTasks, build_busy_error
 from amends.integrations.agents.conversation.turns import KEPT_OPEN, REASON, Turns
-from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected, RolledBack
+from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected, RolledBack, build_bare_report
 from amends.integrations.agents.identity import find_id_form, join_id, task_workflow_id
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.subagents.open_children import OpenChildren, find_open_children, find_unclosed_children
@@ -50,7 +50,7 @@ from amends.integrations.agents.subagents.repeats import Repeats
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Outcome, Runtime, Story, look_up, workflow
 from amends.producers.extension import configure, recording_runtime, unbind
-from amends.producers.extension.model import Tracking
+from amends.producers.extension.model import Tracking, build_workflow_story
 from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowEvent
 from amends.tools.calling.blocks import find_owner
@@ -417,7 +417,7 @@ class RunStart(ABC):
     def _cannot_resume(self, error: WorkflowTurned) -> WorkflowTurned:
         if error.workflow_id not in ("", self.workflow_id):  # the parent is being rolled back
             return error
-        self.report = self._look_up() or Story(error.message)
+        self.report = self._look_up() or build_bare_report(error)
         message = (
             f"workflow {self.workflow_id!r} has been rolled back, so the run cannot be resumed: its checkpoint "
             f"describes effects that are gone. Start a new task.\n{self.report}"
@@ -446,6 +446,9 @@ class RunStart(ABC):
             self._outer_call.stop(error)
 
     def _look_up(self) -> Story | None:
+        handle = None if self._calls is None else self._calls.handle
+        if handle is not None and handle.status is not None and handle.status.omits_calls:
+            return build_workflow_story(handle.status)  # a lookup could find the same old status, and trust it
         with suppress(LedgerUnavailable):
             found = look_up(self.workflow_id, runtime=self._settings.of_workflow.get("runtime"))
             return None if found is None else found.story

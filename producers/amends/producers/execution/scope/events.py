@@ -57,6 +57,7 @@ from amends.schemas.facts import (
     UNDO_UNRESOLVED,
     Failure,
     StepEvent,
+    StepStatus,
     WorkflowEvent,
     WorkflowStatus,
 )
@@ -67,6 +68,7 @@ from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 logger = logging.getLogger(__name__)
 
 _UPGRADING = "AMENDS_KAFKA__RECORDS_OF is set"
+_WITHOUT_NEWS = WITHOUT_EFFECT | {StepStatus.REQUESTED, StepStatus.HEARTBEAT}  # they cannot reveal an effect
 
 
 class Process(Protocol):
@@ -357,6 +359,8 @@ class EventTracker:
             else:
                 ended = heartbeats.attempts.pop(event.attempt, None)
                 self.call_log.note(event, is_awaited=is_awaited)
+                if not (is_awaited or self._opening.observe or event.status in _WITHOUT_NEWS):
+                    self._status.note_call(max(self.acknowledged_to, self._status.folded_to) + 1)  # or later
         if self._tree_undos.deciding:
             self._tell_relatives(event)
         if ended is not None and ended.started.destroys:
@@ -375,12 +379,18 @@ class EventTracker:
                 self.acknowledged_to = write.offset
         elif event.status is WorkflowStatus.CHILD_STARTED:
             self._status.announced = LedgerPosition(event.epoch, write.offset)
+            if (parent := self._parent) is not None:
+                with parent._lock:
+                    parent._status.note_call(write.offset)
         if isinstance(event, StepEvent):
             with self._lock:
                 if event.status is not STARTED:
                     self._withdrawn.pop(event.attempt, None)
                     self.call_log.release(event)
+                    if event.status not in _WITHOUT_NEWS:
+                        self._status.note_call(write.offset)
                     return write
+                self._status.note_started(write.offset)
                 self.call_log.record_position(event, write.offset)
                 if self._results is not None:
                     self._results.record_position(event, write.offset)

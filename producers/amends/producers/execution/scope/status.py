@@ -10,6 +10,7 @@ from amends.producers.flows.child_workflows import with_parent_rollback
 from amends.producers.flows.lifecycle import Opening
 from amends.producers.model.effects import AwaitApproval, AwaitReport, StatusView
 from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.rollback_report import with_unread_calls
 from amends.producers.model.savepoints import LedgerPosition
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
@@ -43,6 +44,7 @@ class StatusTracker:
         self._lock = lock
         self._early: tuple[WorkflowEcho, ...] = ()  # records that arrived before STARTED was acknowledged
         self._known_epoch: int | None = None  # the latest epoch that the agent knows about
+        self._called_to = -1  # the highest offset of an event that says that a call may have had an effect
         self._continued_in = -1  # the epoch in which it last continued after a rollback
         self._parent: StatusTracker | None = None
         self._children: set[StatusTracker] = set()
@@ -78,7 +80,20 @@ class StatusTracker:
     def apply(self, record: WorkflowEcho) -> None:
         """Make an admitted record the current status. Call `notify` after releasing the lock."""
         self.folded_to = record.folded_to
-        self.latest = self._with_parent_status(self._build_view(record))
+        view = self._build_view(record)
+        self.latest = self._with_parent_status(with_unread_calls(view) if self.folded_to < self._called_to else view)
+
+    def note_call(self, offset: int) -> None:
+        """Note that a call may have had an effect which no status from before `offset` accounts for."""
+        if offset > self._called_to:
+            self._called_to = offset
+            if self.latest is not None and self.folded_to < offset:
+                self.latest = with_unread_calls(self.latest)
+
+    def note_started(self, offset: int) -> None:
+        """Note a call's STARTED, unless a rollback is known, so that the fence keeps the call from being made."""
+        if self.latest is not None and self.latest.known and self.latest.phase is Phase.RUNNING:
+            self.note_call(offset)
 
     def _build_view(self, record: WorkflowEcho) -> StatusView:
         if self._known_epoch is None:
