@@ -122,7 +122,7 @@ def test_an_update_of_other_columns_is_kept_and_named(shop, sandbox, lost_answer
     fail_before(sandbox, shop, "update orders set state = 'secret'", "update orders set note = 'secret' where id = 2")
     assert shop.run("select state, note from orders where id = 2") == [("open", "secret")]
     text = find_later_update(read_evidence(sandbox))
-    assert "other columns of the row (id = 2) of orders" in text
+    assert "updated the row (id = 2) of orders" in text
     assert "secret" not in text
 
 
@@ -144,7 +144,7 @@ def test_every_row_that_another_workflow_wrote_is_named_before_or_after_a_decisi
     assert f"{named}. To restore only the rows" in incident.detail
     sandbox.decide(incident, decision, arguments={"skip_conflicts": True} if decision == "edit-args" else None)
     result = sandbox.incidents()[0].detail if decision == "edit-args" else read_evidence(sandbox)
-    assert "other columns of the row (id = 3) of orders. If it also wrote the same value" in result
+    assert "updated the row (id = 3) of orders. If it also wrote the same value" in result
 
 
 def test_skipping_is_not_offered_for_a_single_row(shop, sandbox):

@@ -261,12 +261,12 @@ def test_another_actors_version_in_a_bucket_is_kept_without_an_operator(world, s
     ("scene", "row", "status", "note"),
     [
         ("same", ("v1", None), "stuck", "changed_since"),
-        ("other", ("v0", "theirs"), "needs-check", "other columns of the row (id = 1) of other"),
-        ("earlier", ("v0", "theirs"), "needs-check", "other columns of the row (id = 1) of earlier"),
+        ("other", ("v0", "theirs"), "needs-check", "updated the row (id = 1) of other"),
+        ("earlier", ("v0", "theirs"), "needs-check", "updated the row (id = 1) of earlier"),
     ],
 )
 def test_another_workflows_write_to_a_row_is_reported(world, scene, row, status, note):
     [member] = world.rewinds.members(world.late[scene], MemberQuery()).rows
     assert (world.database.run(f"select state, note from {scene}"), member.status) == ([row], status)
     assert note in member.note
-    assert "the same value outside a workflow" in world.rewinds.get(world.late[scene]).warning
+    assert "who has only read its rows" in world.rewinds.get(world.late[scene]).warning

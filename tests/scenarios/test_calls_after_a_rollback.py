@@ -1,5 +1,6 @@
 """An agent that makes calls before it hears of its rollback is not told that the rollback has finished."""
 
+# ruff: noqa: PT012 - the end of the block raises the error
 from __future__ import annotations
 
 from contextlib import suppress
@@ -18,14 +19,14 @@ MEMBERS = []
 WARNING = "The agent's latest calls may still be in effect"
 
 
-class Full(Exception):
+class FullError(Exception):
     pass
 
 
-@compensable("grant", refused_by=(Full,))
+@compensable("grant", refused_by=(FullError,))
 def grant(who: str) -> str:
     if who == "nobody":
-        raise Full
+        raise FullError
     MEMBERS.append(who)
     return who
 
@@ -145,7 +146,7 @@ def test_a_late_call_without_an_effect_is_answered_with_a_new_status(delay):
     with workflow("test") as wf:
         grant("Ada")
         delay.roll_back_unnoticed()
-        with suppress(Full):
+        with suppress(FullError):
             grant("nobody")
         delay.catch_up()
         report = wf.fail("it gives up", within="1s")

@@ -1,11 +1,12 @@
-"""The sentence with which a PostgreSQL undo reports that another workflow has updated its rows since.
+"""The sentence with which a PostgreSQL undo reports that another writer has updated its rows since.
 
-The undo puts the sentence in its evidence, where an operator reads it. A rewind reads it there too.
+The undo puts the sentence in its evidence, where an operator reads it. A workflow's report and a rewind read it
+there too.
 """
 
 from __future__ import annotations
 
-_START = "Another workflow has updated other columns of "
+_START = "Another writer has since updated "
 
 
 def describe_later_update(rows: str) -> str:

@@ -14,6 +14,7 @@ SECTIONS = {
     "Conflicts": "amends.integrations.postgres.undo.restore",
     "Rows and keys": "amends.integrations.postgres.undo.rows",
     "Writes of the same value": "amends.integrations.postgres.undo.later_writes",
+    "Writes outside workflows": "amends.integrations.postgres.undo.outside_writes",
     "MCP servers": "amends.integrations.catalog.postgres",
 }
 

@@ -42,7 +42,7 @@ class MemberStatus(StrEnum):
     STUCK = "stuck"  # Its rollback needs an operator. The rewind goes on by itself afterwards.
     UNDONE = "undone"
     PARTLY_UNDONE = "partly-undone"  # Its rollback has ended, and some effects remain.
-    NEEDS_CHECK = "needs-check"  # Its rollback has ended, but another workflow has interfered. See `conflict`.
+    NEEDS_CHECK = "needs-check"  # Its rollback has ended, but another writer has interfered. See `conflict`.
 
 
 ENDED = (MemberStatus.UNDONE, MemberStatus.PARTLY_UNDONE, MemberStatus.NEEDS_CHECK)

@@ -188,7 +188,7 @@ def with_results(rewind: Rewind, members: Sequence[Member]) -> Rewind:
 
 def with_message(rewind: Rewind) -> Rewind:
     """Return the rewind with the sentences that say what is happening and what to do next."""
-    why = "a check, because another workflow has used the same resource."
+    why = "a check, because someone else has used the same resource."
     check = _count(rewind.states.get(MemberStatus.NEEDS_CHECK, 0), "workflow needs", "workflows need", why)
     return replace(rewind, message=" ".join(filter(None, [*_describe(rewind), check])))
 

@@ -34,7 +34,11 @@ Prints = Annotated[bool, typer.Option("--print", help="Print the SQL for a migra
 @app.command()
 def install(
     counter: Annotated[
-        Names, typer.Option(metavar="COLUMN", help="A numeric column to undo by difference, such as stock.quantity.")
+        Names,
+        typer.Option(
+            metavar="COLUMN",
+            help="A number that writers only add to, such as stock.quantity. The undo subtracts the difference.",
+        ),
     ] = None,
     ignore: Annotated[
         Names, typer.Option(metavar="COLUMN", help="A column that every write sets, such as updated_at.")

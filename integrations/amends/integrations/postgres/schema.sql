@@ -59,7 +59,7 @@ create table if not exists amends.closed (
     tag uuid primary key,
     is_undone boolean not null default false,
     remainder text, -- what an undo that skipped conflicts has left
-    evidence text -- what a complete undo has reported, in case its answer is lost
+    evidence text -- the undo's first conflict, and then its result, in case that answer is lost
 );
 
 create or replace function amends.version() returns int language sql immutable return 1;

@@ -9,6 +9,7 @@ from amends.console.views.read_model import LatestByKey
 from amends.kafka.records import Record
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.facts import UndoEvent, UndoStatus
+from amends.schemas.later_updates import find_later_update
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.text import escape_line, format_count, shell_command
 from amends.schemas.topics import Topics
@@ -73,6 +74,8 @@ def _describe_undo(event: UndoEvent) -> str:
     if event.status not in _OUTCOMES:
         return ""
     line = f"undo      {event.workflow_id}: {event.tool_name or event.step_id} {_OUTCOMES[event.status]}"
+    if update := find_later_update(event.evidence):
+        return f"{line}, but needs a check. {update}"
     if event.error is None:
         return line
     return f"{line} ({event.error.type}). See: {shell_command('amends workflows show', event.workflow_id)}"

@@ -21,6 +21,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Origin
 from amends.schemas.keys import CREDIT_PREFIX, MCP_CALL_MARK, undo_key
+from amends.schemas.later_updates import find_later_update
 from amends.schemas.rules.incident_decisions import command_for, decisions_for
 from amends.schemas.rules.incident_kinds import find_kind
 from amends.schemas.text import escape_line
@@ -177,6 +178,8 @@ def fate(workflow: Workflow, step: Step) -> str:
         return f"waits for the decision on {later.tool_name}, a later write to the same record"
     if undo.state is UNDO_DUE and undo.attempt:
         return f"waits for attempt {undo.attempt + 1} of its undo"
+    if undo.state is UndoState.UNDONE and find_later_update(undo.evidence):
+        return "undone, but needs a check: another writer had updated the same rows"
     return _OF_UNDO[undo.state]
 
 

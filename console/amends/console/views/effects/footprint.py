@@ -44,7 +44,7 @@ class Call(Struct, array_like=True, frozen=True, gc=False):
     lane: str = ""  # of its undo
     incident_step_id: str = ""  # its step, if that has had an incident
     compared: tuple[str, ...] = ()  # the names of the record that its undo compares with what the call wrote
-    later_update: str = ""  # its undo's report that another workflow had updated its rows
+    later_update: str = ""  # its undo's report that another writer had updated its rows
 
     @property
     def overwrites(self) -> bool:
@@ -235,7 +235,7 @@ def warn_of_database_undos(calls: Iterable[Call]) -> str:
     if not any(call.tables for call in calls):
         return ""
     return (
-        "A database undo cannot see who has only read its rows, or has written the same value outside a workflow. "
+        "A database undo cannot see who has only read its rows, as ON CONFLICT DO NOTHING does. "
         "It subtracts a counter's difference even from a value that someone has set since."
     )
 

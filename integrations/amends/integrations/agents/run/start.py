@@ -42,7 +42,13 @@ from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.notes import save_notes
 from amends.integrations.agents.conversation.open_tasks import OpenTasks, build_busy_error
 from amends.integrations.agents.conversation.turns import KEPT_OPEN, REASON, Turns
-from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected, RolledBack, build_bare_report
+from amends.integrations.agents.errors import (
+    ApprovalOverdue,
+    EarlierTaskOpen,
+    NotProtected,
+    RolledBack,
+    build_bare_report,
+)
 from amends.integrations.agents.identity import find_id_form, join_id, task_workflow_id
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.subagents.open_children import OpenChildren, find_open_children, find_unclosed_children

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
@@ -25,6 +26,8 @@ from amends.tools.answers import (
 
 if TYPE_CHECKING:
     from amends.integrations.postgres.database import Database
+
+logger = logging.getLogger(__name__)
 
 # The images' text must be read and compared under the settings of `amends.capture`. The path has the
 # extensions with operators: hstore, and those such as citext by which keys are compared.
@@ -108,11 +111,27 @@ def undo(
             )
             is_committing = True
     except ConflictError as conflict:
+        _note_conflict(step, conflict)
         may_skip &= not isinstance(conflict, DefinitionError)
         return InUse(f"Nothing was restored, because {conflict}" + (f". {_CHOICES}" if may_skip else ""))
     except DatabaseError as error:
         return Unknown(str(error)) if is_committing else NotUndone(str(error))
+    if updated:
+        logger.warning(
+            "the undo of a transaction in workflow %r needs a check: %s", current_step().workflow_id, evidence
+        )
     return InUse(remainder) if remainder else Undone(evidence)
+
+
+def _note_conflict(step: Step, conflict: Exception) -> None:
+    """Keep the first conflict, so that `outside_writes` can tell an operator's repair from the writes before it."""
+    from amends.integrations.postgres.database import DatabaseError, literal
+
+    with suppress(DatabaseError), _closed(step) as (database, _):  # if this fails, a repair needs undo-anyway
+        database.execute(
+            f"update amends.closed set evidence = {literal(str(conflict))} "
+            f"where tag = '{_tag_of(step)}' and evidence is null"
+        )
 
 
 def verify(step: Step) -> Undone | StillThere | Unknown:

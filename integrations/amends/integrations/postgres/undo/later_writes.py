@@ -13,10 +13,11 @@ A parent, a child and a resumed workflow count as other workflows. So if paralle
 parent's rollback may need `undo-anyway`.
 
 The log does not say which columns an UPDATE named. If one changed only other columns, the undo runs and keeps them. Its
-result on the workflow's timeline then names the rows, and a rewind reports "Needs a check".
+result on the workflow's timeline and the compensator's log then name the rows, the workflow's report asks for a check,
+and a rewind reports "Needs a check".
 
-Writes outside workflows are not logged, and neither are statements that write no row, such as an upsert with `DO
-NOTHING` or with a WHERE clause that excludes the row. The undo takes back a value that they relied on.
+A statement that writes no row leaves no trace, such as an upsert with `DO NOTHING` or with a WHERE clause that excludes
+the row. The undo takes back a value that it relied on.
 
 The undo reads each later logged write of its rows while it locks them, unless it restores only counters.
 """
@@ -29,41 +30,50 @@ from datetime import datetime
 from amends.integrations.postgres.database import Database, literal
 from amends.integrations.postgres.transactions import BLOCK_IN_TAG
 from amends.integrations.postgres.undo.constraints import Violation
-from amends.integrations.postgres.undo.tables import IMAGE, KEYS_SHOWN, NET, UPDATED, Table, describe_more, names_of
+from amends.integrations.postgres.undo.tables import (
+    IMAGE,
+    KEYS_SHOWN,
+    NET,
+    UPDATED,
+    Table,
+    describe_more,
+    names_of,
+    search_log,
+)
 
-_PROBLEM = "was written again by another workflow, which may have set the same value"
+_BY_WORKFLOW = "was written again by another workflow, which may have set the same value"
+_BY_OUTSIDER = "was written again outside any workflow, by a writer that may have set the same value"
 
 _LATER = f"""
-select is_conflict, count(*), array_agg(n.id) filter (where is_conflict)::text,
+select is_conflict, is_conflict and is_rewritten is true, count(*), array_agg(n.id) filter (where is_conflict)::text,
     (array_agg({{key}} order by n.id))[:{KEYS_SHOWN}]
 from {NET} n, lateral (select {{restored}} as restored offset 0) r, lateral (
-    select bool_or({{is_same_value}}) as is_conflict from amends.changes c
+    select coalesce(bool_or({{is_same_value}}), is_rewritten) as is_conflict from amends.changes c
     where ({{is_compared}}) and c.row_hash = amends.hash_row({IMAGE}, {{keys}}) and c.written_at > {{own_last}}
         and coalesce(pg_partition_root(c.relation), c.relation)::oid = n.relation and {{is_relevant}}
         and substr(c.tag::text, {BLOCK_IN_TAG.start + 1}, {BLOCK_IN_TAG.stop - BLOCK_IN_TAG.start}) <> {{own_block}}
         and not exists (select from amends.closed u where u.tag = c.tag and is_undone and remainder is null)
     ) later
-where {{rows}} and is_conflict is not null group by 1
+where {{rows}} and is_conflict is not null group by 1, 2
 """
 
 
 @dataclass(frozen=True, slots=True)
 class LaterWrites:
-    """What other workflows have written to one table's restored rows.
+    """What others have written to one table's restored rows.
 
     Attributes:
-        conflict: The rows to which they may have written the same value.
+        conflicts: The rows to which they may have written the same value.
         updated: Names the rest of the rows, in which they have changed other columns. It is "" if there are none.
     """
 
-    conflict: Violation | None
+    conflicts: list[Violation]
     updated: str
 
 
 def find_later_writes(database: Database, table: Table, tag: str, own_last: datetime) -> LaterWrites:
     """Find the writes after `own_last`. Call it once the rows are restored, because no writer is in flight then."""
     loose = names_of(each for each in table.columns if each.is_loose)
-    counters = names_of(each for each in table.columns if each.declared == "counter")
     keys, effect = names_of(table.keys), f"(c.after - coalesce(c.before, '') - {loose})"
     if table.keys:
         is_relevant = (
@@ -77,7 +87,7 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
         is_compared, is_same_value = "n.after is not null", "true"
     query = _LATER.format(
         key=table.key_text,
-        restored=f"n.after - n.before - {loose} - {counters}",
+        restored=table.restored,
         keys=keys if table.keys else "null",
         own_last=literal(own_last),
         own_block=literal(tag[BLOCK_IN_TAG]),
@@ -86,16 +96,13 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
         is_relevant=is_relevant,
         is_same_value=is_same_value,
     )
-    # With statistics from a log of few rows, the planner would scan the whole log for each restored row.
-    database.execute("set local enable_seqscan = off")
-    groups = database.execute(query).fetchall()
-    database.execute("set local enable_seqscan to default")
-    conflict, updated = None, ""
-    for is_conflict, count, ids, shown in groups:
+    groups = search_log(database, query)
+    conflicts, updated = [], ""
+    for is_conflict, is_outside, count, ids, shown in groups:
         if is_conflict:
-            conflict = Violation(ids, _PROBLEM)
+            conflicts.append(Violation(ids, _BY_OUTSIDER if is_outside else _BY_WORKFLOW))
         else:
             updated = table.describe_row(shown[0]) + (
                 f" and {describe_more(shown[1:], count - 1)}" if count > 1 else ""
             )
-    return LaterWrites(conflict, updated)
+    return LaterWrites(conflicts, updated)

@@ -31,6 +31,7 @@ from dataclasses import dataclass
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.constraints import Violation, add_swapped_twins, find_violations
 from amends.integrations.postgres.undo.later_writes import LaterWrites, find_later_writes
+from amends.integrations.postgres.undo.outside_writes import mark_outside_writes
 from amends.integrations.postgres.undo.rows import Rows
 from amends.integrations.postgres.undo.tables import (
     IMAGE,
@@ -48,7 +49,7 @@ _MOVED = "may be the same row as one that has a conflict"
 _CREATE_NET = f"""
 create table {NET} (
     id bigint generated always as identity primary key, relation oid, before hstore, after hstore, copies bigint,
-    is_moved boolean default false, problem text
+    is_moved boolean default false, is_rewritten boolean, problem text
 ) on commit drop
 """
 
@@ -83,7 +84,7 @@ where attrelid = {{oid}} and attnum > 0 and not attisdropped
 class Restored:
     """How many rows an undo has restored, and how many it has left because of a conflict, such as `example`.
 
-    `updated` names the restored rows in which other workflows have changed other columns, for each table.
+    `updated` names the restored rows that other writers have updated since, for each table.
     """
 
     rows: int = 0
@@ -120,8 +121,10 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
         logged = f"{of_tag} and transaction = '{transaction}'"
         parts = list(_load_parts(database, logged, is_forced=is_forced, skips_conflicts=skips_conflicts))
         database.execute(f"analyze {NET}")
-        for part in parts if is_forced else ():
-            part.rows.overrule()
+        for part in parts:
+            mark_outside_writes(database, part.rows.table, tag, logged, last_write)
+            if is_forced:
+                part.rows.overrule()
         find_later = functools.partial(find_later_writes, database, tag=tag, own_last=last_write)
         updated = _restore_parts(
             database, parts, logged, find_later, is_forced=is_forced, skips_conflicts=skips_conflicts
@@ -204,8 +207,8 @@ def _restore_parts(
             part.rows.restore()
             later = find_later(part.rows.table)
             updated.append(later.updated)
-            if later.conflict and not is_forced:
-                marks.append(_build_mark(later.conflict))
+            for conflict in () if is_forced else later.conflicts:
+                marks.append(_build_mark(conflict))
                 if not skips_conflicts:
                     database.execute(marks[-1])
             if not skips_conflicts:

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 
 NET = "pg_temp.amends_net"
-"""The net effect of one transaction, with a `problem` for each row that is not restored."""
+"""The net effect of one transaction, with a `problem` for each row that is not restored.
+
+`is_rewritten` is null unless a row was written outside any workflow since, and true if that is a conflict.
+"""
 
 INSERTED, DELETED = "n.before is null", "n.after is null"
 UPDATED = "n.before is not null and n.after is not null"
@@ -96,6 +100,12 @@ class Table:
         """The condition for this table's rows in `NET` that are still to be restored."""
         return f"n.relation = {self.oid} and n.problem is null"
 
+    @property
+    def restored(self) -> str:
+        """The SQL for the values that the transaction wrote to a row in `NET`, and that its undo compares."""
+        skipped = names_of(each for each in self.columns if each.is_loose or each.declared == "counter")
+        return f"n.after - coalesce(n.before, '') - {skipped}"
+
     def matches(self, image: str) -> str:
         """Return the condition that `t` has the primary key of an image."""
         return " and ".join(f"t.{each.sql} = {each.value_in(image)}" for each in self.keys)
@@ -125,6 +135,15 @@ def read_table(database: Database, oid: int) -> Table:
         raise DefinitionError("a table that the transaction wrote to has been dropped")
     columns = database.execute(_COLUMNS.format(oid=oid)).fetchall()
     return Table(oid, name, kind == "p", tuple(Column(*row) for row in columns))
+
+
+def search_log(database: Database, query: str) -> list[tuple[Any, ...]]:
+    """Run a query that looks up each row of `NET` in the log."""
+    # With statistics from a log of few rows, the planner would scan the whole log for each row.
+    database.execute("set local enable_seqscan = off")
+    found = database.execute(query).fetchall()
+    database.execute("set local enable_seqscan to default")
+    return found
 
 
 def names_of(columns: Iterable[Column]) -> str:

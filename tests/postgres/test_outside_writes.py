@@ -1,0 +1,175 @@
+"""An undo does not silently take back the same value that a writer outside any workflow has written since."""
+
+import contextvars
+import logging
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+from tests.postgres.databases import column, commit, wait_for_waiters
+
+from amends.producers import workflow
+
+SHOP = """
+create table orders (id int primary key, state text, note text, stock int, updated_at int);
+insert into orders select g, 'open', null, 10, 0 from generate_series(1, 3) g;
+create table lines (of int references orders on update cascade, n int, state text, primary key (of, n));
+create table zoned (id int, zone int, state text, primary key (id, zone)) partition by list (zone);
+create table zoned1 partition of zoned for values in (1); insert into zoned values (1, 1, 'open');
+create table twin (like orders including all); insert into twin table orders;
+"""
+CANCEL = "update orders set state = 'secret' where id = 1"
+INSERT = "insert into orders (id, state) values (4, 'secret')"
+
+
+@pytest.fixture
+def shop(database):
+    database.run(SHOP)
+    database.install(counters=["stock"], ignored=["updated_at"])
+    return database
+
+
+def fail_before(sandbox, database, own, *outside):
+    """Roll back a transaction after some that are made outside any workflow. Return the tables before the undo."""
+    with sandbox.failing_workflow():
+        commit(database, own)
+        for each in outside:
+            database.run(each)
+        return database.contents()
+
+
+def read_states(database):
+    return [state for (state,) in database.run("select state from orders order by id")]
+
+
+def read_fates(sandbox):
+    return {step.fate for step in sandbox.status().steps}
+
+
+SAME_VALUES = {
+    "repeated update": (CANCEL, [CANCEL], "(id = 1) of orders"),
+    "changed and changed back": (CANCEL, ["update orders set state = 'paid'", CANCEL], "(id = 1) of orders"),
+    "upsert": (INSERT, [f"{INSERT} on conflict (id) do update set state = excluded.state"], "(id = 4) of orders"),
+    "deleted and inserted again": (INSERT, ["delete from orders where id = 4", INSERT], "(id = 4) of orders"),
+    "written in a savepoint": (f"savepoint s; {CANCEL}; release s", [CANCEL], "(id = 1) of orders"),
+    "partition": ("update zoned set state = 'a'", ["update zoned1 set state = 'a'"], "(id = 1, zone = 1) of zoned"),
+    "before a vacuum": (CANCEL, [CANCEL, "vacuum (freeze, analyze) orders"], "(id = 1) of orders"),
+    "after a migration": (CANCEL, ["vacuum full orders", CANCEL], "(id = 1) of orders"),
+}
+
+
+@pytest.mark.parametrize("case", SAME_VALUES)
+def test_a_write_of_the_same_value_is_a_conflict(shop, sandbox, case):
+    own, outside, named = SAME_VALUES[case]
+    written = fail_before(sandbox, shop, own, *outside)
+    [incident] = sandbox.incidents()
+    assert (incident.kind, shop.contents()) == ("changed_since", written)
+    assert f"{named} was written again outside any workflow" in incident.detail
+    assert "secret" not in repr([incident, sandbox.events()])
+
+
+def test_a_workflows_write_of_the_same_key_in_another_table_does_not_hide_it(shop, sandbox):
+    with sandbox.failing_workflow():
+        commit(shop, CANCEL)
+        shop.run(CANCEL)
+        with workflow("other", detached=True):
+            commit(shop, "update twin set note = 'n'")
+    assert [each.kind for each in sandbox.incidents()] == ["changed_since"]
+
+
+NO_WRITES = {
+    "nothing": (CANCEL, "select 1"),
+    "own writes in savepoints": (f"savepoint a; {CANCEL}; savepoint b; {CANCEL}; savepoint c; {INSERT}", "select 1"),
+    "own write that was rolled back": (f"{CANCEL}; savepoint s; {CANCEL}; rollback to s", "select 1"),
+    "own write in an exception block": (f"do $$ begin {CANCEL}; exception when others then null; end $$", "select 1"),
+    "another row": (CANCEL, "update orders set state = state where id = 2"),
+    "a rolled back write": (CANCEL, f"begin; {CANCEL}; rollback"),
+    "a lock": (CANCEL, "select from orders for update"),
+    "a freeze": (CANCEL, "vacuum (full, freeze) orders"),
+    "a rewrite of the table": (CANCEL, "alter table orders alter updated_at type bigint"),
+    "a counter": ("update orders set stock = stock - 1", "update orders set stock = stock + 0"),
+}
+
+
+@pytest.mark.parametrize("case", NO_WRITES)
+def test_what_does_not_write_the_row_again_is_not_reported(shop, sandbox, case):
+    before = shop.contents()
+    fail_before(sandbox, shop, *NO_WRITES[case])
+    assert (sandbox.incidents(), shop.contents(), read_fates(sandbox)) == ([], before, {"undone"})
+
+
+@pytest.mark.parametrize("is_own", [True, False], ids=["own", "another workflow's"])
+@pytest.mark.parametrize(
+    "later",
+    [
+        "update orders set note = 'n'; update lines set state = 'b'",
+        "delete from lines; delete from orders",
+        "truncate orders cascade",
+        "update orders set id = 9 where id = 4; update orders set id = 8 where id = 9",
+    ],
+)
+def test_the_undo_of_a_later_transaction_is_not_an_outside_write(shop, sandbox, later, is_own):
+    before = shop.contents()
+    with sandbox.failing_workflow():
+        commit(shop, f"{INSERT}; insert into lines values (4, 1, 'a'); {CANCEL}")
+        if is_own:
+            commit(shop, later)
+        else:
+            with workflow("other", detached=True):
+                commit(shop, later)
+            sandbox.roll_back("other")
+    assert (sandbox.incidents(), shop.contents(), read_fates(sandbox)) == ([], before, {"undone"})
+
+
+@pytest.mark.parametrize("other", ["note = 'n'", "updated_at = 2", "stock = 3"])
+def test_a_write_that_changes_another_column_too_is_kept_and_reported(shop, sandbox, caplog, other):
+    with caplog.at_level(logging.WARNING):
+        fail_before(sandbox, shop, CANCEL, f"update orders set state = 'secret', {other} where id = 1")
+    assert (sandbox.incidents(), column(shop, f"select state from orders where {other}")) == ([], ["open"])
+    assert "postgres.transaction: undone, but needs a check" in sandbox.status().story
+    assert "workflow 'test' needs a check" in caplog.text
+    assert "updated the row (id = 1) of orders" in caplog.text
+    assert "secret" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("decision", "arguments", "states"),
+    [
+        ("retry", None, ["secret"] * 3),
+        ("undo-anyway", None, ["open"] * 3),
+        ("edit-args", {"skip_conflicts": True}, ["secret", "open", "open"]),
+    ],
+)
+def test_only_an_operator_who_overwrites_takes_the_value_back(shop, sandbox, decision, arguments, states):
+    fail_before(sandbox, shop, "update orders set state = 'secret'", CANCEL)
+    [incident] = sandbox.incidents()
+    sandbox.decide(incident, decision, arguments=arguments)
+    assert read_states(shop) == states
+
+
+def test_a_retry_succeeds_once_an_operator_has_repaired_every_row(shop, sandbox):
+    fail_before(sandbox, shop, "update orders set state = 'secret'", "update orders set state = 'paid' where id < 3")
+    for id in (1, 2):
+        [incident] = sandbox.incidents()
+        shop.run(f"update orders set state = 'secret' where id = {id}")
+        sandbox.decide(incident, "retry")
+    assert (sandbox.incidents(), read_states(shop)) == ([], ["open"] * 3)
+
+
+def test_the_undo_sees_a_write_that_commits_while_it_waits(shop, sandbox):
+    with psycopg.connect(shop.url, autocommit=True) as other, ThreadPoolExecutor(1) as pool:
+
+        def send(statements):
+            contextvars.Context().run(other.execute, statements)
+
+        def commit_when_awaited():
+            wait_for_waiters(shop)
+            send("commit")
+
+        with sandbox.failing_workflow():
+            commit(shop, CANCEL)
+            send(f"begin; {CANCEL}")
+            committed = pool.submit(commit_when_awaited)
+        committed.result()
+    assert [each.kind for each in sandbox.incidents()] == ["changed_since"]
+    assert read_states(shop) == ["secret", "open", "open"]
