@@ -5,6 +5,7 @@ from types import SimpleNamespace
 from amends.local.dev_server.activity import Activity
 from amends.schemas.commands import EndedEpoch, Phase, WorkflowEcho
 from amends.schemas.facts import Failure, UndoEvent, UndoStatus
+from amends.schemas.later_updates import describe_later_update
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import Topics
 
@@ -21,6 +22,13 @@ def test_a_failed_undo_is_one_line_without_escapes_or_the_errors_message():
     assert "could not be undone (Denied)" in line
     assert line.isprintable()
     assert "hunter2" not in line
+
+
+def test_an_undo_that_needs_a_check_names_the_rows():
+    evidence = f"1 row(s) were restored. {describe_later_update('the row (id = 7) of orders')}"
+    event = UndoEvent("w", "s", 0, 0, UndoStatus.UNDONE, "o", evidence=evidence)
+    line = Activity(TOPICS).apply(record(TOPICS.ledger, event))
+    assert "is undone, but needs a check. Another writer has since updated the row (id = 7) of orders." in line
 
 
 def test_each_rollback_is_printed_once():
