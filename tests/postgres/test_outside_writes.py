@@ -2,7 +2,9 @@
 
 import contextvars
 import logging
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import psycopg
 import pytest
@@ -68,13 +70,58 @@ def test_a_write_of_the_same_value_is_a_conflict(shop, sandbox, case):
     assert "secret" not in repr([incident, sandbox.events()])
 
 
-def test_a_workflows_write_of_the_same_key_in_another_table_does_not_hide_it(shop, sandbox):
+@pytest.mark.parametrize("writer", ["own", "kept", "undone", "undone before"])
+@pytest.mark.parametrize(
+    "statement",
+    ["update orders set note = 'n'", "update twin set note = 'n'", "delete from orders"],
+)
+def test_a_workflows_later_write_does_not_hide_it(shop, sandbox, statement, writer):
+    with sandbox.failing_workflow():
+        commit(shop, CANCEL)
+        if writer != "undone before":
+            shop.run(CANCEL)
+        with nullcontext() if writer == "own" else workflow("other", detached=True):
+            commit(shop, statement)
+        if writer.startswith("undone"):
+            sandbox.roll_back("other")
+        if writer == "undone before":
+            shop.run(CANCEL)
+    assert [each.kind for each in sandbox.incidents()] == ["changed_since"]
+    assert ("open",) not in shop.run("select state from orders where id = 1")
+
+
+@pytest.mark.parametrize(
+    "migration",
+    [
+        "vacuum full orders",
+        "alter table orders add extra int",
+        "alter table orders alter updated_at type bigint",
+        "grant select on orders to public",
+    ],
+)
+def test_a_write_before_a_migration_needs_a_check(shop, sandbox, migration):
+    fail_before(sandbox, shop, CANCEL, CANCEL, migration)
+    assert sandbox.status().story.startswith("undone, but needs a check: ")
+
+
+def test_a_write_before_the_workflows_own_truncation_needs_a_check(shop, sandbox):
     with sandbox.failing_workflow():
         commit(shop, CANCEL)
         shop.run(CANCEL)
-        with workflow("other", detached=True):
-            commit(shop, "update twin set note = 'n'")
-    assert [each.kind for each in sandbox.incidents()] == ["changed_since"]
+        commit(shop, "truncate orders cascade")
+    assert sandbox.status().story.startswith("undone, but needs a check: ")
+
+
+@pytest.mark.parametrize("earlier", ["stock = stock - 1", "updated_at = 1", "note = 'n'"])
+@pytest.mark.parametrize("then", ["select 1", "update orders set note = 'own'"])
+def test_the_undo_of_an_earlier_workflow_is_not_an_outside_write(shop, sandbox, earlier, then):
+    with workflow("other"):
+        commit(shop, f"update orders set {earlier} where id = 1")
+    with sandbox.failing_workflow():
+        commit(shop, "update orders set state = 'secret', updated_at = 2 where id = 1")
+        sandbox.roll_back("other")
+        commit(shop, then)
+    assert (sandbox.incidents(), read_fates(sandbox), read_states(shop)) == ([], {"undone"}, ["open"] * 3)
 
 
 NO_WRITES = {
@@ -86,7 +133,6 @@ NO_WRITES = {
     "a rolled back write": (CANCEL, f"begin; {CANCEL}; rollback"),
     "a lock": (CANCEL, "select from orders for update"),
     "a freeze": (CANCEL, "vacuum (full, freeze) orders"),
-    "a rewrite of the table": (CANCEL, "alter table orders alter updated_at type bigint"),
     "a counter": ("update orders set stock = stock - 1", "update orders set stock = stock + 0"),
 }
 
@@ -147,6 +193,14 @@ def test_only_an_operator_who_overwrites_takes_the_value_back(shop, sandbox, dec
     assert read_states(shop) == states
 
 
+def test_writing_the_same_value_once_more_is_no_repair(shop, sandbox):
+    fail_before(sandbox, shop, CANCEL, CANCEL)
+    shop.run(CANCEL)
+    sandbox.decide(sandbox.incidents()[0], "retry")
+    assert "If that write was your repair, use undo-anyway" in sandbox.incidents()[0].detail
+    assert read_states(shop)[0] == "secret"
+
+
 def test_a_retry_succeeds_once_an_operator_has_repaired_every_row(shop, sandbox):
     fail_before(sandbox, shop, "update orders set state = 'secret'", "update orders set state = 'paid' where id < 3")
     for id in (1, 2):
@@ -173,3 +227,43 @@ def test_the_undo_sees_a_write_that_commits_while_it_waits(shop, sandbox):
         committed.result()
     assert [each.kind for each in sandbox.incidents()] == ["changed_since"]
     assert read_states(shop) == ["secret", "open", "open"]
+
+
+def test_the_undo_of_an_insertion_does_not_deadlock_with_a_writer_that_refers_to_the_row(shop, sandbox):
+    with psycopg.connect(shop.url, autocommit=True) as other, ThreadPoolExecutor(1) as pool:
+
+        def finish_when_awaited():
+            wait_for_waiters(shop)
+            other.execute("update orders set updated_at = 5 where id = 4; commit")
+
+        with sandbox.failing_workflow():
+            commit(shop, INSERT)
+            contextvars.Context().run(other.execute, "begin; insert into lines values (4, 1, 'a')")
+            finished = pool.submit(finish_when_awaited)
+        finished.result()
+    [incident] = sandbox.incidents()
+    assert (incident.kind, column(shop, "select of from lines")) == ("changed_since", [4])
+    assert "deadlock" not in repr(sandbox.events())
+
+
+@pytest.mark.parametrize(
+    "late", ["update orders set state = 'shipped'", "update orders set note = 'n'", "delete from orders"]
+)
+def test_an_agent_that_commits_while_the_undo_waits_for_its_lock_causes_no_conflict(shop, sandbox, monkeypatch, late):
+    before, is_frozen, follow = shop.contents(), threading.Event(), sandbox.runtime.ledger.follow
+
+    def follow_until_frozen(id, listener):
+        return follow(id, lambda status: is_frozen.is_set() or listener(status))
+
+    monkeypatch.setattr(sandbox.runtime.ledger, "follow", follow_until_frozen)
+    with ThreadPoolExecutor(1) as pool, workflow("test") as wf, psycopg.connect(shop.url) as agent:
+        commit(shop, CANCEL)
+        agent.execute(late)
+        is_frozen.set()
+        rolled_back = pool.submit(sandbox.roll_back)
+        wait_for_waiters(shop)
+        agent.commit()
+        rolled_back.result()
+        wf.leave_open("1s")
+    sandbox.advance("1m")
+    assert (sandbox.incidents(), shop.contents(), read_fates(sandbox)) == ([], before, {"undone"})

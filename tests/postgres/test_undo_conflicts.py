@@ -241,7 +241,7 @@ def test_a_conflict_restores_nothing_until_the_operator_skips_it(shop, sandbox, 
     assert "secret" not in repr([incident, sandbox.events()])
     sandbox.decide(incident, "edit-args", arguments=SKIP)
     [rest] = sandbox.incidents()
-    assert "Of those, " in rest.detail
+    assert "Among the rows left, " in rest.detail
     assert "secret" not in repr([rest, sandbox.events()])
     sandbox.decide(rest, "accept-loss")
     assert (column(shop, query), sandbox.phase()) == (values, "CLOSED_WITH_LOSS")

@@ -150,6 +150,7 @@ def test_a_rollback_leaves_only_the_second_writers_work_or_names_a_conflict(data
                 outcomes["conflict"] += 1
             else:
                 assert not run.must_conflict, story
+                assert run.has_second_writer or "needs a check" not in sandbox.status(f"seed-{seed}").story, story
                 assert shop == read_cells(database, "control"), story
                 outcomes["restored beside a second writer"] += run.has_second_writer
     assert min(outcomes["conflict"], outcomes["restored beside a second writer"]) >= len(SEEDS) / 5, outcomes

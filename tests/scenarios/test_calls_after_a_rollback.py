@@ -12,6 +12,7 @@ from amends.producers import workflow
 from amends.producers.model.effects import Unwritten
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
+from amends.schemas.facts import StepStatus
 from amends.testing import Sandbox
 from amends.tools import WorkflowTurned, compensable
 
@@ -152,6 +153,17 @@ def test_a_late_call_without_an_effect_is_answered_with_a_new_status(delay):
         report = wf.fail("it gives up", within="1s")
     assert report.complete
     assert WARNING not in report.text
+
+
+def test_a_late_outcome_is_answered_with_a_status_even_if_it_changes_nothing(sandbox):
+    with sandbox.failing_workflow():
+        grant("Ada")
+    before = sandbox.status()
+    outcome = next(each for each in sandbox.events("test") if each.status is StepStatus.SUCCEEDED)
+    written = sandbox.runtime.ledger.write(outcome)
+    sandbox.settle()
+    assert before.folded_to < written.offset <= sandbox.status().folded_to
+    assert (sandbox.phase(), sandbox.undone()) == (Phase.COMPENSATED, ["grant"])
 
 
 def test_a_late_child_reopens_its_parents_rollback(delay):

@@ -62,7 +62,8 @@ class AmendsError(Exception):
         return str(self.args[0])
 
     def __str__(self) -> str:
-        return f"{self.message} {self.what_to_do}".rstrip()
+        separator = "\n" if "\n" in self.message else " "  # a report's last line is not a sentence
+        return f"{self.message}{separator}{self.what_to_do}".rstrip()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _rebuild, (type(self), self.message, dict(self.__dict__))
@@ -111,7 +112,7 @@ class WorkflowTurned(AmendsError):
     """The workflow is being rolled back or has been rolled back, so the tool was not called."""
 
     effect = CallEffect.NOT_CALLED
-    what_to_do = "Stop: this workflow is being rolled back. Start a new workflow for new work."
+    what_to_do = "Stop: this workflow cannot continue after its rollback. Start a new workflow for new work."
 
     def __init__(self, message: str, *, workflow_id: str = "", phase: str = "", epoch: int = -1) -> None:
         super().__init__(message)

@@ -1,4 +1,4 @@
-"""The rows of a rewind's report: one for each workflow, tool, outcome and currency. No I/O.
+"""The rows of a rewind's report. No I/O.
 
 The report has one row for each workflow, tool, outcome and currency. An irreversible call counts as remaining, even
 after its loss is accepted. So does a transaction that was restored only in part, with all its rows. The operator's
@@ -50,4 +50,6 @@ def _split_by_currency(totals: Totals) -> Iterator[tuple[int, Decimal | None, st
 def _explain(member: Member) -> str:
     if member.status is MemberStatus.LEFT_OUT:
         return "An operator left it out."
+    if member.incidents:
+        return f"{member.note} Incidents: {' '.join(member.incidents)}".lstrip()
     return member.note or ("Its rollback has not begun." if member.status is MemberStatus.READY else "")

@@ -23,6 +23,7 @@ from amends.schemas.facts import (
     UndoStatus,
     WorkflowEvent,
 )
+from amends.schemas.later_updates import find_later_update
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 _CLOSING = {UndoStatus.UNDONE: "undone", UndoStatus.NOTHING_TO_UNDO: "nothing to undo"}
@@ -154,9 +155,10 @@ def _with_undo_event(row: StepRow, event: UndoEvent) -> StepRow:
         return row
     count = f"attempt {event.attempt + 1}" + (f" of key version {event.generation}" if event.generation > 0 else "")
     description = _CLOSING.get(event.status) or f"{count} {event.status.value.lower()}"
+    check = ", needs a check" if find_later_update(event.evidence) else ", verified" if event.verified else ""
     return replace(
         row,
-        undo=description + (", verified" if event.verified else ""),
+        undo=description + check,
         undo_open=event.status is UndoStatus.STARTED,
         undo_closed=event.status in _CLOSING,
         verified=event.verified or row.verified,

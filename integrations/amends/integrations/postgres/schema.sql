@@ -30,6 +30,7 @@ begin
             before %1$s.hstore,
             after %1$s.hstore,
             row_hash int, -- of the last image
+            replaced xid, -- the writer of the image before
             written_at timestamptz not null default clock_timestamp()
         )', home);
         create index changes_tag on amends.changes (tag);
@@ -191,19 +192,20 @@ begin
             perform set_config('amends.unprotected', 'a TRUNCATE above READ COMMITTED, which may miss rows', true);
         end if;
         execute format(
-            'insert into amends.changes (tag, relation, operation, before, row_hash) '
-            'select $1, $2, $3, image, amends.hash_row(image, $4) '
-            'from (select operator(amends.#) t.* as image from only %s t offset 0) images',
+            'insert into amends.changes (tag, relation, operation, before, row_hash, replaced) '
+            'select $1, $2, $3, image, amends.hash_row(image, $4), writer '
+            'from (select operator(amends.#) t.* as image, xmin as writer from only %s t offset 0) images',
             tg_relid::regclass
         ) using left(current_setting('amends.tag'), 36)::uuid, tg_relid, 'T'::"char", keys;
         get diagnostics added = row_count;
     else
-        insert into amends.changes (tag, relation, operation, before, after, row_hash)
+        insert into amends.changes (tag, relation, operation, before, after, row_hash, replaced)
         select left(current_setting('amends.tag'), 36)::uuid, tg_relid, left(tg_op, 1)::"char", before, after,
-            amends.hash_row(coalesce(after, before), keys)
+            amends.hash_row(coalesce(after, before), keys), writer
         from (
             select case when tg_op <> 'INSERT' then operator(amends.#) old end as before,
-                case when tg_op <> 'DELETE' then operator(amends.#) new end as after
+                case when tg_op <> 'DELETE' then operator(amends.#) new end as after,
+                case when tg_op <> 'INSERT' then old.xmin end as writer
             offset 0
         ) images;
     end if;

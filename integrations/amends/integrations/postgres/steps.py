@@ -2,7 +2,7 @@
 
 The ledger acknowledges the step just before the COMMIT. If the ledger has not answered after two seconds, the
 transaction is rolled back to release its locks, and the commit raises `LedgerUnavailable` or `LedgerUncertain`. A
-transaction that commits after its workflow has failed, or that has the writes of two workflows, is rolled back and
+transaction whose workflow is known to have failed, or that has the writes of two workflows, is rolled back and
 raises `Rejected`. The ledger gets the tables and their row counts, which the console and `amends workflows show`
 display, and the rows stay in the database.
 

@@ -153,7 +153,8 @@ def _headline(workflow: Workflow) -> str:
         case Phase.TURNED:
             return f"being undone: {header.rollback_reason}"
         case Phase.COMPENSATED:
-            return f"undone: {header.rollback_reason}"
+            check = ", but needs a check" if any(map(_needs_check, workflow.steps)) else ""
+            return f"undone{check}: {header.rollback_reason}"
         case Phase.CLOSED_WITH_LOSS:
             kept = "observe mode, nothing was undone" if header.observe else "closed with a loss that was accepted"
             return f"{kept}: {header.rollback_reason}"
@@ -178,9 +179,13 @@ def fate(workflow: Workflow, step: Step) -> str:
         return f"waits for the decision on {later.tool_name}, a later write to the same record"
     if undo.state is UNDO_DUE and undo.attempt:
         return f"waits for attempt {undo.attempt + 1} of its undo"
-    if undo.state is UndoState.UNDONE and find_later_update(undo.evidence):
+    if _needs_check(step):
         return "undone, but needs a check: another writer had updated the same rows"
     return _OF_UNDO[undo.state]
+
+
+def _needs_check(step: Step) -> bool:
+    return step.undo is not None and step.undo.state is UndoState.UNDONE and bool(find_later_update(step.undo.evidence))
 
 
 def find_awaited_step(workflow: Workflow, step: Step) -> Step | None:

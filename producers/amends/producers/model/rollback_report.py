@@ -11,8 +11,8 @@ from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.facts import PAUSED
 
 _UNREAD_CALLS = (
-    "The agent's latest calls may still be in effect. The rollback covers them once the processor has read them. "
-    "Its report from before them is:"
+    "The agent's latest calls may still be in effect, because the following report is older than they are. "
+    "The rollback covers them once the processor has read them.\n"
 )
 
 
@@ -79,7 +79,7 @@ def build_workflow_story(status: StatusView | WorkflowEcho) -> Story:
 
 def is_rollback_over(status: StatusView | WorkflowEcho) -> bool:
     """Whether every step that is to be undone, if any, has been undone or waits for an operator."""
-    return not status.open_undos and not (isinstance(status, StatusView) and status.stopped)
+    return not status.open_undos and not (isinstance(status, StatusView) and (status.stopped or status.omits_calls))
 
 
 def with_unread_calls(status: StatusView) -> StatusView:
@@ -90,7 +90,7 @@ def with_unread_calls(status: StatusView) -> StatusView:
     is_whole = status.phase in TURNED_PHASES and not status.stopped
     if status.omits_calls or (status.known and not is_whole):
         return status
-    status = replace(status, story=f"{_UNREAD_CALLS} {status.story}".rstrip(), omits_calls=True)
+    status = replace(status, story=f"{_UNREAD_CALLS}{status.story}".rstrip(), omits_calls=True)
     return replace(status, phase=Phase.TURNED, open_undos=max(1, status.open_undos)) if is_whole else status
 
 

@@ -75,3 +75,10 @@ def test_the_command_uses_the_words_of_the_page(bench, service, capsys):
     text = " ".join(capsys.readouterr().out.split())
     assert re.search("status:? needs an operator", text)
     assert "Skipped - 1 workflow: It has already been rolled back." in text
+
+
+def test_the_report_names_the_incidents_of_a_stuck_workflow(bench, service):
+    bench.run("a")
+    bench.bank.mode = "down"
+    [row] = service.report_rows(bench.rewind(service, bench.preview(service)).id)
+    assert re.search(r"needs an operator.* Incidents: \w+", row[COLUMNS.index("why")])

@@ -31,7 +31,8 @@ def describe_selection(rewind: Rewind) -> str:
 
 def describe_progress(rewind: Rewind) -> str:
     counts = ((status, rewind.states.get(status.value)) for status in MemberStatus)
-    return ", ".join(f"{count:,} {status.replace('-', ' ')}" for status, count in counts if count)
+    words = {MemberStatus.NEEDS_CHECK: "to check"}
+    return ", ".join(f"{count:,} {words.get(status, status.replace('-', ' '))}" for status, count in counts if count)
 
 
 def show_members(members: Sequence[Member]) -> None:

@@ -79,6 +79,7 @@ def undo(
     operator decides on them and the earlier steps, which may hold their last copy, stay as they are.
     """
     from amends.integrations.postgres.database import DatabaseError, literal
+    from amends.integrations.postgres.undo.later_writes import BY_OUTSIDER
     from amends.integrations.postgres.undo.restore import restore
     from amends.integrations.postgres.undo.tables import ConflictError, DefinitionError
 
@@ -104,16 +105,20 @@ def undo(
             evidence = f"{restored.rows} row(s) were restored{updated}"
             if restored.skipped:
                 counts = f"{restored.rows} row(s) were restored and {restored.skipped} left"
-                remainder = f"{counts}. {_AFTER_SKIPPING}. Of those, {restored.example}{updated}"
+                remainder = f"{counts}. {_AFTER_SKIPPING}. Among the rows left, {restored.example}{updated}"
+            database.execute("savepoint amends_result")  # its id is newer than those of the restored rows
             database.execute(
                 f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
                 f"evidence = {literal(evidence)} where tag = '{_tag_of(step)}'"
             )
             is_committing = True
     except ConflictError as conflict:
-        _note_conflict(step, conflict)
-        may_skip &= not isinstance(conflict, DefinitionError)
-        return InUse(f"Nothing was restored, because {conflict}" + (f". {_CHOICES}" if may_skip else ""))
+        advice = [_CHOICES] if may_skip and not isinstance(conflict, DefinitionError) else []
+        if BY_OUTSIDER in str(conflict):  # another write would not repair that
+            advice.append("If that write was your repair, use undo-anyway")
+        else:
+            _note_conflict(step, conflict)
+        return InUse(". ".join([f"Nothing was restored, because {conflict}", *advice]))
     except DatabaseError as error:
         return Unknown(str(error)) if is_committing else NotUndone(str(error))
     if updated:

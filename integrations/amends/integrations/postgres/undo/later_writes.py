@@ -28,7 +28,6 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from amends.integrations.postgres.database import Database, literal
-from amends.integrations.postgres.transactions import BLOCK_IN_TAG
 from amends.integrations.postgres.undo.constraints import Violation
 from amends.integrations.postgres.undo.tables import (
     IMAGE,
@@ -37,21 +36,22 @@ from amends.integrations.postgres.undo.tables import (
     UPDATED,
     Table,
     describe_more,
+    is_of_block,
     names_of,
     search_log,
 )
 
 _BY_WORKFLOW = "was written again by another workflow, which may have set the same value"
-_BY_OUTSIDER = "was written again outside any workflow, by a writer that may have set the same value"
+BY_OUTSIDER = "was written again outside any workflow, probably with the same value"
 
 _LATER = f"""
 select is_conflict, is_conflict and is_rewritten is true, count(*), array_agg(n.id) filter (where is_conflict)::text,
     (array_agg({{key}} order by n.id))[:{KEYS_SHOWN}]
 from {NET} n, lateral (select {{restored}} as restored offset 0) r, lateral (
-    select coalesce(bool_or({{is_same_value}}), is_rewritten) as is_conflict from amends.changes c
+    select greatest(bool_or({{is_same_value}}), is_rewritten) as is_conflict from amends.changes c
     where ({{is_compared}}) and c.row_hash = amends.hash_row({IMAGE}, {{keys}}) and c.written_at > {{own_last}}
         and coalesce(pg_partition_root(c.relation), c.relation)::oid = n.relation and {{is_relevant}}
-        and substr(c.tag::text, {BLOCK_IN_TAG.start + 1}, {BLOCK_IN_TAG.stop - BLOCK_IN_TAG.start}) <> {{own_block}}
+        and not {{is_own_block}}
         and not exists (select from amends.closed u where u.tag = c.tag and is_undone and remainder is null)
     ) later
 where {{rows}} and is_conflict is not null group by 1, 2
@@ -90,7 +90,7 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
         restored=table.restored,
         keys=keys if table.keys else "null",
         own_last=literal(own_last),
-        own_block=literal(tag[BLOCK_IN_TAG]),
+        is_own_block=is_of_block(tag),
         rows=table.rows,
         is_compared=is_compared,
         is_relevant=is_relevant,
@@ -100,7 +100,7 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
     conflicts, updated = [], ""
     for is_conflict, is_outside, count, ids, shown in groups:
         if is_conflict:
-            conflicts.append(Violation(ids, _BY_OUTSIDER if is_outside else _BY_WORKFLOW))
+            conflicts.append(Violation(ids, BY_OUTSIDER if is_outside else _BY_WORKFLOW))
         else:
             updated = table.describe_row(shown[0]) + (
                 f" and {describe_more(shown[1:], count - 1)}" if count > 1 else ""

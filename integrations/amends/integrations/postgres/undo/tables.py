@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
+from amends.integrations.postgres.transactions import BLOCK_IN_TAG
 
 NET = "pg_temp.amends_net"
 """The net effect of one transaction, with a `problem` for each row that is not restored.
@@ -135,6 +136,12 @@ def read_table(database: Database, oid: int) -> Table:
         raise DefinitionError("a table that the transaction wrote to has been dropped")
     columns = database.execute(_COLUMNS.format(oid=oid)).fetchall()
     return Table(oid, name, kind == "p", tuple(Column(*row) for row in columns))
+
+
+def is_of_block(tag: str) -> str:
+    """Return the condition that the log entry `c` is from the same workflow block as a tag."""
+    start, stop = BLOCK_IN_TAG.start, BLOCK_IN_TAG.stop
+    return f"substr(c.tag::text, {start + 1}, {stop - start}) = {literal(tag[BLOCK_IN_TAG])}"
 
 
 def search_log(database: Database, query: str) -> list[tuple[Any, ...]]:
