@@ -112,7 +112,7 @@ class WorkflowTurned(AmendsError):
     """The workflow is being rolled back or has been rolled back, so the tool was not called."""
 
     effect = CallEffect.NOT_CALLED
-    what_to_do = "Stop: this workflow cannot continue after its rollback. Start a new workflow for new work."
+    what_to_do = "Stop: a workflow that is rolled back cannot continue. Start a new workflow for new work."
 
     def __init__(self, message: str, *, workflow_id: str = "", phase: str = "", epoch: int = -1) -> None:
         super().__init__(message)

@@ -245,8 +245,9 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         after = _after_success(step, after, offset, at_ms)
     if status is not _HEARTBEAT:
         after = approvals.after_step_event(workflow, after, event, offset, at_ms)
-    # The agent of a late call takes its rollback for unfinished until it has a status as of that call.
-    if (status is _STARTED and FENCE in event.attributes) or (status is not _HEARTBEAT and workflow.is_rolled_back):
+    if (status is _STARTED and FENCE in event.attributes) or (
+        status is not _HEARTBEAT and _has_rollback_stopped(workflow)
+    ):
         workflow.put_header(replace(workflow.header, fenced_offset=offset))
     failed = status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
     may_be_retry = event.may_repeat or (
@@ -261,6 +262,11 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         failure_policy.count_failed_call(workflow, after, event, offset, at_ms)
     elif event.error is not None and is_permanent_refusal(event):
         end_resending(workflow, after.number, event.error, offset, at_ms)
+
+
+def _has_rollback_stopped(workflow: Workflow) -> bool:
+    """Whether a rollback has ended or may wait for an operator. The agent of a late call still needs a new status."""
+    return workflow.is_rolled_back and (bool(workflow.abandoned) or not workflow.outstanding)
 
 
 def _correct_first_tries(workflow: Workflow, retry: Step, offset: int, at_ms: int) -> None:
