@@ -54,9 +54,8 @@ def merge_spans(spans: Iterable[Span], from_ms: int = 0) -> tuple[Span, ...]:
 
 
 def describe_gaps(gaps: Iterable[Span]) -> str:
-    texts = [
-        f"{f'from {_format_time(start)} to' if start else 'before'} {_format_time(end + 999)}" for start, end in gaps
-    ]
+    gaps = [(start, end + 999) for start, end in gaps]  # rounded up, so that a gap within one second is not empty
+    texts = [f"{f'from {_format_time(start)} to' if start else 'before'} {_format_time(end)}" for start, end in gaps]
     earlier = f", and in {format_count(len(texts) - 3, 'earlier period')}" if len(texts) > 3 else ""
     return ", and ".join(texts[-3:]) + earlier
 

@@ -50,8 +50,7 @@ select is_conflict, is_conflict and is_rewritten is true, count(*), array_agg(n.
 from {NET} n, lateral (select {{restored}} as restored offset 0) r, lateral (
     select greatest(bool_or({{is_same_value}}), is_rewritten) as is_conflict from amends.changes c
     where ({{is_compared}}) and c.row_hash = amends.hash_row({IMAGE}, {{keys}}) and c.written_at > {{own_last}}
-        and coalesce(pg_partition_root(c.relation), c.relation)::oid = n.relation and {{is_relevant}}
-        and not {{is_own_block}}
+        and {{of_table}} and {{is_relevant}} and not {{is_own_block}}
         and not exists (select from amends.closed u where u.tag = c.tag and is_undone and remainder is null)
     ) later
 where {{rows}} and is_conflict is not null group by 1, 2
@@ -92,6 +91,7 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
         own_last=literal(own_last),
         is_own_block=is_of_block(tag),
         rows=table.rows,
+        of_table=table.entries,
         is_compared=is_compared,
         is_relevant=is_relevant,
         is_same_value=is_same_value,

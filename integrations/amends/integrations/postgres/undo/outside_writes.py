@@ -92,7 +92,6 @@ def mark_outside_writes(database: Database, table: Table, tag: str, logged: str,
     if not table.keys:
         return
     keys = names_of(table.keys)
-    of_table = f"coalesce(pg_partition_root(c.relation), c.relation)::oid = {table.oid}"
     parts = {
         "joined": f"{table.sql} t join {NET} n on {table.matches('n.after')}",
         "compared": f"{table.rows} and ({INSERTED} or {table.restored} <> '')",
@@ -102,8 +101,8 @@ def mark_outside_writes(database: Database, table: Table, tag: str, logged: str,
         "own_writers": f"select xmin from amends.changes where {logged} group by 1",
         "is_own_block": is_of_block(tag),
         "is_later": f"(c.written_at > {literal(own_last)})",
-        "of_table": of_table,
-        "of_row": f"c.row_hash = amends.hash_row(n.after, {keys}) and {of_table} "
+        "of_table": table.entries,
+        "of_row": f"c.row_hash = amends.hash_row(n.after, {keys}) and {table.entries} "
         f"and coalesce(c.after, c.before) @> slice(n.after, {keys})",
     }
     snapshot, is_untouched = fetch_one(database, _LOCK.format(**parts))

@@ -102,6 +102,11 @@ class Table:
         return f"n.relation = {self.oid} and n.problem is null"
 
     @property
+    def entries(self) -> str:
+        """The condition that the log entry `c` is for this table."""
+        return f"coalesce(pg_partition_root(c.relation), c.relation)::oid = {self.oid}"
+
+    @property
     def restored(self) -> str:
         """The SQL for the values that the transaction wrote to a row in `NET`, and that its undo compares."""
         skipped = names_of(each for each in self.columns if each.is_loose or each.declared == "counter")
