@@ -269,4 +269,4 @@ def test_another_workflows_write_to_a_row_is_reported(world, scene, row, status,
     [member] = world.rewinds.members(world.late[scene], MemberQuery()).rows
     assert (world.database.run(f"select state, note from {scene}"), member.status) == ([row], status)
     assert note in member.note
-    assert "who has only read its rows" in world.rewinds.get(world.late[scene]).warning
+    assert "the same value outside a workflow" in world.rewinds.get(world.late[scene]).warning

@@ -236,6 +236,7 @@ def warn_of_database_undos(calls: Iterable[Call]) -> str:
         return ""
     return (
         "A database undo cannot see who has only read its rows, as ON CONFLICT DO NOTHING does. "
+        "It can miss a write of the same value outside a workflow. "
         "It subtracts a counter's difference even from a value that someone has set since."
     )
 
