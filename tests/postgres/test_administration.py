@@ -6,6 +6,7 @@ import uuid
 import psycopg
 import pytest
 from tests.postgres.clients import ITEMS, numbers
+from tests.postgres.databases import commit
 
 from amends.integrations.postgres.checks import check_database
 from amends.integrations.postgres.database import DatabaseError, connect
@@ -67,6 +68,19 @@ def test_a_restored_dump_can_undo_earlier_and_later_writes(database, sandbox):
 def test_the_log_can_be_pruned_when_all_tables_are_published(database):
     database.run("create publication everything for all tables")
     assert database.run("select amends.prune()") == [(0,)]
+
+
+def test_what_undos_have_noted_is_pruned_with_the_log(database, sandbox):
+    database.run(ITEMS)
+    database.install(counters=["n"])
+    with sandbox.failing_workflow():
+        commit(database, "update items set n = n + 1", "update items set n = n + 1")
+        database.run("update items set n = n + 1")
+    noted = "select exists (table amends.undo_writers), exists (table amends.hidden_writes)"
+    database.run("select amends.prune()")
+    assert database.run(noted) == [(True, True)]
+    database.run("update amends.installation set keep = '-2 days'; select amends.prune()")
+    assert database.run(noted) == [(False, False)]
 
 
 def test_an_error_that_a_users_function_raises_is_not_quoted(database):

@@ -19,9 +19,12 @@ create table lines (of int references orders on update cascade, n int, state tex
 create table zoned (id int, zone int, state text, primary key (id, zone)) partition by list (zone);
 create table zoned1 partition of zoned for values in (1); insert into zoned values (1, 1, 'open');
 create table twin (like orders including all); insert into twin table orders;
+create table labels (label text, n int); insert into labels values ('old', 1);
 """
 CANCEL = "update orders set state = 'secret' where id = 1"
 INSERT = "insert into orders (id, state) values (4, 'secret')"
+LABEL, RELABEL = "insert into labels values ('secret', 1)", "update labels set label = 'secret'"
+MOVE = "update orders set id = 9 where id = 1"
 
 
 @pytest.fixture
@@ -56,6 +59,13 @@ SAME_VALUES = {
     "written in a savepoint": (f"savepoint s; {CANCEL}; release s", [CANCEL], "(id = 1) of orders"),
     "partition": ("update zoned set state = 'a'", ["update zoned1 set state = 'a'"], "(id = 1, zone = 1) of zoned"),
     "before a vacuum": (CANCEL, [CANCEL, "vacuum (freeze, analyze) orders"], "(id = 1) of orders"),
+    "keyless update": (RELABEL, [RELABEL], "a row of labels"),
+    "keyless replacement": (LABEL, [f"delete from labels; {LABEL}"], "a row of labels"),
+    "keyless row among rewritten ones": (
+        f"update labels set n = n; insert into labels table labels; {LABEL}",
+        [f"{RELABEL} where label = 'secret'"],
+        "a row of labels",
+    ),
     "after a migration": (CANCEL, ["vacuum full orders", CANCEL], "(id = 1) of orders"),
 }
 
@@ -112,6 +122,120 @@ def test_a_write_before_the_workflows_own_truncation_needs_a_check(shop, sandbox
     assert sandbox.status().story.startswith("undone, but needs a check: ")
 
 
+# The transaction, then the statement of another workflow that is undone first.
+HIDING = {
+    "a counter": (CANCEL, "update orders set stock = stock - 1"),
+    "an ignored column": (CANCEL, "update orders set updated_at = 1"),
+    "another column": (CANCEL, "update orders set note = 'n'"),
+    "a changed key": (CANCEL, MOVE),
+    "a swapped key": (CANCEL, f"{MOVE}; update orders set id = 1 where id = 2; update orders set id = 2 where id = 9"),
+    "a keyless update": (RELABEL, "update labels set n = 2"),
+    "a keyless deletion": (RELABEL, "delete from labels"),
+}
+
+
+def run_around(sandbox, database, case, outside):
+    """Roll back a later workflow and then the first. `outside` has a statement for each of the three gaps."""
+    own, later = HIDING[case]
+    with sandbox.failing_workflow():
+        commit(database, own)
+        database.run(outside[0])
+        with workflow("other", detached=True):
+            commit(database, later)
+        database.run(outside[1])
+        sandbox.roll_back("other")
+        for incident in sandbox.incidents("other"):
+            sandbox.decide(incident, "undo-anyway")
+        database.run(outside[2])
+
+
+@pytest.mark.parametrize("gap", [0, 2], ids=["before the other workflow", "after its undo"])
+@pytest.mark.parametrize("case", HIDING)
+def test_the_undo_of_another_workflow_does_not_hide_it(shop, sandbox, case, gap):
+    run_around(sandbox, shop, case, [HIDING[case][0] if each == gap else "select 1" for each in range(3)])
+    is_held = [each.kind for each in sandbox.incidents("test")] == ["changed_since"]
+    assert is_held or (gap == 0 and sandbox.status("test").story.startswith("undone, but needs a check: "))
+
+
+@pytest.mark.parametrize("case", [each for each in HIDING if each != "a keyless deletion"])
+def test_a_write_that_another_undo_has_replaced_needs_a_check(shop, sandbox, case):
+    again = f"update orders set state = state where state = 'secret'; {RELABEL} where label = 'secret'"
+    run_around(sandbox, shop, case, ["select 1", again, "select 1"])
+    assert sandbox.status("test").story.startswith("undone, but needs a check: ")
+
+
+@pytest.mark.parametrize("case", HIDING)
+def test_a_write_to_another_row_is_not_reported_after_another_undo(shop, sandbox, case):
+    shop.run(f"{CANCEL}; update orders set state = 'open'")  # before the workflow, so it does not count either
+    before = shop.contents()
+    run_around(sandbox, shop, case, ["update orders set id = id where id = 3; update twin set id = id"] * 3)
+    assert ({step.fate for step in sandbox.status("test").steps}, shop.contents()) == ({"undone"}, before)
+
+
+def test_a_writer_that_began_before_another_undo_is_noticed(shop, sandbox):
+    with psycopg.connect(shop.url, autocommit=True) as other, sandbox.failing_workflow():
+        commit(shop, CANCEL)
+        with workflow("other", detached=True):
+            commit(shop, "update orders set note = 'n'")
+        contextvars.Context().run(other.execute, "begin; select pg_current_xact_id()")
+        sandbox.roll_back("other")
+        contextvars.Context().run(other.execute, f"{CANCEL}; commit")
+    assert ([each.kind for each in sandbox.incidents()], read_states(shop)[0]) == (["changed_since"], "secret")
+
+
+@pytest.mark.parametrize("order", [("a", "b"), ("b", "a")])
+def test_each_workflow_deletes_its_own_copy_of_a_keyless_row(shop, sandbox, order):
+    shop.run(LABEL)
+    before = shop.contents()
+    for name in "ab":
+        with workflow(name):
+            commit(shop, LABEL)
+    for name in order:
+        sandbox.roll_back(name)
+    assert ([sandbox.status(name).story.split(":")[0] for name in order], shop.contents()) == (["undone"] * 2, before)
+
+
+def test_a_keyless_write_before_a_migration_needs_a_check(shop, sandbox):
+    fail_before(sandbox, shop, RELABEL, RELABEL, "alter table labels add extra int")
+    assert sandbox.status().story.startswith("undone, but needs a check: ")
+
+
+@pytest.mark.parametrize("stocktake", ["stock = 50", "stock = 9", None])
+def test_the_result_says_if_a_counter_was_written_again(shop, sandbox, stocktake):
+    outside = f"update orders set {stocktake} where id = 2" if stocktake else "select 1"
+    fail_before(sandbox, shop, "update orders set stock = stock - 1", outside)
+    status, is_written = sandbox.status(), stocktake is not None
+    assert ("a wrong counter" in status.story, "a wrong counter" in status.steps[0].residue) == (is_written,) * 2
+    assert ("a later write to the row (id = 2) of orders." in repr(sandbox.events())) is is_written
+    assert read_fates(sandbox) == {"undone"}
+
+
+def test_the_report_says_that_the_undo_cannot_see_who_relied_on_a_row(shop, sandbox):
+    fail_before(sandbox, shop, INSERT, f"{INSERT} on conflict do nothing")
+    last = sandbox.status().story.split("\n")[-1]
+    assert last.startswith("The undo of postgres.transaction leaves behind: ")
+    assert "ON CONFLICT DO NOTHING" in last
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+@pytest.mark.parametrize("has_loss", [False, True])
+def test_a_parents_report_has_the_warnings_of_its_descendants(shop, sandbox, depth, has_loss):
+    with sandbox.failing_workflow():
+        with workflow("child"), workflow("grandchild") if depth == 2 else nullcontext():
+            commit(shop, f"{CANCEL}; update orders set stock = 9 where id = 2")
+            commit(shop, "insert into twin (id) values (4)")
+        shop.run(
+            "update orders set note = 'n'; update twin set note = 'n'" if has_loss else "update orders set note = 'n'"
+        )
+    for incident in [each for each in sandbox.incidents() if each.kind == "changed_since"]:
+        sandbox.decide(incident, "accept-loss")
+    outcome = "closed with a loss that was accepted" if has_loss else "undone"
+    story = sandbox.status("test").story
+    assert story.startswith(f"{outcome}, but needs a check: ")
+    assert ", but needs a check: another writer" in story.split("\n")[1]
+    assert "leaves behind: a wrong counter" in story
+
+
 @pytest.mark.parametrize("earlier", ["stock = stock - 1", "updated_at = 1", "note = 'n'"])
 @pytest.mark.parametrize("then", ["select 1", "update orders set note = 'own'"])
 def test_the_undo_of_an_earlier_workflow_is_not_an_outside_write(shop, sandbox, earlier, then):
@@ -133,6 +257,7 @@ NO_WRITES = {
     "a rolled back write": (CANCEL, f"begin; {CANCEL}; rollback"),
     "a lock": (CANCEL, "select from orders for update"),
     "a freeze": (CANCEL, "vacuum (full, freeze) orders"),
+    "another copy of a keyless row": (f"{LABEL}; {LABEL}", "update labels set n = n where label = 'old'"),
     "a counter": ("update orders set stock = stock - 1", "update orders set stock = stock + 0"),
 }
 

@@ -20,6 +20,7 @@ from tests.support.moto_server import aws_environment, running_moto
 
 from amends.console.actions.kafka_ledger import KafkaLedger
 from amends.console.rewind.model import MemberQuery, Selection
+from amends.console.rewind.report import COLUMNS
 from amends.console.rewind.service import RewindService
 from amends.console.settings import ConsoleSettings
 from amends.console.store import Follower, Store
@@ -269,4 +270,10 @@ def test_another_workflows_write_to_a_row_is_reported(world, scene, row, status,
     [member] = world.rewinds.members(world.late[scene], MemberQuery()).rows
     assert (world.database.run(f"select state, note from {scene}"), member.status) == ([row], status)
     assert note in member.note
-    assert "the same value outside a workflow" in world.rewinds.get(world.late[scene]).warning
+    assert "cannot see work that left no trace in its rows" in world.rewinds.get(world.late[scene]).warning
+
+
+@pytest.mark.parametrize(("scene", "is_undone"), [("other", True), ("same", False)])
+def test_the_download_says_what_an_undo_leaves_behind(world, scene, is_undone):
+    [row] = world.rewinds.report_rows(world.late[scene])
+    assert ("ON CONFLICT DO NOTHING" in dict(zip(COLUMNS, row, strict=True))["residue"]) is is_undone

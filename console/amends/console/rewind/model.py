@@ -126,6 +126,7 @@ class Member:
     is_written: bool = False  # The ledger is known to have a request to roll it back.
     is_cleared: bool = False  # No undo of it is outstanding, so older members need not wait for it.
     conflict: str = ""  # why its undos may have left a wrong result
+    residues: tuple[tuple[str, str], ...] = ()  # tools, and what their undos have left behind
 
 
 @dataclass(frozen=True, slots=True)

@@ -98,7 +98,8 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
         status, note = MemberStatus.NEEDS_CHECK if status in ENDED else status, f"{member.conflict} {note}"
     note = f"{_ELSEWHERE} {note}" if is_requested_elsewhere(member) else note
     is_written = member.is_written or root.is_rolled_back
-    return replace(member, status=status, note=note.strip(), results=results, is_written=is_written)
+    residues = tuple(dict.fromkeys((call.tool, call.residue) for call in calls if call.residue))
+    return replace(member, status=status, note=note.strip(), results=results, is_written=is_written, residues=residues)
 
 
 @dataclass(frozen=True, slots=True)

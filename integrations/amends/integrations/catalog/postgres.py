@@ -21,7 +21,9 @@ from amends.tools.contracts.ready_made import ContractSet
 _PACKAGE = "amends.integrations.postgres"
 
 _TRANSACTION = {
-    "effect": "reversible",
+    "effect": "compensable",
+    "residue": "any work that relied on its changes and left no trace in the rows, such as a read, an ON CONFLICT DO "
+    "NOTHING or a repeated DELETE, because amends cannot see that",
     "duplicates": "allow",
     "resources": ["input.database"],  # so that a workflow's transactions are undone one by one, newest first
     "around_waiting": "halt",

@@ -50,7 +50,7 @@ select format('%s lacks a privilege: GRANT %s ON %s TO %I', current_user, string
     current_user)
 from (
     select coalesce(pg_partition_root(relation), relation) from amends.tables where is_covered
-    union select 'amends.closed'::regclass
+    union select unnest(array['amends.closed', 'amends.undo_writers', 'amends.hidden_writes']::regclass[])
 ) t (relation), unnest(array['SELECT', 'INSERT', 'UPDATE', 'DELETE']) privilege
 where not has_table_privilege(relation, privilege) group by relation
 union all

@@ -63,6 +63,21 @@ create table if not exists amends.closed (
     evidence text -- the undo's first conflict, and then its result, in case that answer is lost
 );
 
+-- An undo adds nothing to the log. These are the ids with which undos have written rows.
+create table if not exists amends.undo_writers (
+    writer bigint,
+    written_at timestamptz default clock_timestamp(),
+    primary key (writer, written_at)
+);
+
+-- The rows in which an undo has found a version from outside any workflow, which other undos can then no longer see.
+create table if not exists amends.hidden_writes (
+    row_hash int,
+    relation oid,
+    replaced_at timestamptz,
+    primary key (row_hash, relation, replaced_at)
+);
+
 create or replace function amends.version() returns int language sql immutable return 1;
 
 -- What a step calls this database. A copy under another name is another database.
@@ -364,11 +379,14 @@ create or replace function amends.prune() returns bigint language plpgsql securi
 set search_path = pg_catalog, pg_temp as $$
 declare
     oldest uuid := amends.oldest_tag();
+    earliest timestamptz := (select now() - keep - interval '1 day' from amends.installation);
     pruned bigint;
 begin
     delete from amends.changes where tag < oldest;
     get diagnostics pruned = row_count;
     delete from amends.closed where tag < oldest;
+    delete from amends.undo_writers where written_at < earliest;
+    delete from amends.hidden_writes where replaced_at < earliest;
     return pruned;
 end $$;
 

@@ -28,6 +28,7 @@ from amends.processors.model.state import (
 )
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.facts import Origin
+from amends.schemas.later_updates import find_later_update
 
 _EXISTED = Origin.EXISTED
 
@@ -252,3 +253,11 @@ def find_open_incident(incidents: tuple[StoredIncident, ...], kind: str) -> Stor
         if incident.kind == kind and incident.closed_at_ms is None:
             return incident
     return None
+
+
+def needs_check(step: Step) -> bool:
+    """Return whether a step's undo may have taken back another writer's value. A lost child can have such undos too."""
+    undo = step.undo
+    if undo is None or not (undo.state is UNDONE or (step.child is not None and undo.state in CLOSED_UNDO)):
+        return False
+    return bool(find_later_update(undo.evidence))

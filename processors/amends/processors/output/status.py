@@ -104,13 +104,11 @@ def _savepoint(workflow: Workflow) -> str:
 
 
 def _step_status(workflow: Workflow, step: Step) -> ToldStep:
-    contract = workflow.contract_of(step)
-    residue = contract.undo.residue if contract is not None and contract.undo is not None else ""
     return ToldStep(
         step.step_id,
         step.tool_name,
         step.call_id,
         summaries.fate(workflow, step),
         step.number in workflow.outstanding or step.number in workflow.undoing,
-        residue,
+        summaries.find_residue(step, workflow.contract_of(step)),
     )

@@ -15,13 +15,14 @@ from amends.processors.model.state import (
     Step,
     StoredIncident,
     UndoState,
+    truncate_text,
 )
-from amends.processors.model.step_queries import call_status, is_marked, outstanding_status
+from amends.processors.model.step_queries import call_status, is_marked, needs_check, outstanding_status
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Origin
 from amends.schemas.keys import CREDIT_PREFIX, MCP_CALL_MARK, undo_key
-from amends.schemas.later_updates import find_later_update
+from amends.schemas.later_updates import RECOUNT_RISK, has_recount
 from amends.schemas.rules.incident_decisions import command_for, decisions_for
 from amends.schemas.rules.incident_kinds import find_kind
 from amends.schemas.text import escape_line
@@ -63,7 +64,9 @@ def what_to_do(kind: str, incident_id: str = "") -> str:
 
 
 def workflow_report(workflow: Workflow, reported: list[Step] | None = None) -> str:
-    """Return a report of the workflow with a headline and one line per step, as of its `folded_to` offset.
+    """Return a report of the workflow as of its `folded_to` offset.
+
+    It has a headline, a line for each step that starts with "- ", and a line for each residue of their undos.
 
     Args:
         reported: The result of `reported_steps`, if the caller has it.
@@ -75,7 +78,18 @@ def workflow_report(workflow: Workflow, reported: list[Step] | None = None) -> s
     lines += [f"- {step.tool_name}: {fate(workflow, step)}" for step in at_most(LINES_MAX, steps)]
     if len(steps) > LINES_MAX:
         lines.append(f"- and {len(steps) - LINES_MAX} other steps")
+    undone = (step for step in steps if step.undo is not None and (step.child or step.undo.state is UndoState.UNDONE))
+    residues = dict.fromkeys((step.tool_name, find_residue(step, workflow.contract_of(step))) for step in undone)
+    lines += [f"The undo of {tool} leaves behind: {residue}" for tool, residue in residues if residue][:LINES_MAX]
     return "\n".join(map(escape_line, lines))
+
+
+def find_residue(step: Step, contract: Contract | None) -> str:
+    """Return what a step's undo leaves behind, according to its contract and to its result."""
+    declared = "" if contract is None or contract.undo is None else truncate_text(contract.undo.residue)
+    if step.undo is not None and has_recount(step.undo.evidence):
+        return f"{RECOUNT_RISK}; and {declared}" if declared else RECOUNT_RISK
+    return declared
 
 
 def at_most(count: int, steps: list[Step]) -> list[Step]:
@@ -91,7 +105,7 @@ def _is_gone(step: Step) -> bool:
         return True
     if step.undo is None:
         return call_status(step) is CallStatus.ABSENT
-    return step.undo.state in (UndoState.UNDONE, UndoState.NOTHING)
+    return step.undo.state in (UndoState.UNDONE, UndoState.NOTHING) and not needs_check(step)
 
 
 def _is_withdrawn(workflow: Workflow, step: Step) -> bool:
@@ -149,15 +163,18 @@ def _headline(workflow: Workflow) -> str:
         case Phase.FINISHING:
             return f"success was reported; waiting for outcomes{back}"
         case Phase.SUCCEEDED:
-            return f"succeeded{back}"
+            return f"succeeded{_describe_check(workflow) if back else ''}{back}"
         case Phase.TURNED:
             return f"being undone: {header.rollback_reason}"
         case Phase.COMPENSATED:
-            check = ", but needs a check" if any(map(_needs_check, workflow.steps)) else ""
-            return f"undone{check}: {header.rollback_reason}"
+            return f"undone{_describe_check(workflow)}: {header.rollback_reason}"
         case Phase.CLOSED_WITH_LOSS:
             kept = "observe mode, nothing was undone" if header.observe else "closed with a loss that was accepted"
-            return f"{kept}: {header.rollback_reason}"
+            return f"{kept}{_describe_check(workflow)}: {header.rollback_reason}"
+
+
+def _describe_check(workflow: Workflow) -> str:
+    return ", but needs a check" if any(map(needs_check, workflow.steps)) else ""
 
 
 def fate(workflow: Workflow, step: Step) -> str:
@@ -179,13 +196,8 @@ def fate(workflow: Workflow, step: Step) -> str:
         return f"waits for the decision on {later.tool_name}, a later write to the same record"
     if undo.state is UNDO_DUE and undo.attempt:
         return f"waits for attempt {undo.attempt + 1} of its undo"
-    if _needs_check(step):
-        return "undone, but needs a check: another writer had updated the same rows"
-    return _OF_UNDO[undo.state]
-
-
-def _needs_check(step: Step) -> bool:
-    return step.undo is not None and step.undo.state is UndoState.UNDONE and bool(find_later_update(step.undo.evidence))
+    check = ", but needs a check: another writer had updated the same rows" if needs_check(step) else ""
+    return _OF_UNDO[undo.state] + check
 
 
 def find_awaited_step(workflow: Workflow, step: Step) -> Step | None:

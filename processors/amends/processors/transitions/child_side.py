@@ -33,11 +33,20 @@ from amends.processors.model.state import (
     replace,
     truncate_text,
 )
-from amends.processors.model.step_queries import find_open_incident, outstanding_status, settles_at_ms
+from amends.processors.model.step_queries import find_open_incident, needs_check, outstanding_status, settles_at_ms
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Fact, Party, WorkflowEvent, WorkflowStatus
-from amends.schemas.rules.parent_child import AS_OF, CHILD_STARTED_OFFSET, SINCE_MS, UNBORN, int_attribute
+from amends.schemas.later_updates import has_recount
+from amends.schemas.rules.parent_child import (
+    AS_OF,
+    CHILD_STARTED_OFFSET,
+    NEEDS_CHECK,
+    RECOUNTED,
+    SINCE_MS,
+    UNBORN,
+    int_attribute,
+)
 from amends.schemas.rules.shared_work import Verdict
 
 CLOCKS_MS = 60_000
@@ -193,6 +202,11 @@ def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest
     """Build the CHILD_CLOSED event that answers the parent."""
     header = workflow.header
     attributes = {CHILD_STARTED_OFFSET: str(ask.announced), AS_OF: str(max(ask.as_of, ask.offset))}
+    if header.phase in CLOSED_PHASES:
+        if any(map(needs_check, workflow.steps)):
+            attributes[NEEDS_CHECK] = "true"
+        if any(step.undo is not None and has_recount(step.undo.evidence) for step in workflow.steps):
+            attributes[RECOUNTED] = "true"
     return WorkflowEvent(
         workflow_id=parent_link.parent_id,
         epoch=0,

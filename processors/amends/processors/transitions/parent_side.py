@@ -19,6 +19,7 @@ against all other steps. Its undo is a request to the child, which answers with 
   That answer can also arrive for a child that was resumed under the announcement, so an answer from a child that
   started always takes precedence.
 - A child that is kept for its other callers answers SUCCEEDED, which also closes the undo as NOTHING.
+- If an undo of the child needs a check, so does the parent's step.
 - A child's own failure is not reported to the parent's processor: the parent's agent decides what it means. A parent's
   success does not wait for its children.
 """
@@ -48,7 +49,16 @@ from amends.processors.steps.undo_attempts import with_undo_due
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
-from amends.schemas.rules.parent_child import AS_OF, CHILD_STARTED_OFFSET, SINCE_MS, UNBORN, int_attribute
+from amends.schemas.later_updates import describe_later_update, describe_recount
+from amends.schemas.rules.parent_child import (
+    AS_OF,
+    CHILD_STARTED_OFFSET,
+    NEEDS_CHECK,
+    RECOUNTED,
+    SINCE_MS,
+    UNBORN,
+    int_attribute,
+)
 
 CHILD_WAITS = "child_waits"
 
@@ -116,9 +126,9 @@ def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
         return None
     updated = replace(step, child=step.child._replace(closed_as=event.closed_as or "", as_of=as_of))
     if end is undo.state:
-        return updated
+        return _with_warnings(updated, event)
     if end is not UndoState.DEAD:
-        return _close_child_undo(updated, undo, end, offset, at_ms)
+        return _with_warnings(_close_child_undo(updated, undo, end, offset, at_ms), event)
     is_ruled = undo.state in CLOSED_UNDO and before in ("", Phase.TURNED.value)
     return updated if is_ruled else _waiting(updated, undo, offset, at_ms)
 
@@ -164,6 +174,14 @@ def _close_child_undo(step: Step, undo: Undo, end: UndoState, offset: int, at_ms
         text = "kept for its other callers"
     closed = replace(undo, state=end, covered_before=offset + 1, version=undo.version + 1, evidence=f"it was {text}")
     return without_incident(replace(step, undo=closed), CHILD_WAITS, at_ms, f"it was {text}")
+
+
+def _with_warnings(step: Step, answer: WorkflowEvent) -> Step:
+    """Add to the evidence of a child's step what its answer says of later writes, unless it is there already."""
+    assert step.undo is not None
+    said = ((RECOUNTED, describe_recount("its rows")), (NEEDS_CHECK, describe_later_update("its rows")))
+    new = [text for name, text in said if name in answer.attributes and text not in step.undo.evidence]
+    return replace(step, undo=replace(step.undo, evidence=". ".join([step.undo.evidence, *new]))) if new else step
 
 
 def _waiting(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:

@@ -16,6 +16,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.state import ABSENT, CLOSED_UNDO, NO_EFFECT, UNDO_NOTHING, UNDONE, Step
 from amends.processors.model.step_queries import call_status
+from amends.processors.output.summaries import find_residue
 from amends.processors.transitions.child_side import waits_for_operator
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect
@@ -45,6 +46,7 @@ class Call(Struct, array_like=True, frozen=True, gc=False):
     incident_step_id: str = ""  # its step, if that has had an incident
     compared: tuple[str, ...] = ()  # the names of the record that its undo compares with what the call wrote
     later_update: str = ""  # its undo's report that another writer had updated its rows
+    residue: str = ""  # what its undo has left behind
 
     @property
     def overwrites(self) -> bool:
@@ -133,6 +135,7 @@ def build_footprint(
             incident_step_id=step.step_id if step.incidents else "",
             compared=tuple(list_compared_names(step, contract, claims)),
             later_update=find_later_update(step.undo.evidence) if step.undo and fate is Fate.UNDONE else "",
+            residue=find_residue(step, contract) if fate is Fate.UNDONE else "",
         )
         calls.append(call)
     link = header.parent_link
@@ -235,8 +238,8 @@ def warn_of_database_undos(calls: Iterable[Call]) -> str:
     if not any(call.tables for call in calls):
         return ""
     return (
-        "A database undo cannot see who has only read its rows, as ON CONFLICT DO NOTHING does. "
-        "It can miss a write of the same value outside a workflow. "
+        "A database undo cannot see work that left no trace in its rows, such as a read, an ON CONFLICT DO NOTHING or "
+        "a repeated DELETE. "
         "It subtracts a counter's difference even from a value that someone has set since."
     )
 

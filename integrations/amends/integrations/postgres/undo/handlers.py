@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
-from amends.schemas.later_updates import describe_later_update
+from amends.schemas.later_updates import describe_later_update, describe_recount
 from amends.tools import Step, current_step
 from amends.tools.answers import (
     Absent,
@@ -79,9 +79,8 @@ def undo(
     operator decides on them and the earlier steps, which may hold their last copy, stay as they are.
     """
     from amends.integrations.postgres.database import DatabaseError, literal
-    from amends.integrations.postgres.undo.later_writes import BY_OUTSIDER
     from amends.integrations.postgres.undo.restore import restore
-    from amends.integrations.postgres.undo.tables import ConflictError, DefinitionError
+    from amends.integrations.postgres.undo.tables import ConflictError, DefinitionError, RewrittenError
 
     is_forced, is_committing, remainder, may_skip = current_step().forced, False, None, False
     try:
@@ -99,14 +98,14 @@ def undo(
                 )
             may_skip = log.rows > 1 and not skip_conflicts
             restored = restore(database, _tag_of(step), is_forced=is_forced, skips_conflicts=skip_conflicts is True)
-            if restored.skipped and not restored.rows:
-                raise ConflictError(f"every row has a conflict: {restored.example}")
+            if restored.example and not restored.rows:
+                raise type(restored.example)(f"every row has a conflict: {restored.example}")
             updated = f". {describe_later_update(', and of '.join(restored.updated))}" if restored.updated else ""
-            evidence = f"{restored.rows} row(s) were restored{updated}"
+            recounted = f". {describe_recount(restored.recounted)}" if restored.recounted else ""
+            evidence = f"{restored.rows} row(s) were restored{recounted}{updated}"
             if restored.skipped:
                 counts = f"{restored.rows} row(s) were restored and {restored.skipped} left"
-                remainder = f"{counts}. {_AFTER_SKIPPING}. Among the rows left, {restored.example}{updated}"
-            database.execute("savepoint amends_result")  # its id is newer than those of the restored rows
+                remainder = f"{counts}. {_AFTER_SKIPPING}. Among the rows left, {restored.example}{recounted}{updated}"
             database.execute(
                 f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
                 f"evidence = {literal(evidence)} where tag = '{_tag_of(step)}'"
@@ -114,7 +113,7 @@ def undo(
             is_committing = True
     except ConflictError as conflict:
         advice = [_CHOICES] if may_skip and not isinstance(conflict, DefinitionError) else []
-        if BY_OUTSIDER in str(conflict):  # another write would not repair that
+        if isinstance(conflict, RewrittenError):
             advice.append("If that write was your repair, use undo-anyway")
         else:
             _note_conflict(step, conflict)

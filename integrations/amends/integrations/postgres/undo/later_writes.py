@@ -30,6 +30,7 @@ from datetime import datetime
 from amends.integrations.postgres.database import Database, literal
 from amends.integrations.postgres.undo.constraints import Violation
 from amends.integrations.postgres.undo.tables import (
+    BY_OUTSIDER,
     IMAGE,
     KEYS_SHOWN,
     NET,
@@ -42,7 +43,6 @@ from amends.integrations.postgres.undo.tables import (
 )
 
 _BY_WORKFLOW = "was written again by another workflow, which may have set the same value"
-BY_OUTSIDER = "was written again outside any workflow, probably with the same value"
 
 _LATER = f"""
 select is_conflict, is_conflict and is_rewritten is true, count(*), array_agg(n.id) filter (where is_conflict)::text,

@@ -31,7 +31,7 @@ from dataclasses import dataclass
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.constraints import Violation, add_swapped_twins, find_violations
 from amends.integrations.postgres.undo.later_writes import LaterWrites, find_later_writes
-from amends.integrations.postgres.undo.outside_writes import mark_outside_writes
+from amends.integrations.postgres.undo.outside_writes import OutsideWrites
 from amends.integrations.postgres.undo.rows import Rows
 from amends.integrations.postgres.undo.tables import (
     IMAGE,
@@ -84,13 +84,15 @@ where attrelid = {{oid}} and attnum > 0 and not attisdropped
 class Restored:
     """How many rows an undo has restored, and how many it has left because of a conflict, such as `example`.
 
-    `updated` names the restored rows that other writers have updated since, for each table.
+    `updated` names the restored rows that other writers have updated since, for each table. `recounted` names some
+    whose counters have been written again.
     """
 
     rows: int = 0
     skipped: int = 0
-    example: str = ""
+    example: ConflictError | None = None
     updated: tuple[str, ...] = ()
+    recounted: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,10 +123,9 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
         logged = f"{of_tag} and transaction = '{transaction}'"
         parts = list(_load_parts(database, logged, is_forced=is_forced, skips_conflicts=skips_conflicts))
         database.execute(f"analyze {NET}")
-        for part in parts:
-            mark_outside_writes(database, part.rows.table, tag, logged, last_write)
-            if is_forced:
-                part.rows.overrule()
+        recounted = [OutsideWrites(database, part.rows, tag, logged, last_write).mark() for part in parts]
+        for part in parts if is_forced else ():
+            part.rows.overrule()
         find_later = functools.partial(find_later_writes, database, tag=tag, own_last=last_write)
         updated = _restore_parts(
             database, parts, logged, find_later, is_forced=is_forced, skips_conflicts=skips_conflicts
@@ -134,9 +135,14 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
                 _advance_sequences(database, part.rows.table)
         counts = "coalesce(sum(copies) filter (where problem is {}), 0)::bigint"
         rows, skipped = fetch_one(database, f"select {counts.format('null')}, {counts.format('not null')} from {NET}")
-        problems = filter(None, (part.rows.describe_problem() for part in parts if skipped))
-        example = total.example or next(problems, "")
-        total = Restored(total.rows + rows, total.skipped + skipped, example, (*total.updated, *filter(None, updated)))
+        conflicts = filter(None, (part.rows.find_conflict() for part in parts if skipped))
+        total = Restored(
+            total.rows + rows,
+            total.skipped + skipped,
+            total.example or next(conflicts, None),
+            (*total.updated, *filter(None, updated)),
+            total.recounted or next(filter(None, recounted), ""),
+        )
     return total
 
 
@@ -163,7 +169,7 @@ def _load_parts(database: Database, logged: str, *, is_forced: bool, skips_confl
             add_swapped_twins(database, table, own)
         if is_forced or skips_conflicts:
             _mark_moved(database, table, own)
-        rows = Rows(database, table, stops=not skips_conflicts)
+        rows = Rows(database, table, logged, stops=not skips_conflicts)
         if not is_forced and (altered := database.execute(_ALTERED.format(oid=oid, logged=own)).fetchone()):
             raise DefinitionError(
                 f"the column {altered[0]} of {table.name} has been altered since. If its old values still mean the "
@@ -237,8 +243,8 @@ def _build_mark(violation: Violation) -> str:
 
 
 def _require_no_problem(part: _Part) -> None:
-    if (problem := part.rows.describe_problem()) is not None:
-        raise ConflictError(problem)
+    if (conflict := part.rows.find_conflict()) is not None:
+        raise conflict
 
 
 def _advance_sequences(database: Database, table: Table) -> None:

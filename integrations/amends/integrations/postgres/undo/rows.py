@@ -18,6 +18,7 @@ import psycopg
 
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.tables import (
+    BY_OUTSIDER,
     DELETED,
     IMAGE,
     INSERTED,
@@ -25,7 +26,9 @@ from amends.integrations.postgres.undo.tables import (
     NET,
     UPDATED,
     Column,
+    ConflictError,
     DefinitionError,
+    RewrittenError,
     Table,
     describe_more,
     names_of,
@@ -44,6 +47,11 @@ where attrelid = to_regclass({table}) and (classid, objid) in (
     select tableoid, oid from pg_constraint where conname = {name}
     union select tableoid, oid from pg_class where relname = {name})
 """
+# Only a row that it has written shows the id of a subtransaction.
+_KEEP_WRITER = """
+insert into amends.undo_writers (writer) values (0);
+update amends.undo_writers set writer = xmin::text::bigint where writer = 0 and written_at >= now()
+"""
 _REFUSALS = (psycopg.IntegrityError, psycopg.DataError, psycopg.errors.GeneratedAlways)
 
 
@@ -51,14 +59,16 @@ class Rows:
     """The rows of one table in `NET`.
 
     Args:
+        entries: The condition for the transaction's log entries.
         stops: Stop at the first problem, since nothing will be restored.
 
     Raises:
         DefinitionError: A logged column is gone.
     """
 
-    def __init__(self, database: Database, table: Table, *, stops: bool) -> None:
+    def __init__(self, database: Database, table: Table, entries: str, *, stops: bool) -> None:
         self._database, self.table, self._stops = database, table, stops
+        self.own_writers = f"select xmin from amends.changes where {entries} group by 1"
         shapes = f"select distinct akeys(coalesce(before, after)) from {NET} n where n.relation = {table.oid}"
         logged = {name for (names,) in database.execute(shapes) for name in names}
         self._logged = [each for each in table.columns if each.name in logged]  # a newer column keeps its default
@@ -78,6 +88,11 @@ class Rows:
         if logged and added:
             initial = f"hstore({names_of(added)}, array[{', '.join(literal(each.initial) for each in added)}]::text[])"
             database.execute(f"update {NET} n set after = n.after || {initial} where {table.rows} and {INSERTED}")
+
+    @property
+    def is_as_logged(self) -> str:
+        """The condition that `t` is the row that the transaction left as `n.after`, or without a key a copy of it."""
+        return self.table.matches("n.after") or f"slice(hstore(t.*), {names_of(self._compared)}) = n.after"
 
     def restore(self) -> None:
         query = f"select bool_or({INSERTED}), bool_or({UPDATED}), bool_or({DELETED}) from {NET} n"
@@ -106,8 +121,8 @@ class Rows:
             f"else hstore(t.*) end from {table.sql} t where {table.rows} and {matches}"
         )
 
-    def describe_problem(self) -> str | None:
-        """Return what is wrong with the first row that has a problem, and which others have one."""
+    def find_conflict(self) -> ConflictError | None:
+        """Return an error that says what is wrong with the first row that has a problem, and which others have one."""
         table = self.table
         written = f"n.after - coalesce(n.before, '') - {names_of(self._loose)}"
         counted = f"case when {UPDATED} then {names_of(self._counters)} else '{{}}' end"
@@ -130,7 +145,8 @@ class Rows:
             where = f"another value in {', '.join(columns or ['a counter'])} now"
             problem = "has been deleted since" if columns is None else f"has {where}"
         more = f", and there are conflicts in {describe_more([row[3] for row in found[1:]], total - 1)}"
-        return f"{table.describe_row(key)} {problem}" + (more if total > 1 else "")
+        error = RewrittenError if problem == BY_OUTSIDER else ConflictError
+        return error(f"{table.describe_row(key)} {problem}" + (more if total > 1 else ""))
 
     # --- statements -------------------------------------------------------------------------------------------------
 
@@ -142,12 +158,12 @@ class Rows:
         )
 
     def _delete_copies(self, rows: str) -> str:
-        """Without a primary key, match whole rows and count their copies."""
+        """Without a primary key, match whole rows and count their copies. Other undos look for their own ones."""
         return f"""found as materialized (
                 select n.id, n.copies, t.tableoid as relation, t.ctid as place,
-                    row_number() over (partition by n.id) as number, count(*) over (partition by n.id) as total
-                from {self.table.sql} t join {NET} n on slice(hstore(t.*), {names_of(self._compared)}) = n.after
-                where {rows}),
+                    row_number() over (partition by n.id order by t.xmin not in ({self.own_writers})) as number,
+                    count(*) over (partition by n.id) as total
+                from {self.table.sql} t join {NET} n on {self.is_as_logged} where {rows}),
             done as (delete from {self.table.sql} t using found f where t.tableoid = f.relation and t.ctid = f.place
                 and f.number <= f.copies and f.total >= f.copies returning f.id)"""
 
@@ -234,7 +250,7 @@ class Rows:
                     self._database.execute(first)
                 self._database.execute(
                     f"with {statement(rows)} update {NET} set problem = '{CHANGED}' "
-                    f"where id in (select id from ({missed}) missed)"
+                    f"where id in (select id from ({missed}) missed); {_KEEP_WRITER}"
                 )
         except _REFUSALS as error:
             return error

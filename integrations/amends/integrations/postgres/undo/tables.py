@@ -15,6 +15,9 @@ NET = "pg_temp.amends_net"
 `is_rewritten` is null unless a row was written outside any workflow since, and true if that is a conflict.
 """
 
+BY_OUTSIDER = "was written again outside any workflow, probably with the same value"
+"""The `problem` of a row whose `is_rewritten` is true."""
+
 INSERTED, DELETED = "n.before is null", "n.after is null"
 UPDATED = "n.before is not null and n.after is not null"
 IMAGE = "coalesce(n.after, n.before)"
@@ -39,6 +42,10 @@ where attrelid = {oid} and attnum > 0 and not attisdropped order by attnum
 
 class ConflictError(Exception):
     """Something stands in the way of an undo. The message names tables, keys and columns, and no other values."""
+
+
+class RewrittenError(ConflictError):
+    """A row has been written again outside any workflow. Yet another write would not repair that."""
 
 
 class DefinitionError(ConflictError):
@@ -150,10 +157,11 @@ def is_of_block(tag: str) -> str:
 
 
 def search_log(database: Database, query: str) -> list[tuple[Any, ...]]:
-    """Run a query that looks up each row of `NET` in the log."""
+    """Run SQL that looks up each row of `NET` in the log, and return its rows, if any."""
     # With statistics from a log of few rows, the planner would scan the whole log for each row.
     database.execute("set local enable_seqscan = off")
-    found = database.execute(query).fetchall()
+    cursor = database.execute(query)
+    found = cursor.fetchall() if cursor.description is not None else []
     database.execute("set local enable_seqscan to default")
     return found
 
