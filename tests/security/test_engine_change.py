@@ -157,6 +157,7 @@ def test_the_faust_engine_without_one_of_its_acls_exits_within_seconds_and_names
             output = part.log_tail(30)
             assert right.name in output
             assert "amends acls" in output
+            assert "Traceback" not in output.rpartition("amends processor: ")[2]
     finally:
         if taken:
             restore(faust_alone.secured, AclRole.PROCESSOR, right)

@@ -176,6 +176,8 @@ class ProcessorWorker(faust.Worker):
         self.loop.call_soon_threadsafe(self._on_sigterm)
 
     def _refuse(self, error: EngineError) -> NoReturn:
+        # Each abandoned write would log its traceback during the exit, and bury this message.
+        logging.getLogger("asyncio").setLevel(logging.CRITICAL)
         sys.stderr.write(f"amends processor: {escape_lines(error, '  ')}\n")
         sys.stderr.flush()
         raise SystemExit(error.exit_code)
