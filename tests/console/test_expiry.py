@@ -170,6 +170,7 @@ def test_no_store_quotes_a_closed_workflow_after_the_retention(broker, redis_url
         amends("resume", "--lane", LANE, "--reason", f"asked by {marker}", "--yes")
         topics = settings.topics
         expected = {topics.ledger, topics.workflows, topics.incidents, topics.pages, topics.changelog(engine)}
+        wait_for(lambda: topics.changelog(engine) in topics_with(marker, settings, engine))  # the next checkpoint
         assert expected | {topics.undo(LANE), topics.undo_dead_letters(LANE)} <= (found := search())
         assert any("console.db" in name for name in found)
         retry(marker)
