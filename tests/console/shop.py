@@ -111,7 +111,7 @@ def charge(port: int, order: str, amount: float, currency: str, note: str = "") 
     return _charge(port, order)
 
 
-@charge.undo(**_UNDO, idempotency="neither", attempts=1)
+@charge.undo(**_UNDO, idempotency="neither", attempts=1, residue="two statement lines")
 def refund(port: int, order: str) -> NotUndone | None:
     return _refund(port, order)
 

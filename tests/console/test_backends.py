@@ -171,6 +171,7 @@ def test_a_retry_through_the_api_refunds_once_and_is_audited(deployment):
     assert deployment.cli(*retry, api=True)[0] == 4
     wait_for_phase(deployment, order, Phase.COMPENSATED)
     assert deployment.shop.refunds(order) == 1
+    assert "charge leaves behind: two statement lines" in deployment.cli("workflows", "show", order)[1]
     audit = deployment.cli("audit", "--workflow", order, "--json", api=True)
     assert [(row["by"], row["reason"]) for row in json.loads(audit[1])] == [("bob", "it is back")]
     assert audit == deployment.cli("audit", "--workflow", order, "--json")

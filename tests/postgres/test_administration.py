@@ -6,11 +6,12 @@ import uuid
 import psycopg
 import pytest
 from tests.postgres.clients import ITEMS, numbers
-from tests.postgres.databases import commit
+from tests.postgres.databases import Database, commit
 
 from amends.integrations.postgres.checks import check_database
 from amends.integrations.postgres.database import DatabaseError, connect
 from amends.integrations.postgres.installation import Options, build_install
+from amends.local.servers.postgres import start_postgres
 from amends.producers import workflow
 
 OVERLOADS = """
@@ -63,6 +64,23 @@ def test_a_restored_dump_can_undo_earlier_and_later_writes(database, sandbox):
         subprocess.run([programs / "pg_restore", "--clean", "-1", "-d", database.url], input=dump, check=True)
         write()
     assert (numbers(database), sandbox.incidents()) == ([0, 0, 0], [])
+
+
+def test_a_rollback_succeeds_after_a_restore_on_a_younger_server(database, sandbox, monkeypatch):
+    database.run("create table notes (id int primary key, a int, b int); insert into notes values (1, 0, 0)")
+    database.run("do $$ begin for i in 1..3000 loop perform pg_current_xact_id(); commit; end loop; end $$")
+    with workflow("test"):
+        commit(database, "update notes set a = 1", "update notes set b = 1")
+    programs, server = database.server.programs, start_postgres()
+    try:
+        dump = subprocess.run([programs / "pg_dump", "-Fc", database.url], capture_output=True, check=True).stdout
+        subprocess.run([programs / "pg_restore", "-C", "-d", server.url("postgres")], input=dump, check=True)
+        monkeypatch.setenv("AMENDS_POSTGRES__URL", server.url(database.name))
+        sandbox.roll_back()
+        with Database(server, database.name) as restored:
+            assert (sandbox.incidents(), restored.run("table notes")) == ([], [(1, 0, 0)])
+    finally:
+        server.stop()
 
 
 def test_the_log_can_be_pruned_when_all_tables_are_published(database):

@@ -195,19 +195,110 @@ def test_each_workflow_deletes_its_own_copy_of_a_keyless_row(shop, sandbox, orde
     assert ([sandbox.status(name).story.split(":")[0] for name in order], shop.contents()) == (["undone"] * 2, before)
 
 
-def test_a_keyless_write_before_a_migration_needs_a_check(shop, sandbox):
-    fail_before(sandbox, shop, RELABEL, RELABEL, "alter table labels add extra int")
+KEYLESS_OWN_WRITES = {
+    "replaced in savepoints": [LABEL, f"savepoint a; delete from labels; release a; savepoint b; {LABEL}; release b"],
+    "an older copy deleted": [
+        "insert into labels table labels",
+        "delete from labels where ctid = (select min(ctid) from labels)",
+    ],
+    "deleted and inserted again": ["delete from labels", "insert into labels values ('old', 1)"],
+}
+
+
+@pytest.mark.parametrize("case", KEYLESS_OWN_WRITES)
+def test_a_workflows_own_keyless_writes_are_not_reported(shop, sandbox, case):
+    before = shop.contents()
+    with sandbox.failing_workflow():
+        commit(shop, *KEYLESS_OWN_WRITES[case])
+    assert (sandbox.incidents(), shop.contents(), read_fates(sandbox)) == ([], before, {"undone"})
+
+
+def test_a_copy_that_an_outsider_inserted_earlier_is_not_reported(shop, sandbox):
+    with workflow("other"):
+        commit(shop, LABEL)
+    shop.run(LABEL)
+    with sandbox.failing_workflow():
+        commit(shop, LABEL, "update labels set n = 2")
+    assert sandbox.status("test").story.startswith("undone: ")
+
+
+def test_an_untouched_copy_does_not_hide_a_write_to_another(shop, sandbox):
+    with sandbox.failing_workflow():
+        commit(shop, f"{RELABEL}; {LABEL}")
+        shop.run(f"{RELABEL} where ctid = (select min(ctid) from labels)")
+        commit(shop, "update labels set n = 2")
     assert sandbox.status().story.startswith("undone, but needs a check: ")
 
 
-@pytest.mark.parametrize("stocktake", ["stock = 50", "stock = 9", None])
-def test_the_result_says_if_a_counter_was_written_again(shop, sandbox, stocktake):
-    outside = f"update orders set {stocktake} where id = 2" if stocktake else "select 1"
-    fail_before(sandbox, shop, "update orders set stock = stock - 1", outside)
-    status, is_written = sandbox.status(), stocktake is not None
-    assert ("a wrong counter" in status.story, "a wrong counter" in status.steps[0].residue) == (is_written,) * 2
-    assert ("a later write to the row (id = 2) of orders." in repr(sandbox.events())) is is_written
-    assert read_fates(sandbox) == {"undone"}
+@pytest.mark.parametrize("is_outside", [True, False])
+def test_a_deleted_keyless_row_that_was_inserted_again_is_not_doubled(shop, sandbox, is_outside):
+    again = "insert into labels values ('old', 1)"
+    with sandbox.failing_workflow():
+        commit(shop, "delete from labels")
+        if is_outside:
+            shop.run(again)
+        else:
+            with workflow("other", detached=True):
+                commit(shop, again)
+    [incident] = sandbox.incidents()
+    assert ("may have been inserted again" in incident.detail, len(shop.contents()["labels"])) == (True, 1)
+    sandbox.decide(incident, "undo-anyway")
+    assert len(shop.contents()["labels"]) == 2
+
+
+@pytest.mark.parametrize(
+    ("table", "own", "again", "later"),
+    [
+        ("orders", INSERT, "update orders set state = state", "update orders set note = 'n' where id = 4"),
+        ("labels", RELABEL, RELABEL, "update labels set n = 2"),
+    ],
+    ids=["with a key", "without a key"],
+)
+def test_a_new_column_does_not_hide_it(shop, sandbox, table, own, again, later):
+    with sandbox.failing_workflow():
+        commit(shop, own)
+        shop.run(again)
+        commit(shop, later)
+        shop.run(f"alter table {table} add extra int")
+    assert sandbox.status().story.startswith("undone, but needs a check: ")
+
+
+def test_a_move_between_partitions_does_not_hide_it(shop, sandbox):
+    shop.run("create table zoned2 partition of zoned for values in (2); alter table zoned add updated_at int")
+    with sandbox.failing_workflow():
+        commit(shop, "update zoned set state = 'a'")
+        with workflow("other", detached=True):
+            commit(shop, "update zoned set zone = 2")
+        shop.run("update zoned set state = 'a', updated_at = 5")
+        sandbox.roll_back("other")
+    assert sandbox.status("test").story.startswith("undone, but needs a check: ")
+
+
+@pytest.mark.parametrize("name", ["inserted", "updated", "done", "found", "versions", "moves", "locked", "v"])
+@pytest.mark.parametrize("key", ["primary key", ""])
+def test_a_table_may_have_the_name_of_a_subquery(database, sandbox, name, key):
+    database.run(f"create table {name} (id int {key}, n int); insert into {name} values (1, 0), (2, 0)")
+    before = database.contents()
+    with sandbox.failing_workflow():
+        changes = f"delete from {name} where id = 1; update {name} set n = 1; insert into {name} values (3, 0)"
+        commit(database, changes, f"update {name} set n = 2")
+    assert (sandbox.incidents(), database.contents()) == ([], before)
+
+
+def test_a_partial_undo_needs_a_check_after_the_rest_is_accepted(shop, sandbox):
+    outside = "update orders set state = 'paid' where id = 1; update orders set note = 'n', stock = 80 where id = 2"
+    fail_before(sandbox, shop, "update orders set state = 'secret', stock = stock - 1", outside)
+    sandbox.decide(sandbox.incidents()[0], "edit-args", arguments={"skip_conflicts": True})
+    assert "has since written the row (id = 2) of orders. If it set an absolute" in sandbox.incidents()[0].detail
+    sandbox.decide(sandbox.incidents()[0], "accept-loss")
+    headline, step = sandbox.status().story.split("\n")
+    assert headline.startswith("closed with a loss that was accepted, but needs a check: ")
+    assert "with a counter that another writer had written" in step
+
+
+def test_a_keyless_write_before_a_migration_needs_a_check(shop, sandbox):
+    fail_before(sandbox, shop, RELABEL, RELABEL, "alter table labels add extra int")
+    assert sandbox.status().story.startswith("undone, but needs a check: ")
 
 
 def test_the_report_says_that_the_undo_cannot_see_who_relied_on_a_row(shop, sandbox):
@@ -233,7 +324,7 @@ def test_a_parents_report_has_the_warnings_of_its_descendants(shop, sandbox, dep
     story = sandbox.status("test").story
     assert story.startswith(f"{outcome}, but needs a check: ")
     assert ", but needs a check: another writer" in story.split("\n")[1]
-    assert "leaves behind: a wrong counter" in story
+    assert ", with a counter that another writer had written" in story.split("\n")[1]
 
 
 @pytest.mark.parametrize("earlier", ["stock = stock - 1", "updated_at = 1", "note = 'n'"])
@@ -258,7 +349,6 @@ NO_WRITES = {
     "a lock": (CANCEL, "select from orders for update"),
     "a freeze": (CANCEL, "vacuum (full, freeze) orders"),
     "another copy of a keyless row": (f"{LABEL}; {LABEL}", "update labels set n = n where label = 'old'"),
-    "a counter": ("update orders set stock = stock - 1", "update orders set stock = stock + 0"),
 }
 
 
@@ -352,6 +442,23 @@ def test_the_undo_sees_a_write_that_commits_while_it_waits(shop, sandbox):
         committed.result()
     assert [each.kind for each in sandbox.incidents()] == ["changed_since"]
     assert read_states(shop) == ["secret", "open", "open"]
+
+
+def test_restoring_a_unique_column_does_not_deadlock_with_a_writer_that_refers_to_the_row(shop, sandbox):
+    shop.run("alter table orders add unique (note)")
+    with psycopg.connect(shop.url, autocommit=True) as other, ThreadPoolExecutor(1) as pool:
+
+        def finish_when_awaited():
+            wait_for_waiters(shop)
+            other.execute("update orders set updated_at = 5 where id = 1; commit")
+
+        with sandbox.failing_workflow():
+            commit(shop, "update orders set note = 'n' where id = 1")
+            contextvars.Context().run(other.execute, "begin; insert into lines values (1, 1, 'a')")
+            finished = pool.submit(finish_when_awaited)
+        finished.result()
+    assert shop.run("select note, updated_at from orders where id = 1") == [(None, 5)]
+    assert "deadlock" not in repr(sandbox.events())
 
 
 def test_the_undo_of_an_insertion_does_not_deadlock_with_a_writer_that_refers_to_the_row(shop, sandbox):

@@ -40,7 +40,12 @@ DEADLINE_S, GRACE_MS, WORKFLOWS = 180, 3_000, 5
 KINDS = ("tool", "http", "dynamodb", "s3", "postgres")
 OTHER_WRITES = {"alone": (None, None), "between": (3, "theirs"), "reverted": (5, "v4")}
 """For each scene, the workflow after which another actor writes to the record, and the value that it writes."""
-LATE_WRITES = {"same": "state = 'v1'", "other": "state = 'v1', note = 'theirs'", "earlier": "note = 'theirs'"}
+LATE_WRITES = {
+    "counted": "stock = 50",
+    "same": "state = 'v1'",
+    "other": "state = 'v1', note = 'theirs'",
+    "earlier": "note = 'theirs'",
+}
 """What a workflow outside the selection sets in a row: after the preview, or, in the last scene, before it."""
 
 
@@ -148,10 +153,11 @@ def start_beside_other_workflows(rewinds, store, database, runtime):
         assert store.catch_up(timeout_s=DEADLINE_S)
 
     started = {}
+    database.install(counters=["stock"])
     for scene, values in LATE_WRITES.items():
-        database.run(f"create table {scene} (id int primary key, state text, note text)")
+        database.run(f"create table {scene} (id int primary key, state text, note text, stock int default 10)")
         database.run(f"insert into {scene} values (1, 'v0')")
-        update(f"bad-{scene}", scene, "state = 'v1'")
+        update(f"bad-{scene}", scene, "stock = stock - 1" if scene == "counted" else "state = 'v1'")
         if scene == "earlier":
             update(f"good-{scene}", scene, values)
         preview = rewinds.preview(Selection(ids=(f"bad-{scene}",)), "ann")
@@ -277,3 +283,10 @@ def test_another_workflows_write_to_a_row_is_reported(world, scene, row, status,
 def test_the_download_says_what_an_undo_leaves_behind(world, scene, is_undone):
     [row] = world.rewinds.report_rows(world.late[scene])
     assert ("ON CONFLICT DO NOTHING" in dict(zip(COLUMNS, row, strict=True))["residue"]) is is_undone
+
+
+def test_the_report_names_a_counter_that_another_writer_had_written(world):
+    [row] = world.rewinds.report_rows(world.late["counted"])
+    assert world.database.run("select stock from counted") == [(51,)]
+    assert "has since written the row (id = 1) of counted." in dict(zip(COLUMNS, row, strict=True))["why"]
+    assert "1 rollback has restored a counter" in world.rewinds.get(world.late["counted"]).message

@@ -1,32 +1,37 @@
 """The sentences with which a PostgreSQL undo reports that its rows have been written again.
 
-The undo puts them in its evidence, where an operator reads them. A workflow's report and a rewind read them there too.
+The undo puts them in its evidence, or in its error if it restored only some rows, where an operator reads them. A
+workflow's report and a rewind read them there too, even if the text has been cut off.
 """
 
 from __future__ import annotations
 
-RECOUNT_RISK = "a wrong counter, if a later write set it to an absolute value, as a stocktake does"
-"""What an undo may leave behind if `has_recount` is true."""
-
-_START = "Another writer has since updated "
-_RECOUNT_START = "Its difference was subtracted after a later write to "
+_UPDATE = (
+    "Another writer or a migration has since updated ",
+    ". If it also wrote the same value, the undo took that back",
+)
+_RECOUNT = ("Another writer has since written ", ". If it set an absolute value, the counter is now wrong")
 
 
 def describe_later_update(rows: str) -> str:
-    """Return the sentence for `rows`, such as "the row (id = 7) of orders". It must come last in the evidence."""
-    return f"{_START}{rows}. If it also wrote the same value, the undo has taken that back"
+    """Return the sentence for `rows`, such as "the row (id = 7) of orders"."""
+    return rows.join(_UPDATE)
 
 
-def find_later_update(evidence: str) -> str:
-    """Return the sentence if an undo's evidence has it, or else ""."""
-    return "".join(evidence.partition(_START)[1:])
+def find_later_update(text: str) -> str:
+    """Return the sentence of `describe_later_update` if an undo's result has it, or else ""."""
+    return _find(text, *_UPDATE)
 
 
 def describe_recount(rows: str) -> str:
-    """Return the sentence for `rows` whose counters were undone by difference."""
-    return f"{_RECOUNT_START}{rows}. The counter is wrong if that write set an absolute value"
+    """Return the sentence for `rows` whose counters were undone by their difference."""
+    return rows.join(_RECOUNT)
 
 
-def has_recount(evidence: str) -> bool:
-    """Return whether an undo's evidence has the sentence of `describe_recount`."""
-    return _RECOUNT_START in evidence
+def find_recount(text: str) -> str:
+    """Return the sentence of `describe_recount` if an undo's result has it, or else ""."""
+    return _find(text, *_RECOUNT)
+
+
+def _find(text: str, start: str, end: str) -> str:
+    return "".join("".join(text.partition(start)[1:]).partition(end)[:2])

@@ -364,7 +364,7 @@ def _show_story(report: WorkflowReport, case: Case | None) -> None:
         none="no steps",
     )
     for line in status.story.split("\n")[1:] if status is not None else ():
-        if not line.startswith("- "):  # a residue
+        if line.startswith("- workflow ") or not line.startswith("- "):  # the table has neither children nor residues
             show_text(line)
     if counts := [(s.step_id[:8], t.table, t.inserted, t.updated, t.deleted) for s in report.steps for t in s.tables]:
         show_title("Database rows")

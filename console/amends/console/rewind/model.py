@@ -127,6 +127,7 @@ class Member:
     is_cleared: bool = False  # No undo of it is outstanding, so older members need not wait for it.
     conflict: str = ""  # why its undos may have left a wrong result
     residues: tuple[tuple[str, str], ...] = ()  # tools, and what their undos have left behind
+    has_recount: bool = False  # An undo has subtracted from a counter that another writer had written.
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,6 +193,7 @@ class Rewind:
     begun: Totals = field(default_factory=Totals)  # `impact.to_undo` of the members whose rollbacks have begun
     undone: Totals = field(default_factory=Totals)
     remaining: Totals = field(default_factory=Totals)  # the calls of `impact` whose effects are still in place
+    recounted: int = 0  # the members with `has_recount`
 
 
 @dataclass(frozen=True, slots=True)

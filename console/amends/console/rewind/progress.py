@@ -26,6 +26,7 @@ from amends.processors.transitions.parent_side import CHILD_WAITS
 from amends.schemas.text import format_count
 
 INCIDENTS_MAX = 5
+_RECOUNTS_MAX = 5
 IN_PROGRESS = (MemberStatus.ROLLING_BACK, MemberStatus.STUCK)
 BEGUN = (*IN_PROGRESS, *ENDED)
 _ELSEWHERE = "Its rollback was requested outside this rewind."
@@ -96,10 +97,13 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
         status, note = MemberStatus.STUCK, f"Its rollback needs an operator{f' ({kinds})' if kinds else ''}."
     if member.conflict:
         status, note = MemberStatus.NEEDS_CHECK if status in ENDED else status, f"{member.conflict} {note}"
-    note = f"{_ELSEWHERE} {note}" if is_requested_elsewhere(member) else note
+    if recounts := [f"{call.recount}." for call in calls if call.recount]:
+        note = " ".join([note.strip(), *list(dict.fromkeys(recounts))[:_RECOUNTS_MAX]])
+    note = f"{_ELSEWHERE} {note.strip()}" if is_requested_elsewhere(member) else note
     is_written = member.is_written or root.is_rolled_back
     residues = tuple(dict.fromkeys((call.tool, call.residue) for call in calls if call.residue))
-    return replace(member, status=status, note=note.strip(), results=results, is_written=is_written, residues=residues)
+    member = replace(member, results=results, residues=residues, has_recount=bool(recounts))
+    return replace(member, status=status, note=note.strip(), is_written=is_written)
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,14 +188,17 @@ def with_results(rewind: Rewind, members: Sequence[Member]) -> Rewind:
         begun=add_totals([each.impact.to_undo for each in included if each.status in BEGUN]),
         undone=total_with_fate(results, {Fate.UNDONE}),
         remaining=total_with_fate(results, _REMAINING),
+        recounted=sum(each.has_recount for each in members),
     )
 
 
 def with_message(rewind: Rewind) -> Rewind:
     """Return the rewind with the sentences that say what is happening and what to do next."""
-    why = "a check, because someone else has used the same resource."
+    why = "a check, because someone else may have used the same resource."
     check = _count(rewind.states.get(MemberStatus.NEEDS_CHECK, 0), "workflow needs", "workflows need", why)
-    return replace(rewind, message=" ".join(filter(None, [*_describe(rewind), check])))
+    risk = "a counter that another writer may have set to an absolute value. The CSV report names the rows."
+    recount = _count(rewind.recounted, "rollback has restored", "rollbacks have restored", risk)
+    return replace(rewind, message=" ".join(filter(None, [*_describe(rewind), check, recount])))
 
 
 def _describe(rewind: Rewind) -> list[str]:

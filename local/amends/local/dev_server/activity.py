@@ -9,7 +9,7 @@ from amends.console.views.read_model import LatestByKey
 from amends.kafka.records import Record
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.facts import UndoEvent, UndoStatus
-from amends.schemas.later_updates import find_later_update
+from amends.schemas.later_updates import find_later_update, find_recount
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.text import escape_line, format_count, shell_command
 from amends.schemas.topics import Topics
@@ -74,11 +74,14 @@ def _describe_undo(event: UndoEvent) -> str:
     if event.status not in _OUTCOMES:
         return ""
     line = f"undo      {event.workflow_id}: {event.tool_name or event.step_id} {_OUTCOMES[event.status]}"
-    if update := find_later_update(event.evidence):
-        return f"{line}, but needs a check. {update}"
-    if event.error is None:
-        return line
-    return f"{line} ({event.error.type}). See: {shell_command('amends workflows show', event.workflow_id)}"
+    result = event.evidence if event.error is None else event.error.message
+    update, recount = find_later_update(result), find_recount(result)
+    if event.error is not None:
+        line += f" ({event.error.type})"
+    if update:
+        line += ", but needs a check" if event.error is None else ". The restored part needs a check"
+    see = "" if event.error is None else f"See: {shell_command('amends workflows show', event.workflow_id)}"
+    return ". ".join(filter(None, [line, update, recount, see]))
 
 
 def _describe_incident(before: Incident | None, now: Incident | None) -> str:

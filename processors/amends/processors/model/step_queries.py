@@ -28,7 +28,7 @@ from amends.processors.model.state import (
 )
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.facts import Origin
-from amends.schemas.later_updates import find_later_update
+from amends.schemas.later_updates import find_later_update, find_recount
 
 _EXISTED = Origin.EXISTED
 
@@ -255,9 +255,23 @@ def find_open_incident(incidents: tuple[StoredIncident, ...], kind: str) -> Stor
     return None
 
 
-def needs_check(step: Step) -> bool:
-    """Return whether a step's undo may have taken back another writer's value. A lost child can have such undos too."""
+def find_undo_warnings(step: Step) -> tuple[str, str]:
+    """Return what a closed undo has said of later writes: the sentences of `later_updates`, or "" for each.
+
+    An undo that restored only some rows said them in its error, before an operator decided on the rest.
+    """
     undo = step.undo
-    if undo is None or not (undo.state is UNDONE or (step.child is not None and undo.state in CLOSED_UNDO)):
-        return False
-    return bool(find_later_update(undo.evidence))
+    if undo is None or undo.state not in CLOSED_UNDO:
+        return "", ""
+    update = find_later_update(undo.evidence) or find_later_update(undo.last_error)
+    return update, find_recount(undo.evidence) or find_recount(undo.last_error)
+
+
+def needs_check(step: Step) -> bool:
+    """Return whether a step's undo may have taken back another writer's value."""
+    return bool(find_undo_warnings(step)[0])
+
+
+def has_recount(step: Step) -> bool:
+    """Return whether a step's undo has subtracted from a counter that another writer may have set."""
+    return bool(find_undo_warnings(step)[1])

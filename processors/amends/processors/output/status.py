@@ -110,5 +110,5 @@ def _step_status(workflow: Workflow, step: Step) -> ToldStep:
         step.call_id,
         summaries.fate(workflow, step),
         step.number in workflow.outstanding or step.number in workflow.undoing,
-        summaries.find_residue(step, workflow.contract_of(step)),
+        summaries.find_residue(workflow.contract_of(step)),
     )

@@ -33,11 +33,16 @@ from amends.processors.model.state import (
     replace,
     truncate_text,
 )
-from amends.processors.model.step_queries import find_open_incident, needs_check, outstanding_status, settles_at_ms
+from amends.processors.model.step_queries import (
+    find_open_incident,
+    has_recount,
+    needs_check,
+    outstanding_status,
+    settles_at_ms,
+)
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Fact, Party, WorkflowEvent, WorkflowStatus
-from amends.schemas.later_updates import has_recount
 from amends.schemas.rules.parent_child import (
     AS_OF,
     CHILD_STARTED_OFFSET,
@@ -205,7 +210,7 @@ def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest
     if header.phase in CLOSED_PHASES:
         if any(map(needs_check, workflow.steps)):
             attributes[NEEDS_CHECK] = "true"
-        if any(step.undo is not None and has_recount(step.undo.evidence) for step in workflow.steps):
+        if any(map(has_recount, workflow.steps)):
             attributes[RECOUNTED] = "true"
     return WorkflowEvent(
         workflow_id=parent_link.parent_id,

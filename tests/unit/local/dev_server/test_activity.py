@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from amends.local.dev_server.activity import Activity
 from amends.schemas.commands import EndedEpoch, Phase, WorkflowEcho
 from amends.schemas.facts import Failure, UndoEvent, UndoStatus
-from amends.schemas.later_updates import describe_later_update
+from amends.schemas.later_updates import describe_later_update, describe_recount
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import Topics
 
@@ -28,7 +28,15 @@ def test_an_undo_that_needs_a_check_names_the_rows():
     evidence = f"1 row(s) were restored. {describe_later_update('the row (id = 7) of orders')}"
     event = UndoEvent("w", "s", 0, 0, UndoStatus.UNDONE, "o", evidence=evidence)
     line = Activity(TOPICS).apply(record(TOPICS.ledger, event))
-    assert "is undone, but needs a check. Another writer has since updated the row (id = 7) of orders." in line
+    assert "but needs a check. Another writer or a migration has since updated the row (id = 7) of orders." in line
+
+
+def test_a_partial_undo_prints_its_warnings_and_no_more_of_its_error():
+    said = [describe_recount("the row (id = 1) of stock"), describe_later_update("the row (id = 7) of orders")]
+    error = Failure("amends.ChangedSince", ". ".join(["2 row(s) were restored", *said, "hunter2"]))
+    line = Activity(TOPICS).apply(record(TOPICS.ledger, UndoEvent("w", "s", 0, 0, UndoStatus.FAILED, "o", error=error)))
+    assert f"The restored part needs a check. {said[1]}. {said[0]}. See: " in line
+    assert "hunter2" not in line
 
 
 def test_each_rollback_is_printed_once():

@@ -15,13 +15,12 @@ from amends.console.views.row_counts import RowCounts
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.state import ABSENT, CLOSED_UNDO, NO_EFFECT, UNDO_NOTHING, UNDONE, Step
-from amends.processors.model.step_queries import call_status
+from amends.processors.model.step_queries import call_status, find_undo_warnings
 from amends.processors.output.summaries import find_residue
 from amends.processors.transitions.child_side import waits_for_operator
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Origin
-from amends.schemas.later_updates import find_later_update
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 
 RunId = tuple[str, int]
@@ -47,6 +46,7 @@ class Call(Struct, array_like=True, frozen=True, gc=False):
     compared: tuple[str, ...] = ()  # the names of the record that its undo compares with what the call wrote
     later_update: str = ""  # its undo's report that another writer had updated its rows
     residue: str = ""  # what its undo has left behind
+    recount: str = ""  # its undo's report that another writer had written a row with a counter
 
     @property
     def overwrites(self) -> bool:
@@ -123,6 +123,7 @@ def build_footprint(
             reversals.append(Reversal(step.first_at_ms, None, claims))
         elif fate is Fate.UNDONE and step.undo is not None:
             reversals.append(Reversal(step.first_at_ms, find_time(step.undo.over_offset), claims))
+        later_update, recount = find_undo_warnings(step)
         call = Call(
             *(step.number, step.tool_name, fate, is_settled, step.first_at_ms),
             closes_at_ms=undo_window.closes_at_ms(step, contract),
@@ -134,8 +135,9 @@ def build_footprint(
             lane=contract.undo.lane if contract and contract.undo else "",
             incident_step_id=step.step_id if step.incidents else "",
             compared=tuple(list_compared_names(step, contract, claims)),
-            later_update=find_later_update(step.undo.evidence) if step.undo and fate is Fate.UNDONE else "",
-            residue=find_residue(step, contract) if fate is Fate.UNDONE else "",
+            later_update=later_update,
+            residue=find_residue(contract) if fate is Fate.UNDONE else "",
+            recount=recount,
         )
         calls.append(call)
     link = header.parent_link

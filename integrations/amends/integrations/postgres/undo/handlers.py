@@ -26,6 +26,7 @@ from amends.tools.answers import (
 
 if TYPE_CHECKING:
     from amends.integrations.postgres.database import Database
+    from amends.integrations.postgres.undo.restore import Restored
 
 logger = logging.getLogger(__name__)
 
@@ -100,12 +101,11 @@ def undo(
             restored = restore(database, _tag_of(step), is_forced=is_forced, skips_conflicts=skip_conflicts is True)
             if restored.example and not restored.rows:
                 raise type(restored.example)(f"every row has a conflict: {restored.example}")
-            updated = f". {describe_later_update(', and of '.join(restored.updated))}" if restored.updated else ""
-            recounted = f". {describe_recount(restored.recounted)}" if restored.recounted else ""
-            evidence = f"{restored.rows} row(s) were restored{recounted}{updated}"
+            warnings = _list_warnings(restored)
+            evidence = ". ".join([f"{restored.rows} row(s) were restored", *warnings])
             if restored.skipped:
                 counts = f"{restored.rows} row(s) were restored and {restored.skipped} left"
-                remainder = f"{counts}. {_AFTER_SKIPPING}. Among the rows left, {restored.example}{recounted}{updated}"
+                remainder = ". ".join([counts, *warnings, _AFTER_SKIPPING, f"Among the rows left, {restored.example}"])
             database.execute(
                 f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
                 f"evidence = {literal(evidence)} where tag = '{_tag_of(step)}'"
@@ -120,11 +120,18 @@ def undo(
         return InUse(". ".join([f"Nothing was restored, because {conflict}", *advice]))
     except DatabaseError as error:
         return Unknown(str(error)) if is_committing else NotUndone(str(error))
-    if updated:
+    if restored.updated:
         logger.warning(
             "the undo of a transaction in workflow %r needs a check: %s", current_step().workflow_id, evidence
         )
     return InUse(remainder) if remainder else Undone(evidence)
+
+
+def _list_warnings(restored: Restored) -> list[str]:
+    """Return the sentences about later writes. The one of bounded length comes first, because results are cut off."""
+    updated = ", and of ".join(restored.updated)
+    said = (restored.recounted and describe_recount(restored.recounted), updated and describe_later_update(updated))
+    return list(filter(None, said))
 
 
 def _note_conflict(step: Step, conflict: Exception) -> None:

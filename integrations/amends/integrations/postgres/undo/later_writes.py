@@ -31,6 +31,7 @@ from amends.integrations.postgres.database import Database, literal
 from amends.integrations.postgres.undo.constraints import Violation
 from amends.integrations.postgres.undo.tables import (
     BY_OUTSIDER,
+    DELETED,
     IMAGE,
     KEYS_SHOWN,
     NET,
@@ -43,17 +44,18 @@ from amends.integrations.postgres.undo.tables import (
 )
 
 _BY_WORKFLOW = "was written again by another workflow, which may have set the same value"
+_INSERTED_AGAIN = "may have been inserted again, because the table has a newer row with the same values"
 
 _LATER = f"""
-select is_conflict, is_conflict and is_rewritten is true, count(*), array_agg(n.id) filter (where is_conflict)::text,
-    (array_agg({{key}} order by n.id))[:{KEYS_SHOWN}]
+select is_conflict, is_conflict and is_rewritten is true, is_conflict and {DELETED}, count(*),
+    array_agg(n.id) filter (where is_conflict)::text, (array_agg({{key}} order by n.id))[:{KEYS_SHOWN}]
 from {NET} n, lateral (select {{restored}} as restored offset 0) r, lateral (
     select greatest(bool_or({{is_same_value}}), is_rewritten) as is_conflict from amends.changes c
     where ({{is_compared}}) and c.row_hash = amends.hash_row({IMAGE}, {{keys}}) and c.written_at > {{own_last}}
         and {{of_table}} and {{is_relevant}} and not {{is_own_block}}
         and not exists (select from amends.closed u where u.tag = c.tag and is_undone and remainder is null)
     ) later
-where {{rows}} and is_conflict is not null group by 1, 2
+where {{rows}} and is_conflict is not null group by 1, 2, 3
 """
 
 
@@ -98,9 +100,10 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
     )
     groups = search_log(database, query)
     conflicts, updated = [], ""
-    for is_conflict, is_outside, count, ids, shown in groups:
+    for is_conflict, is_rewritten, was_deleted, count, ids, shown in groups:
         if is_conflict:
-            conflicts.append(Violation(ids, BY_OUTSIDER if is_outside else _BY_WORKFLOW))
+            rewritten = _INSERTED_AGAIN if was_deleted else BY_OUTSIDER
+            conflicts.append(Violation(ids, rewritten if is_rewritten else _BY_WORKFLOW))
         else:
             updated = table.describe_row(shown[0]) + (
                 f" and {describe_more(shown[1:], count - 1)}" if count > 1 else ""

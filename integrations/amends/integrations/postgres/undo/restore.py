@@ -5,10 +5,10 @@ columns that the transaction changed. A conflict opens a `changed_since` inciden
 table with a conflict, and further rows and tables may have one too. The incident takes these decisions:
 
 - `retry` checks again.
-- `undo-anyway` overwrites other writers' values in all of the transaction's rows. It does not bring back rows that they
-  deleted, or break a constraint.
-- `edit-args` with `{"skip_conflicts": true}` restores only the rows without a conflict. A new incident reports the
-  rest, which you accept or repair. Check any totals that counted them.
+- `undo-anyway`, with `--accept-risk`, overwrites other writers' values in all of the transaction's rows. It does not
+  bring back rows that they deleted, or break a constraint.
+- `edit-args`, with `--arguments '{"skip_conflicts": true}'`, restores only the rows without a conflict. The incident
+  opens again for the rest, which you accept or repair. Check any totals that counted them.
 - `accept-loss` leaves the whole transaction in place.
 
 To see the old and the written values, take the `tag` from the step's arguments, and run `select relation, before, after
@@ -30,8 +30,10 @@ from dataclasses import dataclass
 
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.constraints import Violation, add_swapped_twins, find_violations
+from amends.integrations.postgres.undo.counters import describe_recounted
+from amends.integrations.postgres.undo.history import History
 from amends.integrations.postgres.undo.later_writes import LaterWrites, find_later_writes
-from amends.integrations.postgres.undo.outside_writes import OutsideWrites
+from amends.integrations.postgres.undo.outside_writes import mark_outside_writes
 from amends.integrations.postgres.undo.rows import Rows
 from amends.integrations.postgres.undo.tables import (
     IMAGE,
@@ -49,7 +51,7 @@ _MOVED = "may be the same row as one that has a conflict"
 _CREATE_NET = f"""
 create table {NET} (
     id bigint generated always as identity primary key, relation oid, before hstore, after hstore, copies bigint,
-    is_moved boolean default false, is_rewritten boolean, problem text
+    is_moved boolean default false, is_rewritten boolean, is_recounted boolean, problem text
 ) on commit drop
 """
 
@@ -85,7 +87,7 @@ class Restored:
     """How many rows an undo has restored, and how many it has left because of a conflict, such as `example`.
 
     `updated` names the restored rows that other writers have updated since, for each table. `recounted` names some
-    whose counters have been written again.
+    that had a counter to restore.
     """
 
     rows: int = 0
@@ -123,9 +125,10 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
         logged = f"{of_tag} and transaction = '{transaction}'"
         parts = list(_load_parts(database, logged, is_forced=is_forced, skips_conflicts=skips_conflicts))
         database.execute(f"analyze {NET}")
-        recounted = [OutsideWrites(database, part.rows, tag, logged, last_write).mark() for part in parts]
-        for part in parts if is_forced else ():
-            part.rows.overrule()
+        for part in parts:
+            mark_outside_writes(History(database, part.rows, tag, logged, last_write))
+            if is_forced:
+                part.rows.overrule()
         find_later = functools.partial(find_later_writes, database, tag=tag, own_last=last_write)
         updated = _restore_parts(
             database, parts, logged, find_later, is_forced=is_forced, skips_conflicts=skips_conflicts
@@ -136,6 +139,7 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
         counts = "coalesce(sum(copies) filter (where problem is {}), 0)::bigint"
         rows, skipped = fetch_one(database, f"select {counts.format('null')}, {counts.format('not null')} from {NET}")
         conflicts = filter(None, (part.rows.find_conflict() for part in parts if skipped))
+        recounted = (describe_recounted(database, part.rows.table) for part in parts)
         total = Restored(
             total.rows + rows,
             total.skipped + skipped,

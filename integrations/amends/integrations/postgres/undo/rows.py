@@ -84,15 +84,20 @@ class Rows:
         self._counters = [each for each in self._logged if each.declared == "counter" and not each.is_generated]
         # A value that has been written to a newer column would be lost with its row, so it is a conflict.
         added = [each for each in table.columns[len(logged) :] if not each.is_loose]
-        self._compared = [*self._logged, *added]
+        self.added = added
         if logged and added:
             initial = f"hstore({names_of(added)}, array[{', '.join(literal(each.initial) for each in added)}]::text[])"
             database.execute(f"update {NET} n set after = n.after || {initial} where {table.rows} and {INSERTED}")
 
     @property
-    def is_as_logged(self) -> str:
+    def matches_after(self) -> str:
         """The condition that `t` is the row that the transaction left as `n.after`, or without a key a copy of it."""
-        return self.table.matches("n.after") or f"slice(hstore(t.*), {names_of(self._compared)}) = n.after"
+        return self.table.matches("n.after") or f"slice(hstore(t.*), {names_of(self._logged + self.added)}) = n.after"
+
+    @property
+    def matches_before(self) -> str:
+        """The condition that `t` is a copy of `n.before`."""
+        return f"slice(hstore(t.*), {names_of(self._logged)}) = n.before"
 
     def restore(self) -> None:
         query = f"select bool_or({INSERTED}), bool_or({UPDATED}), bool_or({DELETED}) from {NET} n"
@@ -158,12 +163,12 @@ class Rows:
         )
 
     def _delete_copies(self, rows: str) -> str:
-        """Without a primary key, match whole rows and count their copies. Other undos look for their own ones."""
+        """Without a primary key, match whole rows and count their copies. Prefer those that the transaction wrote."""
         return f"""found as materialized (
                 select n.id, n.copies, t.tableoid as relation, t.ctid as place,
                     row_number() over (partition by n.id order by t.xmin not in ({self.own_writers})) as number,
                     count(*) over (partition by n.id) as total
-                from {self.table.sql} t join {NET} n on {self.is_as_logged} where {rows}),
+                from {self.table.sql} t join {NET} n on {self.matches_after} where {rows}),
             done as (delete from {self.table.sql} t using found f where t.tableoid = f.relation and t.ctid = f.place
                 and f.number <= f.copies and f.total >= f.copies returning f.id)"""
 

@@ -13,6 +13,7 @@ NET = "pg_temp.amends_net"
 """The net effect of one transaction, with a `problem` for each row that is not restored.
 
 `is_rewritten` is null unless a row was written outside any workflow since, and true if that is a conflict.
+`is_recounted` is true if it has a counter to restore, and someone else has written it since.
 """
 
 BY_OUTSIDER = "was written again outside any workflow, probably with the same value"

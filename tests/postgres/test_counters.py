@@ -1,0 +1,58 @@
+"""A report says whether someone else had written a row before the undo subtracted from its counter."""
+
+import pytest
+from tests.postgres.databases import column, commit
+
+from amends.producers import workflow
+
+SELL = "update stock set quantity = quantity - 1"
+WARNING = ", with a counter that another writer had written"
+
+
+@pytest.fixture
+def shop(database):
+    database.run("create table stock (id int primary key, quantity int, note text)")
+    database.run("insert into stock values (1, 10), (2, 10)")
+    database.install(counters=["quantity"])
+    return database
+
+
+def succeed(database, name, statement):
+    with workflow(name, detached=True):
+        commit(database, statement)
+
+
+@pytest.mark.parametrize("counted", [50, 9], ids=["another value", "the same value"])
+@pytest.mark.parametrize("is_outside", [True, False], ids=["outside", "in a workflow"])
+@pytest.mark.parametrize("sale", ["none", "before", "after"])
+def test_a_stocktake_is_reported_even_beside_a_sale_that_was_undone(shop, sandbox, counted, is_outside, sale):
+    stocktake = f"update stock set quantity = {counted - (sale == 'before')} where id = 2"
+    with sandbox.failing_workflow():
+        commit(shop, SELL)
+        if sale == "before":
+            succeed(shop, "sale", SELL)
+        if is_outside:
+            shop.run(stocktake)
+        else:
+            succeed(shop, "stocktake", stocktake)
+        if sale == "after":
+            succeed(shop, "sale", SELL)
+        if sale != "none":
+            sandbox.roll_back("sale")
+    assert column(shop, "select quantity from stock where id = 2") == [counted + 1]
+    assert sandbox.status("test").story.startswith(f"undone{WARNING}: ")
+    assert "has since written the row (id = 2) of stock. If it set an absolute" in repr(sandbox.events("test"))
+
+
+@pytest.mark.parametrize("later", [SELL, "update stock set note = 'n'"])
+@pytest.mark.parametrize("is_own", [True, False], ids=["own", "another workflow's"])
+def test_a_later_write_that_was_undone_is_not_reported(shop, sandbox, later, is_own):
+    before = shop.contents()
+    with sandbox.failing_workflow():
+        commit(shop, SELL)
+        if is_own:
+            commit(shop, later)
+        else:
+            succeed(shop, "other", later)
+            sandbox.roll_back("other")
+    assert (shop.contents(), WARNING in sandbox.status("test").story) == (before, False)
