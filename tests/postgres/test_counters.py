@@ -1,5 +1,7 @@
 """A report says whether someone else had written a row before the undo subtracted from its counter."""
 
+import re
+
 import pytest
 from tests.postgres.databases import column, commit
 
@@ -56,3 +58,26 @@ def test_a_later_write_that_was_undone_is_not_reported(shop, sandbox, later, is_
             succeed(shop, "other", later)
             sandbox.roll_back("other")
     assert (shop.contents(), WARNING in sandbox.status("test").story) == (before, False)
+
+
+def test_the_result_names_the_counters_of_every_table(shop, sandbox):
+    shop.run("create table twin (like stock including all); insert into twin table stock")
+    with sandbox.failing_workflow():
+        commit(shop, f"{SELL}; update twin set quantity = quantity - 1 where id = 1")
+        shop.run("update stock set quantity = 50; update twin set quantity = 50")
+    assert re.search(r"of stock and 1 more \(id = \d\), and the row \(id = 1\) of twin\.", repr(sandbox.events()))
+
+
+def test_a_partial_undo_with_long_names_keeps_its_advice_and_both_warnings(database, sandbox):
+    table = "t" * 63
+    database.run(f"create table {table} (id uuid primary key, quantity int, state text, n serial)")
+    database.run(f"insert into {table} select gen_random_uuid(), 10 from generate_series(1, 8)")
+    database.install(counters=["quantity"])
+    with sandbox.failing_workflow():
+        commit(database, f"update {table} set quantity = 9, state = 'a'")
+        database.run(f"update {table} set quantity = 50, state = case when n < 4 then 'b' else 'a' end")
+    sandbox.decide(sandbox.incidents()[0], "edit-args", arguments={"skip_conflicts": True})
+    [incident] = sandbox.incidents()
+    assert re.search(r"Among the rows left, the row \(id = .*repair them and use mark-undone", incident.detail)
+    sandbox.decide(incident, "accept-loss")
+    assert re.search("needs a check: .*A counter is wrong", sandbox.status().steps[0].fate)

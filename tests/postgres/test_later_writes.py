@@ -130,7 +130,7 @@ def test_the_result_names_the_updated_rows_of_every_table(shop, sandbox):
     shop.run("insert into orders (id) select generate_series(4, 9)")
     statements = "update orders set {0} = 'a'; update twin set {0} = 'a' where id < 3"
     fail_before(sandbox, shop, statements.format("state"), statements.format("note"))
-    orders, twin = find_later_update(read_evidence(sandbox)).split(", and of ")
+    orders, twin = find_later_update(read_evidence(sandbox)).split(", and ")
     assert re.search(r"of orders and 8 more \((id = \d; ){4}\.\.\.\)$", orders), orders
     assert set(re.findall(r"id = \d|twin and 1 more", twin)) == {"id = 1", "id = 2", "twin and 1 more"}
 

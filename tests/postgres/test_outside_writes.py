@@ -197,10 +197,6 @@ def test_each_workflow_deletes_its_own_copy_of_a_keyless_row(shop, sandbox, orde
 
 KEYLESS_OWN_WRITES = {
     "replaced in savepoints": [LABEL, f"savepoint a; delete from labels; release a; savepoint b; {LABEL}; release b"],
-    "an older copy deleted": [
-        "insert into labels table labels",
-        "delete from labels where ctid = (select min(ctid) from labels)",
-    ],
     "deleted and inserted again": ["delete from labels", "insert into labels values ('old', 1)"],
 }
 
@@ -230,9 +226,24 @@ def test_an_untouched_copy_does_not_hide_a_write_to_another(shop, sandbox):
     assert sandbox.status().story.startswith("undone, but needs a check: ")
 
 
+@pytest.mark.parametrize("way", ["began earlier", "behind an undo"])
+def test_a_deleted_keyless_row_that_may_have_been_inserted_again_needs_a_check(shop, sandbox, way):
+    with psycopg.connect(shop.url, autocommit=True) as other, sandbox.failing_workflow():
+        contextvars.Context().run(other.execute, "begin" + "; select pg_current_xact_id()" * (way == "began earlier"))
+        commit(shop, "delete from labels")
+        contextvars.Context().run(other.execute, "insert into labels values ('old', 1); commit")
+        if way == "behind an undo":
+            commit(shop, "delete from labels")
+    assert sandbox.status().story.startswith("undone, but needs a check: ")
+
+
 @pytest.mark.parametrize("is_outside", [True, False])
-def test_a_deleted_keyless_row_that_was_inserted_again_is_not_doubled(shop, sandbox, is_outside):
-    again = "insert into labels values ('old', 1)"
+@pytest.mark.parametrize(
+    "again",
+    ["insert into labels values ('old', 1, 7)", "insert into labels values ('old', 0); update labels set n = 1"],
+)
+def test_a_deleted_keyless_row_that_was_inserted_again_is_not_doubled(shop, sandbox, again, is_outside):
+    shop.run("alter table labels add updated_at int")
     with sandbox.failing_workflow():
         commit(shop, "delete from labels")
         if is_outside:
@@ -285,15 +296,22 @@ def test_a_table_may_have_the_name_of_a_subquery(database, sandbox, name, key):
     assert (sandbox.incidents(), database.contents()) == ([], before)
 
 
-def test_a_partial_undo_needs_a_check_after_the_rest_is_accepted(shop, sandbox):
+@pytest.mark.parametrize("has_error", [False, True])
+def test_a_partial_undo_needs_a_check_after_the_rest_is_accepted(shop, sandbox, has_error):
     outside = "update orders set state = 'paid' where id = 1; update orders set note = 'n', stock = 80 where id = 2"
     fail_before(sandbox, shop, "update orders set state = 'secret', stock = stock - 1", outside)
     sandbox.decide(sandbox.incidents()[0], "edit-args", arguments={"skip_conflicts": True})
-    assert "has since written the row (id = 2) of orders. If it set an absolute" in sandbox.incidents()[0].detail
+    [incident] = sandbox.incidents()
+    assert "(id = 1) of orders has another value in state now. Check totals" in incident.detail
+    if has_error:
+        shop.run("alter table amends.closed rename to away")
+        sandbox.decide(incident, "retry")
+        sandbox.advance("1h")
     sandbox.decide(sandbox.incidents()[0], "accept-loss")
-    headline, step = sandbox.status().story.split("\n")
+    headline, step, residue = sandbox.status().story.split("\n")
+    assert "leaves behind: " in residue
     assert headline.startswith("closed with a loss that was accepted, but needs a check: ")
-    assert "with a counter that another writer had written" in step
+    assert "A counter is wrong if another writer" in step
 
 
 def test_a_keyless_write_before_a_migration_needs_a_check(shop, sandbox):
@@ -324,7 +342,8 @@ def test_a_parents_report_has_the_warnings_of_its_descendants(shop, sandbox, dep
     story = sandbox.status("test").story
     assert story.startswith(f"{outcome}, but needs a check: ")
     assert ", but needs a check: another writer" in story.split("\n")[1]
-    assert ", with a counter that another writer had written" in story.split("\n")[1]
+    assert "A counter is wrong if another writer" in story.split("\n")[1]
+    assert story.split("\n")[2].startswith("The undo of workflow child leaves behind: a risk to others")
 
 
 @pytest.mark.parametrize("earlier", ["stock = stock - 1", "updated_at = 1", "note = 'n'"])

@@ -10,7 +10,10 @@ _UPDATE = (
     "Another writer or a migration has since updated ",
     ". If it also wrote the same value, the undo took that back",
 )
-_RECOUNT = ("Another writer has since written ", ". If it set an absolute value, the counter is now wrong")
+_RECOUNT = (
+    "Another writer or a migration has since written ",
+    ". If it set an absolute value, the counter is now wrong",
+)
 
 
 def describe_later_update(rows: str) -> str:

@@ -196,7 +196,7 @@ def with_message(rewind: Rewind) -> Rewind:
     """Return the rewind with the sentences that say what is happening and what to do next."""
     why = "a check, because someone else may have used the same resource."
     check = _count(rewind.states.get(MemberStatus.NEEDS_CHECK, 0), "workflow needs", "workflows need", why)
-    risk = "a counter that another writer may have set to an absolute value. The CSV report names the rows."
+    risk = "a counter that another writer may have set to an absolute value. The CSV report says where."
     recount = _count(rewind.recounted, "rollback has restored", "rollbacks have restored", risk)
     return replace(rewind, message=" ".join(filter(None, [*_describe(rewind), check, recount])))
 

@@ -14,9 +14,9 @@ from amends.processors.model.state import (
     Step,
     truncate_text,
 )
-from amends.processors.model.step_queries import call_status, undo_arguments_for
+from amends.processors.model.step_queries import call_status, find_residue, undo_arguments_for
 from amends.processors.model.undo_window import closes_at_ms
-from amends.processors.output.summaries import fate, find_awaited_step, find_residue, find_sent_key
+from amends.processors.output.summaries import fate, find_awaited_step, find_sent_key
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Fact, Failure, Origin, Resolution, StepEvent, UndoEvent, UndoStatus
 
@@ -184,7 +184,7 @@ def describe_step(
         has_verify=contract is not None and contract.verify is not None,
         may_be_undone=undo is not None and undo.doubt,
         last_error="" if undo is None else undo.last_error,
-        residue=find_residue(contract),
+        residue=find_residue(step, contract),
         next_retry_at_ms=find_next_retry_ms(step),
         window_closes_at_ms=None if is_closed else closes_at_ms(step, contract),
         waits_for=describe_step_wait(workflow, step, obstacles),

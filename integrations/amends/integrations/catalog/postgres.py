@@ -22,8 +22,8 @@ _PACKAGE = "amends.integrations.postgres"
 
 _TRANSACTION = {
     "effect": "compensable",
-    "residue": "a risk to anyone who relied on its changes and left no trace in the rows, as a read, an ON CONFLICT DO "
-    "NOTHING or a repeated DELETE does",
+    "residue": "a risk to others who relied on its changes without writing a row, for example through a read, an ON "
+    "CONFLICT DO NOTHING or a repeated DELETE",
     "duplicates": "allow",
     "resources": ["input.database"],  # so that a workflow's transactions are undone one by one, newest first
     "around_waiting": "halt",

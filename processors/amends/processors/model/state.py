@@ -154,6 +154,8 @@ class Undo(Record, array_like=True, gc=False):
     overruled: tuple[str, ...] = ()  # the dangers that an operator has accepted
     forced: bool = False  # an operator wants it to run although others have changed or used its target
     current_digest: str = ""  # of the value that its last failed comparison read
+    partial: str = ""  # the error of an attempt that restored a part and warned of later writes
+    residue: str = ""  # what the undos of a child workflow have left behind
 
 
 class StoredIncident(Record, array_like=True, gc=False):

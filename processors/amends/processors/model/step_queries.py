@@ -25,6 +25,7 @@ from amends.processors.model.state import (
     StoredIncident,
     StoredRollback,
     Undo,
+    truncate_text,
 )
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.facts import Origin
@@ -255,6 +256,21 @@ def find_open_incident(incidents: tuple[StoredIncident, ...], kind: str) -> Stor
     return None
 
 
+def find_residue(step: Step, contract: Contract | None) -> str:
+    """Return what a step's undo leaves behind, or "". For a child, that is known once it has answered."""
+    if step.child is not None:
+        return "" if step.undo is None else step.undo.residue
+    return "" if contract is None or contract.undo is None else truncate_text(contract.undo.residue)
+
+
+def has_undone_any(step: Step) -> bool:
+    """Return whether a step's undo has closed after it took back all or some of the effect, as far as is known."""
+    undo = step.undo
+    return (
+        undo is not None and undo.state in CLOSED_UNDO and (undo.state is UNDONE or bool(undo.partial or undo.residue))
+    )
+
+
 def find_undo_warnings(step: Step) -> tuple[str, str]:
     """Return what a closed undo has said of later writes: the sentences of `later_updates`, or "" for each.
 
@@ -263,8 +279,9 @@ def find_undo_warnings(step: Step) -> tuple[str, str]:
     undo = step.undo
     if undo is None or undo.state not in CLOSED_UNDO:
         return "", ""
-    update = find_later_update(undo.evidence) or find_later_update(undo.last_error)
-    return update, find_recount(undo.evidence) or find_recount(undo.last_error)
+    error = undo.partial or undo.last_error  # the older layout has no `partial`
+    update = find_later_update(undo.evidence) or find_later_update(error)
+    return update, find_recount(undo.evidence) or find_recount(error)
 
 
 def needs_check(step: Step) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import NOWHERE, Step
+from amends.processors.model.step_queries import find_residue
 from amends.processors.output import summaries
 from amends.processors.output.status_attributes import status_attributes
 from amends.processors.transitions import approvals, child_side
@@ -110,5 +111,5 @@ def _step_status(workflow: Workflow, step: Step) -> ToldStep:
         step.call_id,
         summaries.fate(workflow, step),
         step.number in workflow.outstanding or step.number in workflow.undoing,
-        summaries.find_residue(workflow.contract_of(step)),
+        find_residue(step, workflow.contract_of(step)),
     )

@@ -15,9 +15,16 @@ from amends.processors.model.state import (
     Step,
     StoredIncident,
     UndoState,
-    truncate_text,
 )
-from amends.processors.model.step_queries import call_status, has_recount, is_marked, needs_check, outstanding_status
+from amends.processors.model.step_queries import (
+    call_status,
+    find_residue,
+    has_recount,
+    has_undone_any,
+    is_marked,
+    needs_check,
+    outstanding_status,
+)
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Origin
@@ -38,8 +45,6 @@ _NO_KEY_TO_FIND = (
     "An attempt may have taken effect. Look for it at the service by the undo's arguments and time, because there is "
     "no key to look up. A retry that could undo the call twice needs --accept-risk."
 )
-
-_RECOUNT = ", with a counter that another writer had written"
 
 _OF_CALL = {
     CallStatus.PRESENT: "happened",
@@ -79,15 +84,10 @@ def workflow_report(workflow: Workflow, reported: list[Step] | None = None) -> s
     lines += [f"- {step.tool_name}: {fate(workflow, step)}" for step in at_most(LINES_MAX, steps)]
     if len(steps) > LINES_MAX:
         lines.append(f"- and {len(steps) - LINES_MAX} other steps")
-    undone = (step for step in steps if step.undo is not None and step.undo.state is UndoState.UNDONE)
-    residues = dict.fromkeys((step.tool_name, find_residue(workflow.contract_of(step))) for step in undone)
+    undone = filter(has_undone_any, steps)
+    residues = dict.fromkeys((step.tool_name, find_residue(step, workflow.contract_of(step))) for step in undone)
     lines += [f"The undo of {tool} leaves behind: {residue}" for tool, residue in residues if residue][:LINES_MAX]
     return "\n".join(map(escape_line, lines))
-
-
-def find_residue(contract: Contract | None) -> str:
-    """Return what a contract's undo leaves behind, or ""."""
-    return "" if contract is None or contract.undo is None else truncate_text(contract.undo.residue)
 
 
 def at_most(count: int, steps: list[Step]) -> list[Step]:
@@ -174,7 +174,7 @@ def _headline(workflow: Workflow) -> str:
 def _describe_check(workflow: Workflow) -> str:
     if any(map(needs_check, workflow.steps)):
         return ", but needs a check"
-    return _RECOUNT if any(map(has_recount, workflow.steps)) else ""
+    return ", with a counter that another writer had written" if any(map(has_recount, workflow.steps)) else ""
 
 
 def fate(workflow: Workflow, step: Step) -> str:
@@ -196,9 +196,14 @@ def fate(workflow: Workflow, step: Step) -> str:
         return f"waits for the decision on {later.tool_name}, a later write to the same record"
     if undo.state is UNDO_DUE and undo.attempt:
         return f"waits for attempt {undo.attempt + 1} of its undo"
-    check = ", but needs a check: another writer may have set the same rows" if needs_check(step) else ""
-    recount = f"{_RECOUNT}, which is wrong if that set an absolute value" if has_recount(step) else ""
-    return _OF_UNDO[undo.state] + check + recount
+    outcome = _OF_UNDO[undo.state]
+    if undo.state is UndoState.LOSS and (needs_check(step) or has_recount(step)):
+        outcome += ". A part was undone"
+    if needs_check(step):
+        outcome += ", but needs a check: another writer may have set the same rows"
+    return outcome + (
+        ". A counter is wrong if another writer had set it to an absolute value" if has_recount(step) else ""
+    )
 
 
 def find_awaited_step(workflow: Workflow, step: Step) -> Step | None:

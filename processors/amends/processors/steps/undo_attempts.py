@@ -71,6 +71,7 @@ from amends.schemas.facts import (
     UndoEvent,
     UndoStatus,
 )
+from amends.schemas.later_updates import find_later_update, find_recount
 from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
 from amends.schemas.rules.retries import NO_EFFECT, doubled_ms, requested_delay_ms
 
@@ -323,6 +324,8 @@ def _apply_failure(
     step: Step, undo: Undo, event: UndoEvent, contract: Contract | None, offset: int, at_ms: int
 ) -> Step:
     undo = _count_attempt(replace(undo, last_error=_error_text(event)), contract, at_ms)
+    if find_later_update(undo.last_error) or find_recount(undo.last_error):
+        undo = replace(undo, partial=undo.last_error)
     if not event.retryable:
         changed = event.error is not None and event.error.type == CHANGED_SINCE
         undo = replace(undo, current_digest=truncate_text(event.current_digest))

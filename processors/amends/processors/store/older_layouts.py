@@ -66,7 +66,9 @@ def upgrade_step(step: Step) -> Step:
 
 
 def downgrade_step(step: Step) -> Step:
-    """Return a step with its amount and notes stored as draft incidents."""
+    """Return a step with its amount and notes stored as draft incidents, and without what only reports show."""
+    if step.undo is not None and (step.undo.partial or step.undo.residue):
+        step = replace(step, undo=replace(step.undo, partial="", residue=""))
     if step.amount is None and step.notes == NO_NOTES:
         return step
     texts = {} if step.amount is None else {_AMOUNT_KIND: " ".join(money_attributes(step.amount).values())}

@@ -35,7 +35,9 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import (
     find_open_incident,
+    find_residue,
     has_recount,
+    has_undone_any,
     needs_check,
     outstanding_status,
     settles_at_ms,
@@ -48,6 +50,7 @@ from amends.schemas.rules.parent_child import (
     CHILD_STARTED_OFFSET,
     NEEDS_CHECK,
     RECOUNTED,
+    RESIDUE,
     SINCE_MS,
     UNBORN,
     int_attribute,
@@ -212,6 +215,9 @@ def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest
             attributes[NEEDS_CHECK] = "true"
         if any(map(has_recount, workflow.steps)):
             attributes[RECOUNTED] = "true"
+        residues = (find_residue(step, workflow.contract_of(step)) for step in workflow.steps if has_undone_any(step))
+        if residue := "; ".join(filter(None, dict.fromkeys(residues))):
+            attributes[RESIDUE] = truncate_text(residue)
     return WorkflowEvent(
         workflow_id=parent_link.parent_id,
         epoch=0,

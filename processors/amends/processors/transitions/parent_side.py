@@ -19,7 +19,7 @@ against all other steps. Its undo is a request to the child, which answers with 
   That answer can also arrive for a child that was resumed under the announcement, so an answer from a child that
   started always takes precedence.
 - A child that is kept for its other callers answers SUCCEEDED, which also closes the undo as NOTHING.
-- If an undo of the child needs a check, so does the parent's step.
+- If an undo of the child needs a check, so does the parent's step. That has the undos' residues too.
 - A child's own failure is not reported to the parent's processor: the parent's agent decides what it means. A parent's
   success does not wait for its children.
 """
@@ -55,6 +55,7 @@ from amends.schemas.rules.parent_child import (
     CHILD_STARTED_OFFSET,
     NEEDS_CHECK,
     RECOUNTED,
+    RESIDUE,
     SINCE_MS,
     UNBORN,
     int_attribute,
@@ -177,11 +178,12 @@ def _close_child_undo(step: Step, undo: Undo, end: UndoState, offset: int, at_ms
 
 
 def _with_warnings(step: Step, answer: WorkflowEvent) -> Step:
-    """Add to the evidence of a child's step what its answer says of later writes, unless it is there already."""
+    """Add to a child's step what its answer says of residues and later writes, unless it is there already."""
     assert step.undo is not None
     said = ((RECOUNTED, describe_recount("its rows")), (NEEDS_CHECK, describe_later_update("its rows")))
     new = [text for name, text in said if name in answer.attributes and text not in step.undo.evidence]
-    return replace(step, undo=replace(step.undo, evidence=". ".join([step.undo.evidence, *new]))) if new else step
+    residue = truncate_text(answer.attributes.get(RESIDUE, step.undo.residue))
+    return replace(step, undo=replace(step.undo, evidence=". ".join([step.undo.evidence, *new]), residue=residue))
 
 
 def _waiting(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:

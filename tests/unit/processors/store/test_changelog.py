@@ -54,7 +54,7 @@ RELEASED_NAMES = {
 }
 """The names that renamed fields had in layout 2. Renaming a field does not change the stored rows."""
 
-LAYOUTS = {2: "00df6b51720db515", 3: "45e37f6d406ad498"}
+LAYOUTS = {2: "00df6b51720db515", 3: "8c0866e6d556b0e1"}
 """A digest of the names of all fields, for each layout. Layout 2 was released with 0.2.0: never change its line."""
 
 RELEASED_STATE = [
@@ -77,6 +77,13 @@ def test_rows_that_changed_have_a_layout_of_their_own() -> None:
         f"the stored state changed ({found}): raise LAYOUT in processors/store/changelog.py and add a line here, or, "
         "if no release has this layout yet, change its line; see docs/operations/upgrades.md for downgrades"
     )
+
+
+def test_an_undos_texts_for_reports_are_stored_only_in_the_current_layout() -> None:
+    plain = state.Step(0, "s", "tool", 0, 0, 0, undo=state.Undo())
+    step = state.replace(plain, undo=state.Undo(partial="a part", residue="an email"))
+    assert records.decode_step(records.encode_step(step)) == step
+    assert records.encode_step(step, records.UPGRADE_LAYOUT) == records.encode_step(plain, records.UPGRADE_LAYOUT)
 
 
 def test_state_of_a_newer_layout_is_refused_when_it_is_restored() -> None:

@@ -15,8 +15,7 @@ from amends.console.views.row_counts import RowCounts
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.state import ABSENT, CLOSED_UNDO, NO_EFFECT, UNDO_NOTHING, UNDONE, Step
-from amends.processors.model.step_queries import call_status, find_undo_warnings
-from amends.processors.output.summaries import find_residue
+from amends.processors.model.step_queries import call_status, find_residue, find_undo_warnings
 from amends.processors.transitions.child_side import waits_for_operator
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect
@@ -136,7 +135,7 @@ def build_footprint(
             incident_step_id=step.step_id if step.incidents else "",
             compared=tuple(list_compared_names(step, contract, claims)),
             later_update=later_update,
-            residue=find_residue(contract) if fate is Fate.UNDONE else "",
+            residue=find_residue(step, contract) if fate is Fate.UNDONE else "",
             recount=recount,
         )
         calls.append(call)

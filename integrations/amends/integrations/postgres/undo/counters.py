@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from amends.integrations.postgres.database import Database, fetch_one
 from amends.integrations.postgres.undo.history import History
-from amends.integrations.postgres.undo.tables import NET, UPDATED, Table, names_of
+from amends.integrations.postgres.undo.tables import KEYS_SHOWN, NET, UPDATED, Table, names_of
 
 # A busy counter has another value, so its many log entries are not read.
 _MARK = f"""
@@ -30,6 +30,6 @@ def mark_recounted(history: History) -> None:
 
 def describe_recounted(database: Database, table: Table) -> str:
     """Name the restored rows that are marked, or return "" if there are none."""
-    query = f"select count(*), min({table.key_text}) from {NET} n where {table.rows} and is_recounted"
-    count, key = fetch_one(database, query)
-    return table.describe_row(key) + f" and {count - 1} more" * (count > 1) if count else ""
+    shown = f"(array_agg({table.key_text} order by n.id))[:{KEYS_SHOWN}]"
+    count, keys = fetch_one(database, f"select count(*), {shown} from {NET} n where {table.rows} and is_recounted")
+    return table.describe_rows(keys, count) if count else ""

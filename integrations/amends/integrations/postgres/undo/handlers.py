@@ -9,7 +9,6 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
-from amends.schemas.later_updates import describe_later_update, describe_recount
 from amends.tools import Step, current_step
 from amends.tools.answers import (
     Absent,
@@ -26,7 +25,6 @@ from amends.tools.answers import (
 
 if TYPE_CHECKING:
     from amends.integrations.postgres.database import Database
-    from amends.integrations.postgres.undo.restore import Restored
 
 logger = logging.getLogger(__name__)
 
@@ -45,7 +43,6 @@ set local statement_timeout = 0; set local lock_timeout = '20s'; set local idle_
 """
 _PRUNED = "the database no longer has the log of this transaction"
 _CHOICES = 'To restore only the rows without a conflict, use edit-args with {"skip_conflicts": true}'
-_AFTER_SKIPPING = "Check the totals that counted them. Then use accept-loss, or repair the rows and use mark-undone"
 
 
 class _Log(NamedTuple):
@@ -81,6 +78,7 @@ def undo(
     """
     from amends.integrations.postgres.database import DatabaseError, literal
     from amends.integrations.postgres.undo.restore import restore
+    from amends.integrations.postgres.undo.results import describe_remainder, describe_result
     from amends.integrations.postgres.undo.tables import ConflictError, DefinitionError, RewrittenError
 
     is_forced, is_committing, remainder, may_skip = current_step().forced, False, None, False
@@ -101,11 +99,7 @@ def undo(
             restored = restore(database, _tag_of(step), is_forced=is_forced, skips_conflicts=skip_conflicts is True)
             if restored.example and not restored.rows:
                 raise type(restored.example)(f"every row has a conflict: {restored.example}")
-            warnings = _list_warnings(restored)
-            evidence = ". ".join([f"{restored.rows} row(s) were restored", *warnings])
-            if restored.skipped:
-                counts = f"{restored.rows} row(s) were restored and {restored.skipped} left"
-                remainder = ". ".join([counts, *warnings, _AFTER_SKIPPING, f"Among the rows left, {restored.example}"])
+            evidence, remainder = describe_result(restored), describe_remainder(restored)
             database.execute(
                 f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
                 f"evidence = {literal(evidence)} where tag = '{_tag_of(step)}'"
@@ -120,18 +114,11 @@ def undo(
         return InUse(". ".join([f"Nothing was restored, because {conflict}", *advice]))
     except DatabaseError as error:
         return Unknown(str(error)) if is_committing else NotUndone(str(error))
-    if restored.updated:
+    if restored.updated or (remainder and restored.recounted):
         logger.warning(
             "the undo of a transaction in workflow %r needs a check: %s", current_step().workflow_id, evidence
         )
     return InUse(remainder) if remainder else Undone(evidence)
-
-
-def _list_warnings(restored: Restored) -> list[str]:
-    """Return the sentences about later writes. The one of bounded length comes first, because results are cut off."""
-    updated = ", and of ".join(restored.updated)
-    said = (restored.recounted and describe_recount(restored.recounted), updated and describe_later_update(updated))
-    return list(filter(None, said))
 
 
 def _note_conflict(step: Step, conflict: Exception) -> None:

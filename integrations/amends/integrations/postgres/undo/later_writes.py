@@ -37,14 +37,13 @@ from amends.integrations.postgres.undo.tables import (
     NET,
     UPDATED,
     Table,
-    describe_more,
     is_of_block,
     names_of,
     search_log,
 )
 
 _BY_WORKFLOW = "was written again by another workflow, which may have set the same value"
-_INSERTED_AGAIN = "may have been inserted again, because the table has a newer row with the same values"
+_INSERTED_AGAIN = "may have been inserted again: the table has a newer row with the same values"
 
 _LATER = f"""
 select is_conflict, is_conflict and is_rewritten is true, is_conflict and {DELETED}, count(*),
@@ -105,7 +104,5 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
             rewritten = _INSERTED_AGAIN if was_deleted else BY_OUTSIDER
             conflicts.append(Violation(ids, rewritten if is_rewritten else _BY_WORKFLOW))
         else:
-            updated = table.describe_row(shown[0]) + (
-                f" and {describe_more(shown[1:], count - 1)}" if count > 1 else ""
-            )
+            updated = table.describe_rows(shown, count)
     return LaterWrites(conflicts, updated)

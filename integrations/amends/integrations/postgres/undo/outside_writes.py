@@ -16,7 +16,9 @@ The undo runs instead, and its result names the row and asks for a check, if:
 Ignored columns are not compared, so a row in which the transaction changed nothing else is never reported.
 
 Without a primary key, a row counts as written again if amends has written fewer of its copies than the undo must
-delete. It is also a conflict if anyone has added a row that equals a deleted one, because the undo would double it.
+delete. After a later write and a new column, the undo cannot tell, and asks for a check. It is also a conflict if the
+table has a newer row that equals a deleted one, because the undo would double it. For an equal row that seems older, as
+after a removal of duplicates, the undo asks for a check.
 
 After a move by logical replication or a data-only restore, older transactions need `undo-anyway`, because all their
 rows have been written again.
@@ -28,7 +30,7 @@ from amends.integrations.postgres.database import DatabaseError, fetch_one, lite
 from amends.integrations.postgres.undo.counters import mark_recounted
 from amends.integrations.postgres.undo.hidden_writes import keep_moved_writes, keep_replaced_writes
 from amends.integrations.postgres.undo.history import History
-from amends.integrations.postgres.undo.tables import DELETED, IMAGE, INSERTED, NET
+from amends.integrations.postgres.undo.tables import DELETED, INSERTED, NET, names_of
 
 _COPIES = "pg_temp.amends_copies"
 
@@ -48,16 +50,14 @@ select count(*) = (select count(*) from {NET} n where {{rows}} and n.after is no
 from (table amends_keys union all table amends_others) locked where xmin in ({{own_writers}})
 """
 
-# These are the copies of each written row, unless the transaction's own suffice, and the newer ones of deleted rows.
+# These are the copies of each written row, unless the transaction's own suffice.
 _LOCK_COPIES = f"""
-create table {_COPIES} as select id, relation, writer, age(writer) as age, count(*) as copies from (
-    select * from (select n.id, t.tableoid, t.xmin from {{joined}} where {{rows}} and {INSERTED} for update of t) locked
-    union all
-    select n.id, t.tableoid, t.xmin from {{table}} t join {NET} n on {{matches_before}} where {{rows}} and {DELETED}
-        and age(t.xmin) between -1000000 and (select age(xmin) - 1 from amends.changes where {{logged}} limit 1)
-) found (id, relation, writer) group by 1, 2, 3;
+create table {_COPIES} as select id, relation, writer, age(writer) as age, count(*) as copies
+from (select n.id, t.tableoid, t.xmin from {{joined}} where {{rows}} and {INSERTED} for update of t)
+    locked (id, relation, writer)
+group by 1, 2, 3;
 delete from {_COPIES} where id in (
-    select id from {_COPIES} v join {NET} n using (id) where {INSERTED} and v.writer in ({{own_writers}})
+    select id from {_COPIES} v join {NET} n using (id) where v.writer in ({{own_writers}})
     group by id, n.copies having sum(v.copies) >= n.copies)
 """
 
@@ -70,13 +70,16 @@ select from {NET} n where {{compared}} and exists (
 limit 1
 """
 
-# A version that is no newer than its table's catalog entry may be a migration's or a restore's. One that is newer than
-# a conflict which an undo has noted may be the operator's repair.
-_IS_DELIBERATE = """
-not exists (select from pg_class k where k.oid = v.relation and age(k.xmin) between -1000000 and v.age)
-and not exists (
+# A version that is no newer than its table's catalog entry may be a migration's or a restore's.
+_IS_AFTER_MIGRATIONS = (
+    "not exists (select from pg_class k where k.oid = v.relation and age(k.xmin) between -1000000 and v.age)"
+)
+
+# A version that is newer than a conflict which an undo has noted may be the operator's repair.
+_IS_DELIBERATE = f"""
+{_IS_AFTER_MIGRATIONS} and not exists (
     select from amends.changes c join amends.closed u using (tag)
-    where {of_row} and ({is_later} or tag = {tag})
+    where {{of_row}} and ({{is_later}} or tag = {{tag}})
         and u.evidence is not null and not u.is_undone and age(u.xmin) > v.age offset 0)
 """
 
@@ -93,11 +96,11 @@ update {NET} n set is_rewritten = false where {{compared}} and is_rewritten is n
 # from before a new column do not match the row, so after one only the transaction's own copies are beyond doubt.
 _MARK_COPIES = f"""
 update {NET} n set is_rewritten = f.is_conflict from (
-    select n.id, case when sum(v.deliberate) > 0 and (n.is_deleted or sum(v.copies - v.deliberate) < n.copies) then true
-        when sum(v.outside) > 0 and (n.is_deleted or sum(v.copies - v.outside) < n.copies) then false
-        when not n.is_deleted and ({{added}} <> '{{{{}}}}' or {{has_hidden_write}}) then false end as is_conflict
+    select n.id, case when sum(v.copies - v.deliberate) < n.copies then true
+        when sum(v.copies - v.outside) < n.copies or {{added}} <> '{{{{}}}}' or {{has_hidden_write}} then false
+        end as is_conflict
     from (
-        select id, {IMAGE} as after, {DELETED} as is_deleted, n.copies, versions from {NET} n
+        select id, after, n.copies, versions from {NET} n
         join (select id, array_agg(v) as versions from {_COPIES} v group by id) found using (id)
     ) n, lateral (
         select copies, outside, case when outside > 0 and {{is_deliberate}} then copies else 0 end as deliberate from (
@@ -113,9 +116,22 @@ update {NET} n set is_rewritten = f.is_conflict from (
             ) v where copies is not null offset 0
         ) v offset 0
     ) v
-    group by n.id, n.after, n.is_deleted, n.copies) f
+    group by n.id, n.after, n.copies) f
 where n.id = f.id;
 drop table {_COPIES}
+"""
+
+# A copy with an older id may be one that the transaction kept, or come from a writer that began earlier.
+_MARK_DOUBLES = f"""
+update {NET} n set is_rewritten = f.is_conflict from (
+    select image, bool_or({{is_outside}} and {_IS_AFTER_MIGRATIONS}
+        and v.age < (select age(xmin) from amends.changes where {{logged}} limit 1)) as is_conflict
+    from (select slice(hstore(t.*), {{strict}}), t.tableoid, t.xmin, age(t.xmin) from {{table}} t)
+        v (image, relation, writer, age)
+    where v.writer not in ({{own_writers}})
+        and image in (select slice(n.before, {{strict}}) from {NET} n where {{rows}} and {DELETED})
+    group by 1) f
+where {{rows}} and {DELETED} and slice(n.before, {{strict}}) = f.image
 """
 
 
@@ -128,9 +144,10 @@ def mark_outside_writes(history: History) -> None:
     database, table, is_deliberate = history.database, history.table, history.fill(_IS_DELIBERATE)
     [snapshot] = fetch_one(database, "select pg_current_snapshot()::text")  # from before any wait for a lock
     if not table.keys:
-        database.execute(history.fill(_LOCK_COPIES, table=table.sql, matches_before=history.rows.matches_before))
+        database.execute(history.fill(_LOCK_COPIES))
         _require_newest(history, snapshot)
         history.search(_MARK_COPIES, is_deliberate=is_deliberate)
+        database.execute(history.fill(_MARK_DOUBLES, table=table.sql, strict=names_of(history.rows.strict)))
     elif not fetch_one(database, history.fill(_LOCK))[0]:
         _require_newest(history, snapshot)
         history.search(_MARK_VERSIONS, is_deliberate=is_deliberate)

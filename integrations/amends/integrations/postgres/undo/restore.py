@@ -86,7 +86,7 @@ where attrelid = {{oid}} and attnum > 0 and not attisdropped
 class Restored:
     """How many rows an undo has restored, and how many it has left because of a conflict, such as `example`.
 
-    `updated` names the restored rows that other writers have updated since, for each table. `recounted` names some
+    `updated` names the restored rows that other writers have updated since, for each table. `recounted` names those
     that had a counter to restore.
     """
 
@@ -94,7 +94,7 @@ class Restored:
     skipped: int = 0
     example: ConflictError | None = None
     updated: tuple[str, ...] = ()
-    recounted: str = ""
+    recounted: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +145,7 @@ def restore(database: Database, tag: str, *, is_forced: bool, skips_conflicts: b
             total.skipped + skipped,
             total.example or next(conflicts, None),
             (*total.updated, *filter(None, updated)),
-            total.recounted or next(filter(None, recounted), ""),
+            (*total.recounted, *filter(None, recounted)),
         )
     return total
 

@@ -81,6 +81,7 @@ class Rows:
         if renamed := [each.name for each in table.columns[: len(logged)] if each.name not in logged]:
             raise DefinitionError(f"a column of {table.name} has been renamed to {renamed[0]}")
         self._loose = [each for each in self._logged if each.is_loose]
+        self.strict = [each for each in self._logged if not each.is_loose]
         self._counters = [each for each in self._logged if each.declared == "counter" and not each.is_generated]
         # A value that has been written to a newer column would be lost with its row, so it is a conflict.
         added = [each for each in table.columns[len(logged) :] if not each.is_loose]
@@ -93,11 +94,6 @@ class Rows:
     def matches_after(self) -> str:
         """The condition that `t` is the row that the transaction left as `n.after`, or without a key a copy of it."""
         return self.table.matches("n.after") or f"slice(hstore(t.*), {names_of(self._logged + self.added)}) = n.after"
-
-    @property
-    def matches_before(self) -> str:
-        """The condition that `t` is a copy of `n.before`."""
-        return f"slice(hstore(t.*), {names_of(self._logged)}) = n.before"
 
     def restore(self) -> None:
         query = f"select bool_or({INSERTED}), bool_or({UPDATED}), bool_or({DELETED}) from {NET} n"

@@ -133,6 +133,10 @@ class Table:
     def describe_row(self, key: str | None) -> str:
         return f"the row ({key[:_KEY_CHARACTERS_MAX]}) of {self.name}" if key else f"a row of {self.name}"
 
+    def describe_rows(self, keys: Sequence[str | None], count: int) -> str:
+        """Name `count` rows by the keys of the first few."""
+        return self.describe_row(keys[0]) + (f" and {describe_more(keys[1:], count - 1)}" if count > 1 else "")
+
 
 def describe_more(keys: Sequence[str | None], count: int) -> str:
     """Return a text such as "7 more (id = 2; id = 3; ...)", with as many of the keys as fit an incident's message."""
