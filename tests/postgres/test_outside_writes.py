@@ -2,6 +2,7 @@
 
 import contextvars
 import logging
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
@@ -9,6 +10,7 @@ from contextlib import nullcontext
 import psycopg
 import pytest
 from tests.postgres.databases import column, commit, wait_for_waiters
+from tests.support.sandbox_console import read_into_console, read_page
 
 from amends.producers import workflow
 
@@ -317,6 +319,17 @@ def test_a_partial_undo_needs_a_check_after_the_rest_is_accepted(shop, sandbox, 
 def test_a_keyless_write_before_a_migration_needs_a_check(shop, sandbox):
     fail_before(sandbox, shop, RELABEL, RELABEL, "alter table labels add extra int")
     assert sandbox.status().story.startswith("undone, but needs a check: ")
+
+
+def test_the_consoles_pages_ask_for_the_check(shop, sandbox):
+    with sandbox.failing_workflow():
+        with workflow("child"):
+            commit(shop, "update orders set state = 'secret', stock = 9 where id = 1")
+        shop.run("update orders set stock = 50")
+    with read_into_console(sandbox) as store:
+        parent, child = (read_page(store, f"/workflows/show?id={name}") for name in ("test", "child"))
+    assert all("This rollback needs a check." in page and "Undone, needs a check" in page for page in (parent, child))
+    assert len(re.findall(r'toned warn">Another writer[^<]* the row \(id = 1\) of orders', child)) == 2
 
 
 def test_the_report_says_that_the_undo_cannot_see_who_relied_on_a_row(shop, sandbox):

@@ -144,7 +144,7 @@ def classify_event(event: Fact | None) -> tuple[str, str]:
 
 
 def _writer(party: Party, name: str) -> str:
-    return f"{party.value} {name}".strip()
+    return name if party is Party.PARENT and name else f"{party.value} {name}".strip()  # "its parent ..."
 
 
 def _step(event: StepEvent, tools: Mapping[str, str]) -> str:

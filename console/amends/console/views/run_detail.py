@@ -14,7 +14,7 @@ from amends.processors.model.state import (
     Step,
     truncate_text,
 )
-from amends.processors.model.step_queries import call_status, find_residue, undo_arguments_for
+from amends.processors.model.step_queries import call_status, find_residue, find_undo_warnings, undo_arguments_for
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.output.summaries import fate, find_awaited_step, find_sent_key
 from amends.schemas.contract import lane_of
@@ -84,6 +84,8 @@ class StepDetail:
     waits_behind: str = ""  # the id of the later step whose incident its undo waits for
     tables: tuple[RowCounts, ...] = ()
     number: int = 0  # its position in the workflow, from 1
+    later_update: str = ""  # its undo's report that it may have taken back another writer's value
+    recount: str = ""  # its undo's report that another writer had written a row with a counter
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +192,8 @@ def describe_step(
         waits_for=describe_step_wait(workflow, step, obstacles),
         child_workflow_id="" if step.child is None else step.child.workflow_id,
         origin=step.origin.value,
+        later_update=find_undo_warnings(step)[0],
+        recount=find_undo_warnings(step)[1],
         tables=values.tables,
         number=step.number + 1,
         waits_behind="" if later is None else later.step_id,

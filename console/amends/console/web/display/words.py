@@ -127,6 +127,8 @@ def label_undo(step: StepDetail) -> Label | None:
         return ("Waiting for a decision", "warn")
     if step.undo_state == "due" and step.next_retry_at_ms:
         return UNDOS["backoff"]
+    if step.undo_state == "undone" and step.later_update:
+        return ("Undone, needs a check", "bad")
     if step.undo_state:
         return label(UNDOS, step.undo_state)
     if not step.marked:

@@ -23,7 +23,8 @@ def fold_steps(
 
     def rank(step: StepDetail) -> tuple[bool, ...]:
         is_busy = step.status in ("open", "unknown") or step.undo_state == "open" or bool(step.next_retry_at_ms)
-        return step.step_id == wanted, step.step_id in undecided, is_busy, step.undo_state == "loss"
+        warnings = bool(step.later_update), step.undo_state == "loss", bool(step.recount)
+        return step.step_id == wanted, step.step_id in undecided, is_busy, *warnings
 
     urgent = sorted((step for step in steps if any(rank(step))), key=rank, reverse=True)[:FOCUS_MAX]
     urgent = urgent or [step for step in reversed(workflow.steps) if step.outstanding][:1]  # the next to be undone
