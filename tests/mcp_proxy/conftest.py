@@ -7,10 +7,11 @@ import uuid
 from pathlib import Path
 
 import pytest
-from tests.mcp_proxy.deployment import Deployment, free_port
+from tests.mcp_proxy.deployment import Deployment
 from tests.support.kafka_helpers import eventually, settings_of
 
 from amends.kafka.admin.topics import check_topics, create_topics
+from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import ManagedProcesses, environment
 
 VERSION = "2026.8.31"

@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import socket
 import subprocess
 from contextlib import contextmanager, suppress
 
@@ -13,12 +12,6 @@ from amends.producers.execution.kafka_ledger import kafka_runtime
 
 DEADLINE_S = 180
 WORKFLOW, OUTCOME = "dev.amends/workflow", "dev.amends/outcome"
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
 
 
 class Deployment:

@@ -6,7 +6,9 @@ import uuid
 import httpx
 import pytest
 from mcp import Client
-from tests.mcp_proxy.deployment import DEADLINE_S, OUTCOME, WORKFLOW, free_port
+from tests.mcp_proxy.deployment import DEADLINE_S, OUTCOME, WORKFLOW
+
+from amends.local.supervision.child_process import free_port
 
 pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.slow]
 
