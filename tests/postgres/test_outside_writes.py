@@ -220,10 +220,12 @@ def test_a_copy_that_an_outsider_inserted_earlier_is_not_reported(shop, sandbox)
     assert sandbox.status("test").story.startswith("undone: ")
 
 
-def test_an_untouched_copy_does_not_hide_a_write_to_another(shop, sandbox):
-    with sandbox.failing_workflow():
+@pytest.mark.parametrize("start", ["begin", "begin; select pg_current_xact_id()"], ids=["later", "began earlier"])
+def test_an_untouched_copy_does_not_hide_a_write_to_another(shop, sandbox, start):
+    with psycopg.connect(shop.url, autocommit=True) as other, sandbox.failing_workflow():
+        contextvars.Context().run(other.execute, start)
         commit(shop, f"{RELABEL}; {LABEL}")
-        shop.run(f"{RELABEL} where ctid = (select min(ctid) from labels)")
+        contextvars.Context().run(other.execute, f"{RELABEL} where ctid = (select min(ctid) from labels); commit")
         commit(shop, "update labels set n = 2")
     assert sandbox.status().story.startswith("undone, but needs a check: ")
 

@@ -16,22 +16,25 @@ where {{rows}} and {UPDATED} and {{is_outside}}
 on conflict do nothing
 """
 
-# Here `n` is an old key with the writers that the moves replaced. Without a primary key there can be several. If only
-# some are outsiders, they may have written other copies, so they do not concern the transactions that began later.
+# Here `n` is an old key with the writers that the moves replaced. Without a primary key there can be several. An
+# outsider does not concern the transactions that began after it, if the moves replaced all their copies untouched.
 _KEEP_MOVED = f"""
 insert into amends.hidden_writes (relation, row_hash, replaced_at)
-select {{oid}}, amends.hash_row(n.after, {{keys}}), least(n.written_at, (
-    select min(c.written_at) from amends.changes c
-    where not (under_new.is_rewritten or under_old.is_all) and {{of_row}} and age(c.xmin) < under_old.age))
+select {{oid}}, amends.hash_row(n.after, {{keys}}), case when under_new.is_rewritten or exists (
+        select c.xmin from amends.changes c left join amends.closed u using (tag)
+        where {{of_row}} and c.after is not null and c.written_at < n.written_at and not ({{logged}})
+            and age(c.xmin) < under_old.age and (u.is_undone and u.remainder is null) is not true
+        except all select unnest(n.writers))
+    then n.written_at
+    else least(n.written_at, (
+        select min(c.written_at) from amends.changes c where {{of_row}} and age(c.xmin) < under_old.age)) end
 from (
-    select after, array_agg(replaced) as writers, max(written_at) as written_at from (
-        select {{old_key}} as after, replaced, max(written_at) as written_at from amends.changes c
-        where {{logged}} and {{of_table}} and {{is_move}} and replaced not in ({{own_writers}}) group by 1, 2
-    ) moves group by 1
+    select {{old_key}} as after, array_agg(replaced) as writers, max(written_at) as written_at from amends.changes c
+    where {{logged}} and {{of_table}} and {{is_move}} and replaced not in ({{own_writers}}) group by 1
 ) n, lateral (
     select from amends.changes c where {{of_row}} and c.written_at < n.written_at and not ({{logged}}) limit 1
 ) earlier, lateral (
-    select count(*) = cardinality(n.writers) as is_all, min(age(v.writer)) as age
+    select min(age(v.writer)) as age
     from (select unnest(n.writers) except select c.xmin from amends.changes c where {{of_row}}) v (writer)
     where {{is_outside}}
 ) under_old, (
