@@ -144,7 +144,8 @@ def classify_event(event: Fact | None) -> tuple[str, str]:
 
 
 def _writer(party: Party, name: str) -> str:
-    return name if party is Party.PARENT and name else f"{party.value} {name}".strip()  # "its parent ..."
+    has_role = party is Party.PARENT and name  # a parent signs as "its parent order-7"
+    return name if has_role else f"{party.value} {name}".strip()
 
 
 def _step(event: StepEvent, tools: Mapping[str, str]) -> str:

@@ -186,7 +186,7 @@ def describe_step(
         has_verify=contract is not None and contract.verify is not None,
         may_be_undone=undo is not None and undo.doubt,
         last_error="" if undo is None else undo.last_error,
-        residue=find_residue(step, contract),
+        residue=truncate_text(find_residue(step, contract)),
         next_retry_at_ms=find_next_retry_ms(step),
         window_closes_at_ms=None if is_closed else closes_at_ms(step, contract),
         waits_for=describe_step_wait(workflow, step, obstacles),

@@ -25,7 +25,6 @@ from amends.processors.model.state import (
     StoredIncident,
     StoredRollback,
     Undo,
-    truncate_text,
 )
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.facts import Origin
@@ -260,7 +259,7 @@ def find_residue(step: Step, contract: Contract | None) -> str:
     """Return what a step's undo leaves behind, or "". For a child, that is known once it has answered."""
     if step.child is not None:
         return "" if step.undo is None else step.undo.residue
-    return "" if contract is None or contract.undo is None else truncate_text(contract.undo.residue)
+    return "" if contract is None or contract.undo is None else contract.undo.residue
 
 
 def has_undone_any(step: Step) -> bool:

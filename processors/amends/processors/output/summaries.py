@@ -15,6 +15,7 @@ from amends.processors.model.state import (
     Step,
     StoredIncident,
     UndoState,
+    truncate_text,
 )
 from amends.processors.model.step_queries import (
     call_status,
@@ -86,7 +87,7 @@ def workflow_report(workflow: Workflow, reported: list[Step] | None = None) -> s
         lines.append(f"- and {len(steps) - LINES_MAX} other steps")
     undone = filter(has_undone_any, steps)
     residues = dict.fromkeys((step.tool_name, find_residue(step, workflow.contract_of(step))) for step in undone)
-    lines += [f"The undo of {tool} leaves behind: {residue}" for tool, residue in residues if residue][:LINES_MAX]
+    lines += [f"The undo of {tool} leaves behind: {truncate_text(text)}" for tool, text in residues if text][:LINES_MAX]
     return "\n".join(map(escape_line, lines))
 
 

@@ -19,7 +19,7 @@ against all other steps. Its undo is a request to the child, which answers with 
   That answer can also arrive for a child that was resumed under the announcement, so an answer from a child that
   started always takes precedence.
 - A child that is kept for its other callers answers SUCCEEDED, which also closes the undo as NOTHING.
-- If an undo of the child needs a check, so does the parent's step. That has the undos' residues too.
+- If an undo of the child needs a check, so does the parent's step, which also reports those undos' residues.
 - A child's own failure is not reported to the parent's processor: the parent's agent decides what it means. A parent's
   success does not wait for its children.
 """

@@ -14,7 +14,7 @@ from amends.console.views.money import Money
 from amends.console.views.row_counts import RowCounts
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
-from amends.processors.model.state import ABSENT, CLOSED_UNDO, NO_EFFECT, UNDO_NOTHING, UNDONE, Step
+from amends.processors.model.state import ABSENT, CLOSED_UNDO, NO_EFFECT, UNDO_NOTHING, UNDONE, Step, truncate_text
 from amends.processors.model.step_queries import call_status, find_residue, find_undo_warnings
 from amends.processors.transitions.child_side import waits_for_operator
 from amends.schemas.commands import Phase
@@ -135,7 +135,7 @@ def build_footprint(
             incident_step_id=step.step_id if step.incidents else "",
             compared=tuple(list_compared_names(step, contract, claims)),
             later_update=later_update,
-            residue=find_residue(step, contract) if fate is Fate.UNDONE else "",
+            residue=truncate_text(find_residue(step, contract)) if fate is Fate.UNDONE else "",
             recount=recount,
         )
         calls.append(call)

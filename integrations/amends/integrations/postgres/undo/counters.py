@@ -4,28 +4,26 @@ from __future__ import annotations
 
 from amends.integrations.postgres.database import Database, fetch_one
 from amends.integrations.postgres.undo.history import History
-from amends.integrations.postgres.undo.tables import KEYS_SHOWN, NET, UPDATED, Table, names_of
+from amends.integrations.postgres.undo.tables import IN_EFFECT, KEYS_SHOWN, NET, UPDATED, Table, names_of
 
 # A busy counter has another value, so its many log entries are not read.
 _MARK = f"""
 update {NET} n set is_recounted = true from {{table}} t
-where {{matches}} and {{rows}} and {UPDATED} and (n.after - n.before) ?| {{counters}}
+where {{matches_after}} and {{rows}} and {UPDATED} and (n.after - n.before) ?| {{counters}}
     and t.xmin not in ({{own_writers}})
     and case when not hstore(t.*) @> slice(n.after - n.before, {{counters}}) then true else
         {{has_hidden_write}} or exists (select from ({{unlogged_versions}}) v where {{is_outside}})
         or exists (
-            select from amends.changes c left join amends.closed u using (tag)
-            where {{of_row}} and {{is_later}} and not {{is_own_block}}
-                and (u.is_undone and u.remainder is null) is not true offset 0)
+            select from amends.changes c
+            where {{of_row}} and {{is_later}} and not {{is_own_block}} and {IN_EFFECT} offset 0)
     end
 """
 
 
 def mark_recounted(history: History) -> None:
     """Set `is_recounted` for a table with a primary key. Call it before the rows are restored."""
-    table = history.table
-    if counters := [each for each in table.columns if each.declared == "counter"]:
-        history.search(_MARK, table=table.sql, matches=history.rows.matches_after, counters=names_of(counters))
+    if counters := [each for each in history.table.columns if each.declared == "counter"]:
+        history.search(_MARK, counters=names_of(counters))
 
 
 def describe_recounted(database: Database, table: Table) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amends.integrations.postgres.undo.history import History
-from amends.integrations.postgres.undo.tables import NET, UPDATED
+from amends.integrations.postgres.undo.tables import IN_EFFECT, NET, UPDATED
 
 # Writers of a row wait for each other, so the current version is either the latest entry's or not logged.
 _KEEP_CURRENT = f"""
@@ -21,9 +21,9 @@ on conflict do nothing
 _KEEP_MOVED = f"""
 insert into amends.hidden_writes (relation, row_hash, replaced_at)
 select {{oid}}, amends.hash_row(n.after, {{keys}}), case when under_new.is_rewritten or exists (
-        select c.xmin from amends.changes c left join amends.closed u using (tag)
+        select c.xmin from amends.changes c
         where {{of_row}} and c.after is not null and c.written_at < n.written_at and not ({{logged}})
-            and age(c.xmin) < under_old.age and (u.is_undone and u.remainder is null) is not true
+            and age(c.xmin) < under_old.age and {IN_EFFECT}
         except all select unnest(n.writers))
     then n.written_at
     else least(n.written_at, (

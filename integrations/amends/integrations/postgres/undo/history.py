@@ -4,7 +4,8 @@ PostgreSQL stores the id of the writing subtransaction with each version of a ro
 id as the version that it describes, and names the id of the version that it `replaced`. Undos keep their ids in
 `amends.undo_writers`. Any other id is a writer's outside workflows.
 
-In the templates, `t` is the table, `n` is a row of `NET`, `c` is a log entry and `v` is a version.
+In the templates, `t` is the table, `n` is a row of `NET`, `c` is a log entry and `v` is a version. `offset 0`
+keeps the planner from turning a lookup for each row into a join.
 """
 
 from __future__ import annotations
@@ -54,6 +55,8 @@ class History:
         self._keys = keys = names_of(table.keys) if table.keys else "null"
         parts = {
             "joined": f"{table.sql} t join {NET} n on {rows.matches_after}",
+            "table": table.sql,
+            "matches_after": rows.matches_after,
             "oid": str(table.oid),
             "rows": table.rows,
             "compared": f"{table.rows} and ({INSERTED} or {table.restored} <> '')",

@@ -33,6 +33,7 @@ from amends.integrations.postgres.undo.tables import (
     BY_OUTSIDER,
     DELETED,
     IMAGE,
+    IN_EFFECT,
     KEYS_SHOWN,
     NET,
     UPDATED,
@@ -52,7 +53,7 @@ from {NET} n, lateral (select {{restored}} as restored offset 0) r, lateral (
     select greatest(bool_or({{is_same_value}}), is_rewritten) as is_conflict from amends.changes c
     where ({{is_compared}}) and c.row_hash = amends.hash_row({IMAGE}, {{keys}}) and c.written_at > {{own_last}}
         and {{of_table}} and {{is_relevant}} and not {{is_own_block}}
-        and not exists (select from amends.closed u where u.tag = c.tag and is_undone and remainder is null)
+        and {IN_EFFECT}
     ) later
 where {{rows}} and is_conflict is not null group by 1, 2, 3
 """

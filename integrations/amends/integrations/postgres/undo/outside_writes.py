@@ -92,8 +92,9 @@ where n.id = f.id;
 update {NET} n set is_rewritten = false where {{compared}} and is_rewritten is null and {{has_hidden_write}}
 """
 
-# A transaction that only inserted the same values has made another row, and one that replaced a copy has not. Entries
-# from before a new column do not match the row, so after one only the transaction's own copies are beyond doubt.
+# For each row, this counts the copies that outsiders wrote, and among them the deliberate ones. A logged transaction
+# that replaced a copy is no outsider. One that only inserted an equal row counts as one, because that is another row.
+# Entries from before a new column do not match the row, so after one only the transaction's own copies are certain.
 _MARK_COPIES = f"""
 update {NET} n set is_rewritten = f.is_conflict from (
     select n.id, case when sum(v.copies - v.deliberate) < n.copies then true
@@ -147,7 +148,7 @@ def mark_outside_writes(history: History) -> None:
         database.execute(history.fill(_LOCK_COPIES))
         _require_newest(history, snapshot)
         history.search(_MARK_COPIES, is_deliberate=is_deliberate)
-        database.execute(history.fill(_MARK_DOUBLES, table=table.sql, strict=names_of(history.rows.strict)))
+        database.execute(history.fill(_MARK_DOUBLES, strict=names_of(history.rows.strict)))
     elif not fetch_one(database, history.fill(_LOCK))[0]:
         _require_newest(history, snapshot)
         history.search(_MARK_VERSIONS, is_deliberate=is_deliberate)

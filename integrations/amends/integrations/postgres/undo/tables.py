@@ -24,6 +24,9 @@ UPDATED = "n.before is not null and n.after is not null"
 IMAGE = "coalesce(n.after, n.before)"
 """The last image of a row in `NET`."""
 
+IN_EFFECT = "not exists (select from amends.closed u where u.tag = c.tag and is_undone and remainder is null)"
+"""The condition that the transaction of the log entry `c` has not been undone, or only in part."""
+
 KEYS_SHOWN = 5
 _KEY_CHARACTERS_MAX = 80
 _COLUMNS = """
