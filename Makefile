@@ -99,6 +99,7 @@ chaos: $(STAMP)
 
 # Upgrades from each release and downgrades again, under load, once processors first and once compensators first.
 upgrades: $(STAMP)
+	$(BIN)/python -m tests.upgrades --previous 0.4.0 --records-of 0.4.0 $(ARGS)
 	$(BIN)/python -m tests.upgrades --previous 0.3.0 --records-of 0.3.0 $(ARGS)
 	$(BIN)/python -m tests.upgrades --previous 0.2.0 --records-of 0.2.0 $(ARGS)
 	$(BIN)/python -m tests.upgrades --previous 0.1.0 --records-of 0.1.0 --refold $(ARGS)

@@ -1,18 +1,22 @@
-"""A golden console database: the file that a release wrote, its answers, and the records that came after it.
+"""A golden console database: the tables that a release wrote, its answers, and the records that came after it.
 
-`tests.compatibility.freeze_release` writes it once per release, as `console.sql` and `console.json`.
+`tests.compatibility.freeze_release` writes it once per release, as `console.sql` (SQLite), `console.postgres.sql` and
+`console.json`.
 """
 
 from __future__ import annotations
 
 import json
 import sqlite3
+import subprocess
 import tempfile
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import psycopg
 from tests.compatibility.golden_records import GOLDEN
+from tests.support.console_databases import new_postgres_url, postgres_program
 from tests.unit.console.store.conftest import ShopLedger
 
 from amends.console.cli.output import as_json
@@ -49,6 +53,14 @@ def restored(release, path):
     return closing(Store(path, Topics()))
 
 
+def restore_in_postgres(release):
+    """Return the URL of a new database with the release's tables."""
+    url = new_postgres_url()
+    with psycopg.connect(url) as connection:
+        connection.execute((GOLDEN / release / "console.postgres.sql").read_text("utf-8"))
+    return url
+
+
 def write(folder: Path) -> None:
     """Write the database after some orders and decisions, and the answers before and after some more."""
     ledger = ShopLedger(PartitionConfig(breaker=BreakerConfig(failures=0)))
@@ -73,6 +85,9 @@ def write(folder: Path) -> None:
             (folder / "console.sql").write_text(_dump(path), "utf-8")
             store.ingest(later)
             golden = {"before": before, "later": [_as_row(record) for record in later], "after": ask(store)}
+    with closing(Store(url := new_postgres_url(), Topics())) as store:
+        store.ingest(earlier)
+    (folder / "console.postgres.sql").write_text(_dump_postgres(url), "utf-8")
     (folder / "console.json").write_text(json.dumps(golden, separators=(",", ":")) + "\n", "utf-8")
 
 
@@ -100,3 +115,10 @@ def _dump(path: Path) -> str:
         names = ("application_id", "user_version")
         pragmas = [f"PRAGMA {name}={connection.execute(f'PRAGMA {name}').fetchone()[0]};" for name in names]
         return "\n".join([*pragmas, *connection.iterdump(), ""])
+
+
+def _dump_postgres(url: str) -> str:
+    """Return plain statements, without the comments, psql commands and settings that depend on the server's version."""
+    command = [postgres_program("pg_dump"), "--inserts", "--no-owner", url]
+    lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
+    return "".join(f"{line}\n" for line in lines if line and not line.startswith(("--", "\\", "SET ")))

@@ -5,13 +5,14 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from tests.compatibility.golden_console import ask, later_records, restored
+from tests.compatibility.golden_console import ask, later_records, restore_in_postgres, restored
 from tests.compatibility.golden_records import GOLDEN
 
 from amends.console.store import Store
 from amends.schemas.topics import Topics
 
 RELEASES = sorted(path.parent.name for path in GOLDEN.glob("*/console.sql"))
+RELEASES_WITH_POSTGRES = sorted(path.parent.name for path in GOLDEN.glob("*/console.postgres.sql"))
 
 
 def with_keys_of(old, new):
@@ -29,8 +30,8 @@ def layout(path):
         return {name: connection.execute(f"PRAGMA {kind}_xinfo({name})").fetchall() for kind, name in found}
 
 
-def test_the_first_release_with_a_console_is_frozen():
-    assert "0.3.0" in RELEASES
+def test_every_release_with_a_console_is_frozen():
+    assert (RELEASES[0], RELEASES_WITH_POSTGRES) == ("0.3.0", RELEASES[1:])
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -40,6 +41,15 @@ def test_a_released_database_gives_the_same_answers_and_takes_more_records(relea
         assert with_keys_of(golden["before"], ask(store)) == golden["before"]
         store.ingest(later_records(golden))
     with closing(Store(tmp_path / "console.db", Topics())) as store:
+        assert with_keys_of(golden["after"], ask(store)) == golden["after"]
+
+
+@pytest.mark.parametrize("release", RELEASES_WITH_POSTGRES)
+def test_a_released_postgres_database_gives_the_same_answers_and_takes_more_records(release):
+    golden = json.loads((GOLDEN / release / "console.json").read_text("utf-8"))
+    with closing(Store(restore_in_postgres(release), Topics())) as store:
+        assert with_keys_of(golden["before"], ask(store)) == golden["before"]
+        store.ingest(later_records(golden))
         assert with_keys_of(golden["after"], ask(store)) == golden["after"]
 
 

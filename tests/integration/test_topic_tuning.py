@@ -71,6 +71,13 @@ def test_an_upgrade_tunes_the_changelog_last_and_a_downgrade_reverts_it(settings
     eventually(lambda: compaction_of(settings, changelog) == before)
 
 
+def test_an_upgrade_from_0_4_0_keeps_the_topics_tuned(settings):
+    upgrading = settings.model_copy(update={"records_of": "0.4.0"})
+    create_topics(upgrading)
+    assert compaction_of(settings, settings.topics.changelog())["min.compaction.lag.ms"] == 0
+    assert not notes_on_changelog(upgrading)
+
+
 def test_tombstones_that_expire_too_soon_are_reported():
     (warning,) = compare_tuning(CHANGELOG, {**CHANGELOG.tuning, "delete.retention.ms": "1000"}, None)
     assert "can miss a deletion" in warning

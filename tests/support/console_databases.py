@@ -18,11 +18,20 @@ def _start_server() -> PostgresServer:
     return server
 
 
-def new_postgres_url() -> str:
-    """Return the URL of a new, empty database."""
+def postgres_program(name: str) -> str:
+    return str(_start_server().programs / name)
+
+
+def new_postgres_database() -> tuple[PostgresServer, str]:
+    """Return the server and the name of a new, empty database."""
     server, name = _start_server(), f"console_{uuid.uuid4().hex[:12]}"
     with psycopg.connect(server.url(), autocommit=True) as connection:
         connection.execute(f"CREATE DATABASE {name}")
+    return server, name
+
+
+def new_postgres_url() -> str:
+    server, name = new_postgres_database()
     return server.url(name)
 
 

@@ -1,14 +1,16 @@
-"""Handles tests that need a release which is missing from the local git history."""
+"""Gives tests the code of a release, and handles one that is missing from the local git history."""
 
 from __future__ import annotations
 
+import ast
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
-from tests.upgrades import previous
-from tests.upgrades.previous import NoSuchVersion, take_out
+from tests.upgrades import previous, turns
+from tests.upgrades.previous import NoSuchVersion, path_of, take_out
 
 
 def release(version: str, folder: Path) -> Path:
@@ -23,6 +25,24 @@ def release(version: str, folder: Path) -> Path:
         if os.environ.get("CI") and is_shallow(previous.REPOSITORY):
             pytest.fail(f"{missing}: have CI fetch the whole history (`git fetch --unshallow`)", pytrace=False)
         pytest.skip(str(missing))
+
+
+def turn_of(place):
+    """Return a function that takes a turn of `tests.upgrades.turns` with the release in `place`."""
+
+    def turn(world, *steps):
+        ended = subprocess.run(
+            [sys.executable, "-S", turns.__file__],
+            input=repr((world, steps)),
+            env={"PYTHONPATH": path_of(place)},
+            capture_output=True,
+            text=True,
+            timeout=120,
+        )
+        assert ended.returncode == 0, ended.stderr
+        return ast.literal_eval(ended.stdout)
+
+    return turn
 
 
 def is_shallow(repository: Path) -> bool:

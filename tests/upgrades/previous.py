@@ -24,6 +24,7 @@ RELEASES = {
     "0.1.0": "fc33052995a430928684e51c6aa2ac4033038331",
     "0.2.0": "573b244d44612fbba9c6be5984757cdf476454e0",
     "0.3.0": "012686e966edb5c03728a54939828a389ab6171b",
+    "0.4.0": "a384e6560f641814538da3978ac4041b07cd48cb",
 }
 """Where a release stands in the history; a tag `v0.1.0` goes first, where there is one."""
 

@@ -1,13 +1,9 @@
-"""The real code of 0.2.0 and 0.3.0 takes over this version's state, undos and workflows, and hands them back."""
+"""The real code of each release since 0.2.0 takes over this version's state, undos and workflows, and hands them back."""
 
-import ast
-import subprocess
-import sys
+from functools import partial
 
 import pytest
-from tests.upgrades import turns
-from tests.upgrades.history import release
-from tests.upgrades.previous import path_of
+from tests.upgrades.history import release, turn_of
 from tests.upgrades.turns import IMAGE, new_world, take_turn
 
 from amends.schemas.facts import Decision, Party, Resolution, UndoEvent, UndoStatus
@@ -24,25 +20,14 @@ def old(tmp_path_factory):
     return turn_of(release("0.2.0", tmp_path_factory.mktemp("releases")))
 
 
+@pytest.fixture(scope="module", params=["0.3.0", "0.4.0"])
+def version(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def last(tmp_path_factory):
-    return turn_of(release("0.3.0", tmp_path_factory.mktemp("releases")))
-
-
-def turn_of(place):
-    def turn(world, *steps):
-        ended = subprocess.run(
-            [sys.executable, "-S", turns.__file__],
-            input=repr((world, steps)),
-            env={"PYTHONPATH": path_of(place)},
-            capture_output=True,
-            text=True,
-            timeout=120,
-        )
-        assert ended.returncode == 0, ended.stderr
-        return ast.literal_eval(ended.stdout)
-
-    return turn
+def last(version, tmp_path_factory):
+    return turn_of(release(version, tmp_path_factory.mktemp("releases")))
 
 
 def new(world, *steps, records_of="0.3.0"):
@@ -156,21 +141,23 @@ def test_with_records_of_an_older_agent_recognises_a_call_with_a_converted_argum
 
 @pytest.mark.parametrize("dies_in_call", [False, True])
 @pytest.mark.parametrize("begins", ["last", "new"])
-def test_the_last_release_and_this_version_resume_each_others_workflows(last, begins, dies_in_call):
-    first, second = (last, new) if begins == "last" else (new, last)
+def test_a_release_and_this_version_resume_each_others_workflows(last, version, begins, dies_in_call):
+    this = partial(new, records_of=version)
+    first, second = (last, this) if begins == "last" else (this, last)
     setup = [("set", "loses_answers")] if dies_in_call else []
     resumed = second(first(new_world(), *setup, ("agent", FIRST, "kill")), ("agent", BOTH, "kill"))
     ended = first(resumed, ("agent", BOTH, "fail"), ("work", 400))
     assert (len(ended["charges"]), ended["end"], sorted(ended["refunds"])) == (2, ["COMPENSATED"], [5, 7])
 
 
-def test_a_rollback_that_the_last_release_began_is_finished_in_the_new_format(last):
+def test_a_rollback_that_a_release_began_is_finished_in_the_new_format(last):
     begun = last(new_world(), ("set", "asks_to_wait"), ("agent", [*BOTH, ("write", "new")], "fail"), ("work", 5))
     ended = new(begun, ("work", 700), records_of=None)
     assert (ended["end"], sorted(ended["refunds"]), ended["file"]) == (["COMPENSATED"], [5, 7], IMAGE)
 
 
-def test_the_last_release_rejects_state_that_was_ever_written_without_records_of(last):
+def test_0_3_0_rejects_state_that_was_ever_written_without_records_of(tmp_path):
+    last = turn_of(release("0.3.0", tmp_path))
     begun = new(new_world(), ("agent", FIRST, "kill"), records_of=None)
     later = new(begun, ("agent", BOTH, "kill"))
     with pytest.raises(AssertionError, match="layout 3"):

@@ -12,6 +12,7 @@ from importlib.util import find_spec
 
 import pytest
 
+from amends.kafka.settings import KafkaSettings
 from amends.producers import default_runtime, workflow
 from amends.schemas.facts import Decision
 from amends.tools import KEY, NotUndone, compensable, reversible
@@ -39,8 +40,8 @@ def new_world():
 class Turn:
     """The steps that a test can ask for."""
 
-    def __init__(self, pipeline, world):
-        self.pipeline, self.world, self.left = pipeline, world, None
+    def __init__(self, pipeline, world, patch):
+        self.pipeline, self.world, self.patch, self.left = pipeline, world, patch, None
         self.loses_answers = self.asks_to_wait = 0
 
         @compensable("shop.charge")
@@ -83,6 +84,22 @@ class Turn:
             elif end != "succeed":
                 raise {"fail": TimeoutError, "exit": SystemExit}[end]
 
+    def use_postgres(self, url):
+        self.patch.setenv("AMENDS_POSTGRES__URL", url)
+        self.pipeline.tools.load(["postgres"])
+
+    def sql_agent(self, url, transactions):
+        """Commit each transaction in the workflow, and be killed. It needs release 0.4.0."""
+        import psycopg
+
+        from amends.integrations import intercept
+
+        with intercept(contracts=["postgres"]), workflow("w"), psycopg.connect(url) as connection:
+            for statements in transactions:
+                connection.execute(statements)
+                connection.commit()
+            self.kill()
+
     def set(self, name):
         setattr(self, name, True)
 
@@ -115,8 +132,10 @@ def take_turn(world, steps, records_of=None):
         for offset, (at_ms, data) in enumerate(world["ledger"]):
             pipeline._entries.append(Entry(offset, at_ms, b"w", data))
             pipeline._facts.append(decode(data))
+        config = replace(pipeline.partition._terms, lanes=frozenset({"default", "shop", "postgres"}))
         if records_of is not None:
-            pipeline.partition = type(pipeline.partition)(0, replace(pipeline.partition._terms, is_upgrading=True))
+            config = replace(config, is_upgrading=KafkaSettings(records_of=records_of).is_beside_0_3)
+        pipeline.partition = type(pipeline.partition)(0, config)
         for key, value in world["state"].items():
             pipeline.partition.restore(key, value)
         pipeline.partition.restored(len(world["ledger"]) - 1)
@@ -124,7 +143,7 @@ def take_turn(world, steps, records_of=None):
             default_runtime().beside_older_agents = records_of == "0.2.0"
             add, downgrade = pipeline.add, downgrader(records_of)
             pipeline.add = lambda fact: add(decode(downgrade(encode(fact))))
-        turn = Turn(pipeline, deepcopy(world))
+        turn = Turn(pipeline, deepcopy(world), patch)
         for name, *arguments in steps:
             getattr(turn, name)(*arguments)
         turn.kill()

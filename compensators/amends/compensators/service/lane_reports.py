@@ -71,13 +71,13 @@ async def report_checks(
 ) -> None:
     """Run the checks, and report them when a result changes and every minute. When cancelled, report the stop.
 
-    While `RECORDS_OF` is set, the results are only logged. A processor of 0.3.0 would take each report as proof that
-    the lane is served, and would never close an `undo_check_failed` incident that it took over.
+    While `RECORDS_OF` names 0.3.0 or older, the results are only logged. Such a processor would take each report as
+    proof that the lane is served, and would never close an `undo_check_failed` incident that it took over.
     """
     lanes: Sequence[str] = ()
 
     async def report(*, is_last: bool = False) -> None:
-        for lane in lanes if kafka.records_of is None else ():
+        for lane in () if kafka.is_beside_0_3 else lanes:
             event = build_check_report(lane, None if is_last else checker.results(lane), by=instance, now_ms=_now_ms())
             await _write(kafka, publisher, event, REPORT_PARTITION)
 

@@ -3,7 +3,7 @@
 A canary calls the built-in tool `amends.canary`, which touches no external service, and then fails. It appears in the
 console and the metrics as a rolled-back workflow of the agent `amends-doctor`. If it misses its deadline, it stays open
 until the lane works again. None runs on a paused or unserved lane, in observe mode, or while `AMENDS_KAFKA__RECORDS_OF`
-is set.
+names 0.2.0 or older.
 """
 
 from __future__ import annotations

@@ -111,7 +111,7 @@ def check_undo_credentials(
     if not checks:
         advice = (
             "To learn early that an undo's credentials have expired, give its contract an `undo_credentials` check. "
-            "During a rolling upgrade, checks are reported only once RECORDS_OF is unset."
+            "No check is reported while RECORDS_OF names 0.3.0 or older."
         )
         return Finding(name, Status.SKIPPED, "unchecked: no running compensator reports a check", advice, lane)
     detail, worst = "\n".join(f"{check.status}: {check}" for check in checks), checks[0].status

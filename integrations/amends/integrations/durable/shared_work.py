@@ -13,8 +13,8 @@ to the caller that started it. If that caller is rolled back, the processor wait
   decide.
 
 A caller that joins work which has already been undone fails with `WorkflowTurned`, because the engine would return the
-old result without running anything. While `AMENDS_KAFKA__RECORDS_OF` is set, shared work is undone with its first
-caller.
+old result without running anything. While `AMENDS_KAFKA__RECORDS_OF` names 0.3.0 or older, shared work is undone with
+its first caller.
 """
 
 from __future__ import annotations

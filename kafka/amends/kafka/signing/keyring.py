@@ -10,7 +10,7 @@ signer's clock in sync with the brokers'.
   cluster's id. It reads the file again when it changes, and keeps the last good version if the file becomes unreadable.
 - The trust file records the end of the ledger at `amends keys init`. Earlier decisions stay valid without a signature.
   Added partitions and a recreated ledger require signatures from their first record.
-- Older releases accept unsigned decisions, so signing cannot be combined with `AMENDS_KAFKA__RECORDS_OF`.
+- Releases up to 0.2.0 accept unsigned decisions, so signing is rejected while `AMENDS_KAFKA__RECORDS_OF` names one.
 - The CLI decides through the console if `AMENDS_CONSOLE__URL` is set. If it has the trust file but no console URL and
   no key, it refuses to write a decision.
 - A key signs in any operator's name, which suits the console, because it knows who has logged in. For an operator who

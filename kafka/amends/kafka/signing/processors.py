@@ -72,7 +72,7 @@ def compare_processors(kafka: KafkaSettings, trust: Trust | None, within_s: floa
 def _ask(kafka: KafkaSettings, within_s: float) -> dict[int, str | None]:
     """Return each partition's fingerprint: "" if its processor verifies nothing, and None without an answer."""
     topics = kafka.topics
-    if kafka.records_of is not None:
+    if kafka.is_beside_0_3:
         raise KafkaFault("AMENDS_KAFKA__RECORDS_OF is set")
     if not readable_shards(kafka):
         raise KafkaFault(f"topic {topics.status} is not in use, or this client lacks the Read ACL on it")

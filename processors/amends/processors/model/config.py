@@ -54,7 +54,7 @@ class PartitionConfig:
     lane_undos_per_minute: int | None = None  # undos started per lane; None: unlimited
     tool_undos_per_minute: int | None = None  # undos started per tool; None: unlimited
     unserved_after_ms: int = 60_000  # how long a lane may pick up no command before it gets an incident
-    is_upgrading: bool = False  # the ledger is written in an older release's format, and that release may take over
+    is_upgrading: bool = False  # the ledger is written in the format of 0.3.0 or older, which may take over
 
     def timeout_again_ms(self, lease_ms: int) -> int:
         """Return how long to wait before repeating a Timeout that was not accepted: a quarter of the lease."""

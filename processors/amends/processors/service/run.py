@@ -196,7 +196,7 @@ def state_machine_factory(
         tool_undos_max=settings.tool_undos_max,
         lane_undos_per_minute=settings.lane_undos_per_minute,
         tool_undos_per_minute=settings.tool_undos_per_minute,
-        is_upgrading=kafka.records_of is not None,
+        is_upgrading=kafka.is_beside_0_3,
     )
 
     def config() -> PartitionConfig:

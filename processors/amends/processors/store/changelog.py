@@ -6,8 +6,8 @@ The first element of a step's record says whether an attempt is open, so a resto
 An older release would drop newer fields when it rewrote the state. To prevent that, the partition record stores
 `LAYOUT`, and a release that knows only older layouts rejects the whole partition.
 
-The changelog also holds contracts, circuit breakers and the incidents that partitions share. While `RECORDS_OF` is set,
-the processor writes layout 2 (see `older_layouts`), and the newer fields that it cannot hold stay unset.
+The changelog also holds contracts, circuit breakers and the incidents that partitions share. While `RECORDS_OF` names
+0.3.0 or older, the processor writes layout 2 (see `older_layouts`), and the newer fields stay unset.
 
 A closed workflow is stored whole until its grace period ends. Storing only its header would save about 1% of a
 workflow's CPU time. A late effect or a parent's rollback would then need a replay, and release 0.2.0 would take the
@@ -66,7 +66,7 @@ A new kind of key that starts with `SEPARATOR` needs no increment, because every
 """
 
 UPGRADE_LAYOUT = 2
-"""The layout number that is written while `RECORDS_OF` is set, so that releases 0.2.0 and 0.3.0 can take over.
+"""The layout number that is written while `RECORDS_OF` names 0.3.0 or older, so that 0.2.0 and 0.3.0 can take over.
 
 `older_layouts` translates the state fields that those releases store in another way. Only record fields that they lack
 can set the other state fields of layout 3, which therefore keep their defaults and are not written.

@@ -19,7 +19,7 @@ of a run with more than 64 events are partly scanned, while its long pauses are 
 | Case | The reader |
 |---|---|
 | No answer within two seconds | Scans, and does not ask for 30 seconds |
-| `RECORDS_OF` is set, or `amends.status` cannot be read | Scans |
+| `RECORDS_OF` names 0.3.0 or older, or `amends.status` cannot be read | Scans |
 | The run has events from before an upgrade from 0.3.0 | Scans that part of the run |
 | The workflow was rolled back and evicted | Seeks to its archived status record by time; the CLI scans |
 | The id is unknown, or succeeded and was evicted | Scans, because its last status record may not be compacted yet |

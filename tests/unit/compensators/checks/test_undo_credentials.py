@@ -242,6 +242,6 @@ async def test_nothing_is_reported_while_older_processes_may_be_running(tmp_path
         raise RuntimeError("the end")
 
     made.run = run
-    for records_of, is_reported in (("0.3.0", False), (None, True)):
+    for records_of, is_reported in (("0.3.0", False), ("0.4.0", True), (None, True)):
         await report_checks(KafkaSettings(records_of=records_of), SimpleNamespace(publish=publish), "a", lambda: made)
         assert bool(published) is is_reported

@@ -55,12 +55,13 @@ RELEASED_NAMES = {
 """The names that renamed fields had in layout 2. Renaming a field does not change the stored rows."""
 
 LAYOUTS = {2: "00df6b51720db515", 3: "8c0866e6d556b0e1"}
-"""A digest of the names of all fields, for each layout. Layout 2 was released with 0.2.0: never change its line."""
+"""A digest of the names of all fields, for each layout. Never change 2 (from 0.2.0) or 3 (from 0.4.0)."""
 
 RELEASED_STATE = [
-    pytest.param(sample, id=f"{path.parent.name}-{number}")
+    pytest.param({**sample, "layout": golden["layout"]}, id=f"{path.parent.name}-{number}")
     for path in sorted(GOLDEN.glob("*/state.json"))
-    for number, sample in enumerate(json.loads(path.read_text("utf-8"))["samples"])
+    for golden in [json.loads(path.read_text("utf-8"))]
+    for number, sample in enumerate(golden["samples"])
 ]
 
 
@@ -122,13 +123,13 @@ def test_rows_of_a_release_lose_nothing_when_they_are_written_again(sample: dict
         if key.startswith(records.SEPARATOR):
             continue
         if not records.is_header_key(key):
-            again = records.encode_step(records.decode_step(value), records.UPGRADE_LAYOUT)
+            again = records.encode_step(records.decode_step(value), sample["layout"])
             assert extends(with_plain_drafts(again), with_plain_drafts(value)), key
             continue
         if (parked := records.decode_pending_replay(value)) is not None:
             again = records.encode_pending_replay(parked)
         else:
-            again = records.encode_header(records.decode_header(value), records.UPGRADE_LAYOUT)
+            again = records.encode_header(records.decode_header(value), sample["layout"])
         assert extends(json.loads(again), json.loads(value)), key
 
 

@@ -7,7 +7,7 @@ incident reopens with the new value. On `undo_withheld`, the button is called "U
 
 No other action forces an undo. A bulk retry, `workflows retry` and a redrive skip withheld undos and say so. If the
 two-person rule covers `retry`, both operators must choose `undo-anyway`. It is rejected while
-`AMENDS_KAFKA__RECORDS_OF` names an older release.
+`AMENDS_KAFKA__RECORDS_OF` names 0.3.0 or older.
 """
 
 from __future__ import annotations

@@ -1,0 +1,70 @@
+"""Transactions that the real code of a release logged, in a database that it installed, can still be undone."""
+
+import subprocess
+import sys
+
+import pytest
+from tests.postgres.databases import Database, column
+from tests.support.console_databases import new_postgres_database
+from tests.upgrades.history import release, turn_of
+from tests.upgrades.previous import path_of
+from tests.upgrades.turns import new_world, take_turn
+
+INSTALL = """
+from amends.integrations.postgres.installation import Options, build_install
+print(build_install(Options(counters=["quantity"], ignored=["seen"])))
+"""
+TABLES = """
+create table orders (id int primary key, note text, lines jsonb, seen int);
+create table stock (id int primary key, quantity int);
+create table tags (name text);
+create table drafts (id int primary key);
+insert into orders values (1, 'first', '[1]', 0), (2, 'second', null, 0), (3, 'third', '{"a": "é"}', 0);
+insert into stock values (1, 10);
+insert into tags values ('old'), ('old');
+insert into drafts values (1), (2);
+"""
+TRANSACTIONS = [
+    "update orders set note = 'changed' where id = 1; update stock set quantity = quantity - 3",
+    "delete from orders where id = 3; insert into orders values (4); update orders set id = 5 where id = 2",
+    "delete from tags; insert into tags values ('new'); truncate drafts",
+]
+
+
+@pytest.fixture(scope="module", params=["0.4.0"])
+def checkout(request, tmp_path_factory):
+    return release(request.param, tmp_path_factory.mktemp("releases"))
+
+
+@pytest.fixture(params=[False, True], ids=["as installed", "installed again"])
+def logged(request, checkout):
+    """Return a database, its contents before the release's agent wrote to it and was killed, and a rollback."""
+    script = [sys.executable, "-S", "-c", INSTALL]
+    with Database(*new_postgres_database()) as database:
+        database.run(TABLES)
+        database.run(subprocess.check_output(script, env={"PYTHONPATH": path_of(checkout)}, text=True))
+        before = database.contents()
+        world = turn_of(checkout)(new_world(), ("sql_agent", database.url, TRANSACTIONS))
+        assert all(rows != before[table] for table, rows in database.contents().items())
+        if request.param:
+            database.install()
+        yield database, before, lambda: take_turn(world, [("use_postgres", database.url), ("work", 120)])["end"]
+
+
+def test_every_kind_of_write_is_undone(logged):
+    database, before, roll_back = logged
+    assert (roll_back(), database.contents()) == (["COMPENSATED"], before)
+
+
+def test_a_later_sale_is_kept(logged):
+    database, _, roll_back = logged
+    database.run("update stock set quantity = quantity - 1")
+    assert (roll_back(), column(database, "select quantity from stock")) == (["COMPENSATED"], [9])
+
+
+def test_a_colleagues_value_goes_to_an_operator(logged):
+    database, _, roll_back = logged
+    database.run("update orders set note = 'theirs' where id = 1")
+    phase, *incidents = roll_back()
+    assert (phase, len(incidents)) == ("TURNED", 1)
+    assert column(database, "select note from orders where id = 1") == ["theirs"]
