@@ -6,7 +6,7 @@ BIN    := $(VENV)/bin
 PRODUCT := $(VENV)/.product-installed
 STAMP  := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-frameworks lock-frameworks test-all test-docker check bench simulate differential killing chaos proof upgrades helm three-services chat-service up clean install
+.PHONY: demo test test-slow test-frameworks lock-frameworks test-all test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service up clean install
 
 demo: $(PRODUCT)
 ifneq ($(findstring trip,$(ARGS)),)
@@ -64,7 +64,7 @@ test-docker: $(STAMP)
 check: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/mypy schemas common tools kafka producers processors compensators console integrations inspection local testing & mypy=$$!; \
+	$(BIN)/mypy & mypy=$$!; \
 	  $(BIN)/pyright && $(BIN)/lint-imports; others=$$?; wait $$mypy && exit $$others
 
 # ENGINE=faust selects the Faust engine, here and for `make chaos`; see docs/operations/faust.md.
@@ -103,10 +103,6 @@ upgrades: $(STAMP)
 	$(BIN)/python -m tests.upgrades --previous 0.3.0 --records-of 0.3.0 $(ARGS)
 	$(BIN)/python -m tests.upgrades --previous 0.2.0 --records-of 0.2.0 $(ARGS)
 	$(BIN)/python -m tests.upgrades --previous 0.1.0 --records-of 0.1.0 --refold $(ARGS)
-
-# Builds helm for the chart's tests from its Go module, into the user's cache, unless it is on the PATH.
-helm: $(STAMP)
-	$(BIN)/python -m tests.deploy.helm
 
 # Runs examples/three_services. ARGS="--kill orders" chooses the service that is killed.
 three-services: $(STAMP)

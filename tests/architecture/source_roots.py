@@ -6,20 +6,10 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-PARTS = (
-    "schemas",
-    "common",
-    "tools",
-    "kafka",
-    "producers",
-    "processors",
-    "compensators",
-    "console",
-    "integrations",
-    "inspection",
-    "local",
-    "testing",
-)
+PIPELINE = ("producers", "processors", "compensators", "schemas")
+"""The packages that have a source root of their own. The others are in `src`."""
+SOURCE_ROOTS = (*PIPELINE, "src")
+PARTS = (*PIPELINE, "common", "tools", "kafka", "console", "integrations", "inspection", "local", "testing")
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
 (_PURITY,) = (rule for rule in PROJECT["tool"]["importlinter"]["contracts"] if rule.get("id") == "pure")
@@ -31,4 +21,4 @@ IMPURE = frozenset(_PURITY["forbidden_modules"])
 
 def portion(part: str) -> Path:
     """Return the folder of `amends.<part>`."""
-    return ROOT / part / "amends" / part
+    return ROOT / (part if part in PIPELINE else "src") / "amends" / part

@@ -120,10 +120,10 @@ def test_the_wheel_holds_every_package_with_its_types_and_schemas(wheel: Path) -
 
 
 def test_the_wheel_holds_the_consoles_templates_assets_and_their_licences(wheel: Path) -> None:
-    web = ROOT / "console/amends/console/web"
+    web = ROOT / "src/amends/console/web"
     files = [path for folder in ("templates", "static") for path in (web / folder).rglob("*") if path.is_file()]
     assert {".html", ".css", ".js", ".woff2", ".txt"} <= {path.suffix for path in files}
-    assert {path.relative_to(ROOT / "console").as_posix() for path in files} <= set(zipfile.ZipFile(wheel).namelist())
+    assert {path.relative_to(ROOT / "src").as_posix() for path in files} <= set(zipfile.ZipFile(wheel).namelist())
 
 
 def test_the_sdist_can_be_built_and_tested_by_others(dist: Path) -> None:

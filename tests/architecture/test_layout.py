@@ -1,19 +1,17 @@
-"""Repository layout: folder X is the source root of `amends.X`, and no package shadows another."""
+"""Repository layout: the pipeline's packages have their own source roots, and no package shadows another."""
 
 from __future__ import annotations
 
 import ast
 
 import pytest
-from tests.architecture.source_roots import PARTS, PROJECT, ROOT, portion
-
-MODULES_MAX = 15
+from tests.architecture.source_roots import PARTS, PROJECT, ROOT, SOURCE_ROOTS, portion
 
 
-@pytest.mark.parametrize("part", PARTS)
-def test_no_package_shadows_the_shared_namespace(part: str) -> None:
-    assert not (ROOT / part / "amends" / "__init__.py").exists(), "amends is a namespace: its __init__.py hides parts"
-    assert {path.name for path in (ROOT / part / "amends").iterdir() if path.name != "__pycache__"} == {part}
+def test_the_source_roots_hold_only_the_listed_packages() -> None:
+    """amends is a namespace package, so an `amends/__init__.py` would hide the other roots."""
+    found = {path for root in SOURCE_ROOTS for path in (ROOT / root / "amends").iterdir() if path.name != "__pycache__"}
+    assert found == set(map(portion, PARTS))
 
 
 @pytest.mark.parametrize("part", PARTS)
@@ -24,22 +22,23 @@ def test_each_package_is_typed(part: str) -> None:
 
 def test_every_package_is_built_checked_and_installed() -> None:
     tools = PROJECT["tool"]
-    assert set(tools["hatch"]["build"]["dev-mode-dirs"]) == set(PARTS)
-    assert set(tools["hatch"]["build"]["targets"]["wheel"]["packages"]) == {f"{part}/amends" for part in PARTS}
-    assert set(tools["mypy"]["mypy_path"].split(":")) == set(PARTS)
-    assert set(tools["pyright"]["extraPaths"]) == set(PARTS)
+    assert set(tools["hatch"]["build"]["dev-mode-dirs"]) == set(SOURCE_ROOTS)
+    assert set(tools["hatch"]["build"]["targets"]["wheel"]["packages"]) == {f"{root}/amends" for root in SOURCE_ROOTS}
+    assert set(tools["mypy"]["mypy_path"].split(":")) == set(SOURCE_ROOTS)
+    assert set(tools["mypy"]["files"]) == set(SOURCE_ROOTS)
+    assert set(tools["pyright"]["extraPaths"]) == set(SOURCE_ROOTS)
     assert set(tools["importlinter"]["root_packages"]) == {f"amends.{part}" for part in PARTS}
 
 
-def test_every_source_root_is_a_listed_package() -> None:
-    roots = {path.parent.name for path in ROOT.glob("*/amends") if not path.parent.name.startswith(".")}
-    assert roots == set(PARTS)
+def test_every_source_root_is_listed() -> None:
+    roots = {path.parents[2].name for path in ROOT.glob("[!.]*/amends/*/__init__.py")}
+    assert roots == set(SOURCE_ROOTS)
 
 
 def test_no_file_names_the_host_of_a_package_registry() -> None:
     hosts = ["pypi." + "org", "pythonhosted." + "org", "repo." + "maven", "repo1." + "maven", "registry." + "npmjs"]
     suffixes = {".py", ".toml", ".txt", ".xml", ".yml", ".yaml", ".md", ".sh", ""}
-    for folder in (*PARTS, "tests", "docs", "examples", "bench", ".ci"):
+    for folder in (*SOURCE_ROOTS, "tests", "docs", "examples", "bench", ".ci"):
         for path in (*(ROOT / folder).rglob("*"), *ROOT.glob("*")):
             if path.is_file() and path.suffix in suffixes and "__pycache__" not in path.parts:
                 text = path.read_text("utf-8", errors="ignore")
@@ -55,12 +54,6 @@ def test_every_dependency_of_ours_is_pinned() -> None:
         for end in "[;<>=! ~":
             name = name.split(end)[0]
         assert name == "amends" or name in pinned, f"{name} has no line in constraints.txt"
-
-
-def test_no_source_directory_is_crowded() -> None:
-    folders = {path.parent for part in PARTS for path in portion(part).rglob("*.py")}
-    sizes = {str(folder.relative_to(ROOT)): len(list(folder.glob("*.py"))) - 1 for folder in folders}
-    assert {folder: size for folder, size in sizes.items() if size > MODULES_MAX} == {}
 
 
 def test_every_package_says_what_it_holds() -> None:

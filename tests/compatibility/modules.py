@@ -108,7 +108,7 @@ def source_modules() -> list[str]:
     """Return the path of every module that has a file in this checkout."""
     found = []
     for package in ROOT.glob("*/amends"):
-        if (package / package.parent.name / "__init__.py").is_file():
+        if any(package.glob("*/__init__.py")):
             for file in package.rglob("*.py"):
                 found.append(".".join(file.relative_to(package.parent).with_suffix("").parts))
     return sorted(path.removesuffix(".__init__") for path in found if not path.startswith(SEPARATE_ADAPTERS))

@@ -21,7 +21,7 @@ from amends.schemas.commands import Phase
 @pytest.fixture(scope="module")
 def deployment_env():
     """No compensator serves `mail`, and the other lane's is restricted to the requests of a contract file."""
-    allowed = ROOT / "integrations/amends/integrations/mcp_proxy/contracts/memory.yaml"
+    allowed = ROOT / "src/amends/integrations/mcp_proxy/contracts/memory.yaml"
     return {"AMENDS_KAFKA__LANES": f"{LANE},mail", "AMENDS_COMPENSATOR__ALLOWED_REQUESTS": str(allowed)}
 
 

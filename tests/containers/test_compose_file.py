@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from tests.architecture.source_roots import ROOT
+from tests.architecture.source_roots import ROOT, SOURCE_ROOTS
 from tests.containers.compose_file import FILE, compose, is_ours, runs_on, services
 
 from amends.common.config.loader import load_settings
@@ -255,8 +255,7 @@ def test_the_build_context_holds_only_what_the_build_needs() -> None:
     lines = [line for line in (ROOT / ".dockerignore").read_text("utf-8").splitlines() if line[:1] not in {"#", ""}]
     assert lines[0] == "*"
     taken = {line[1:] for line in lines if line.startswith("!")}
-    roots = {path.parent.name for path in ROOT.glob("*/amends") if not path.parent.name.startswith(".")}
-    assert taken == roots | {"LICENSE", "README.md", "constraints.txt", "pyproject.toml"}
+    assert taken == {*SOURCE_ROOTS, "LICENSE", "README.md", "constraints.txt", "pyproject.toml"}
 
 
 def test_the_header_comment_names_existing_services_and_profiles() -> None:

@@ -13,7 +13,7 @@ import yaml
 CHART = Path(__file__).resolve().parents[2] / "deploy" / "helm" / "amends"
 RELEASE = "try"
 CLUSTER = "1.30.0"
-"""The cluster that helm is to suppose: one that Go built takes it to be of 2020."""
+"""The Kubernetes version that helm assumes, which otherwise depends on its build."""
 
 Object = dict[str, Any]
 

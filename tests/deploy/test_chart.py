@@ -16,7 +16,6 @@ from typing import Any, get_args
 import kubernetes_validate
 import pytest
 import yaml
-from tests.deploy import helm as helm_binary
 from tests.deploy.rendered import CHART, Helm, Object, Objects, environment
 
 from amends.common.config.secret_files import is_secret
@@ -125,14 +124,6 @@ CASES = {
     "upgrade": merged(DEFAULT, UPGRADE),
     "all": merged(DEFAULT, LANES, ANOTHER_ENGINE, TLS, WATCHED, UPGRADE),
 }
-
-
-@pytest.fixture(scope="module")
-def helm() -> Helm:
-    found = helm_binary.find()
-    if found is None:
-        pytest.skip("no helm: it is neither on the PATH nor built; `make helm` builds it, where there is Go")
-    return Helm(found)
 
 
 @pytest.fixture(scope="module")

@@ -2,8 +2,7 @@
 
 import kubernetes_validate
 import pytest
-from tests.deploy import helm as helm_binary
-from tests.deploy.rendered import Helm, environment
+from tests.deploy.rendered import environment
 
 from amends.console.notifier.settings import NotifierSettings
 from amends.console.settings import ConsoleSettings
@@ -31,14 +30,6 @@ LOGINS = {
 }
 SIGNING = {"trustSecret": {"name": "trust"}, "keySecret": {"name": "key"}}
 NOTIFIER = {"secrets": {"pagerduty_routing_key": {"name": "paging", "key": "key"}}}
-
-
-@pytest.fixture(scope="module")
-def helm():
-    found = helm_binary.find()
-    if found is None:
-        pytest.skip("no helm: it is neither on the PATH nor built; `make helm` builds it, where there is Go")
-    return Helm(found)
 
 
 def containers(made):

@@ -6,8 +6,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import yaml
-from tests.deploy import helm as helm_binary
-from tests.deploy.rendered import CHART, RELEASE, Helm, Objects, environment
+from tests.deploy.rendered import CHART, RELEASE, Objects, environment
 from tests.support.http_server import served
 
 VALUES = {
@@ -16,14 +15,6 @@ VALUES = {
     "compensators": {"payments": {"modules": ["shop.payments"]}},
 }
 NAMESPACE = "/apis/apps/v1/namespaces/there"
-
-
-@pytest.fixture(scope="module")
-def helm():
-    found = helm_binary.find()
-    if found is None:
-        pytest.skip("no helm: it is neither on the PATH nor built; `make helm` builds it, where there is Go")
-    return Helm(found)
 
 
 @contextlib.contextmanager

@@ -1,21 +1,12 @@
 """Values reach the components as they were written."""
 
 import pytest
-from tests.deploy import helm as helm_binary
-from tests.deploy.rendered import Helm, environment
+from tests.deploy.rendered import environment
 
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka import KafkaSettings, load_settings
 
 URL = "https://crm.example/api"
-
-
-@pytest.fixture(scope="module")
-def helm():
-    found = helm_binary.find()
-    if found is None:
-        pytest.skip("no helm: it is neither on the PATH nor built; `make helm` builds it, where there is Go")
-    return Helm(found)
 
 
 def values(lane, kafka=None, **more):

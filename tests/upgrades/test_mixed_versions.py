@@ -1,4 +1,4 @@
-"""The real code of each release since 0.2.0 takes over this version's state, undos and workflows, and hands them back."""
+"""The real code of earlier releases takes over this version's state, undos and workflows, and hands them back."""
 
 from functools import partial
 
