@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Self, TypeVar
 
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, KafkaError, KafkaException, Message
 from confluent_kafka import TopicPartition as ClientPartition
+from confluent_kafka.admin._metadata import TopicMetadata
 
 from amends.kafka.access.acl_check import ACL_ERRORS, missing_acl_error
 from amends.kafka.client.auth_failures import auth_failure_tracker
@@ -57,6 +59,11 @@ TRANSIENT_ERRORS = frozenset({
     KafkaError.FENCED_LEADER_EPOCH, KafkaError.OFFSET_NOT_AVAILABLE,
 })  # fmt: skip
 """Errors that the client retries by itself: leaders and coordinators move, and a new topic has no leader yet."""
+
+UNKNOWN_TOPIC_ERRORS = frozenset({
+    KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC, KafkaError._UNKNOWN_PARTITION,
+})  # fmt: skip
+"""Errors for a topic that does not exist, or that is so new that a broker or the client does not know it yet."""
 
 OWNERSHIP_ERRORS = frozenset({
     KafkaError.UNKNOWN_MEMBER_ID, KafkaError.ILLEGAL_GENERATION, KafkaError.REBALANCE_IN_PROGRESS,
@@ -114,6 +121,7 @@ class BaseConsumer:
             messages.insert(0, first)
         # Otherwise the group rebalanced between the two calls, and the first record belongs to the old assignment. If
         # its partition was assigned again, it is re-read from the committed offset, so keeping it would duplicate it.
+        # Within one `consume`, the client itself discards the records of an assignment that ends.
         self._loaded = LOAD_RECORDS <= len(messages) < max_records
         return self._build_batch(messages)
 
@@ -171,12 +179,9 @@ class BaseConsumer:
     def watermarks(self, partition: TopicPartition, deadline_ms: int = REQUEST_MS) -> tuple[int, int]:
         """Return the partition's oldest offset and the next offset to be written. Raises ReadTimedOut."""
         consumer, asked = self._owned_consumer(), ClientPartition(*partition)
-        first, end = request_with_retries(
-            lambda left_s: consumer.get_watermark_offsets(asked, timeout=left_s),
-            f"{partition.topic}[{partition.partition}]",
-            deadline_ms,
+        return self._request_offsets(
+            lambda left_s: consumer.get_watermark_offsets(asked, timeout=left_s), [partition], deadline_ms
         )
-        return first, end
 
     def observe_ends(
         self, partitions: Iterable[TopicPartition], deadline_ms: int = REQUEST_MS
@@ -185,9 +190,36 @@ class BaseConsumer:
 
         Raises ReadTimedOut.
         """
-        consumer = self._owned_consumer()
-        asked = [ClientPartition(*p, OFFSET_END) for p in partitions]
-        return request_with_retries(lambda left_s: _ends(consumer, asked, left_s), "partition end offsets", deadline_ms)
+        observed_at_ms = int(time.time() * 1000)
+        ends = self._find_offsets(dict.fromkeys(partitions, TAIL), deadline_ms)
+        return {partition: EndObserved(offset, observed_at_ms) for partition, offset in ends.items()}
+
+    def _find_offsets(self, times_ms: Mapping[TopicPartition, int], deadline_ms: int) -> dict[TopicPartition, int]:
+        """Return each partition's offset at a timestamp, HEAD or TAIL. It is negative if all records are older."""
+        consumer, asked = self._owned_consumer(), [ClientPartition(*tp, at_ms) for tp, at_ms in times_ms.items()]
+
+        def request(left_s: float) -> dict[TopicPartition, int]:
+            answers = consumer.offsets_for_times(asked, timeout=left_s) if asked else []
+            for answer in answers:
+                if answer.error is not None:
+                    raise KafkaException(answer.error)
+            return {TopicPartition(answer.topic, answer.partition): answer.offset for answer in answers}
+
+        return self._request_offsets(request, times_ms, deadline_ms)
+
+    def _request_offsets(
+        self, request: Callable[[float], Answer], partitions: Iterable[TopicPartition], deadline_ms: int
+    ) -> Answer:
+        """Retry `request` with fresh metadata, because the client also caches that a partition or leader is unknown."""
+        topics = sorted({partition.topic for partition in partitions})
+        refreshes = [partial(self._fetch_metadata, topic) for topic in topics]
+        return request_with_retries(request, f"offsets of {', '.join(topics)}", deadline_ms, refreshes)
+
+    def _fetch_metadata(self, topic: str, left_s: float) -> TopicMetadata | None:
+        found: TopicMetadata | None = self._owned_consumer().list_topics(topic, timeout=left_s).topics.get(topic)
+        if found is not None and found.error is not None and found.error.code() in ACL_ERRORS:
+            raise missing_acl_error(f"topic {topic}", found.error)
+        return found
 
     def partitions_of(self, topic: str, deadline_ms: int = REQUEST_MS) -> int:
         """Return a topic's partition count.
@@ -197,12 +229,7 @@ class BaseConsumer:
             AccessRefused: This client may not describe the topic.
             ReadTimedOut: The broker did not respond.
         """
-        consumer = self._owned_consumer()
-        found = request_with_retries(
-            lambda left_s: consumer.list_topics(topic, timeout=left_s).topics.get(topic), topic, deadline_ms
-        )
-        if found is not None and found.error is not None and found.error.code() in ACL_ERRORS:
-            raise missing_acl_error(f"topic {topic}", found.error)
+        found = request_with_retries(partial(self._fetch_metadata, topic), topic, deadline_ms)
         if found is None or found.error is not None:
             raise TopicsWrong([f"topic {topic} does not exist; create it with `amends topics create`"])
         return len(found.partitions)
@@ -247,7 +274,7 @@ def _raise_unless_transient(error: KafkaError, message: Message, group: str) -> 
         raise GroupRefused(error.str())
     if code in (KafkaError._AUTO_OFFSET_RESET, KafkaError.OFFSET_OUT_OF_RANGE):
         raise RecordGone(f"{message.topic()}[{message.partition()}]@{message.offset()}: {error.str()}")
-    if code in (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC, KafkaError._UNKNOWN_PARTITION):
+    if code in UNKNOWN_TOPIC_ERRORS:
         raise TopicsWrong([f"{message.topic()}: {error.str()}; create the topics with `amends topics create`"])
     if code in ACL_ERRORS:
         auth_failure_tracker.observe(error)
@@ -257,30 +284,31 @@ def _raise_unless_transient(error: KafkaError, message: Message, group: str) -> 
     logger.warning("consumer: %s", error.str())
 
 
-def _ends(consumer: Consumer, asked: list[ClientPartition], left_s: float) -> dict[TopicPartition, EndObserved]:
-    observed_at_ms = int(time.time() * 1000)
-    answers = consumer.offsets_for_times(asked, timeout=left_s) if asked else []
-    for answer in answers:
-        if answer.error is not None:
-            raise KafkaException(answer.error)
-    return {TopicPartition(a.topic, a.partition): EndObserved(a.offset, observed_at_ms) for a in answers}
+def request_with_retries(
+    request: Callable[[float], Answer], what: str, deadline_ms: int, refreshes: Sequence[Callable[[float], object]] = ()
+) -> Answer:
+    """Call `request` with the seconds remaining, and retry until the deadline while a leader or a topic is unknown.
 
-
-def request_with_retries(request: Callable[[float], Answer], what: str, deadline_ms: int) -> Answer:
-    """Call `request` with the seconds remaining, and retry transient errors such as leader changes until the deadline.
-
-    Raises AccessRefused or ReadTimedOut, with `what` as the subject of the message.
+    The requests in `refreshes` precede each retry. Raises AccessRefused or ReadTimedOut, with `what` as the subject of
+    the message.
     """
     give_up_at = time.monotonic() + deadline_ms / 1000
+    is_retry = False
     while True:
-        left_s = give_up_at - time.monotonic()
         try:
-            return request(max(0.001, left_s))
+            for refresh in refreshes if is_retry else ():
+                refresh(max(0.001, give_up_at - time.monotonic()))
+            return request(max(0.001, give_up_at - time.monotonic()))
         except KafkaException as error:
             cause: KafkaError = error.args[0]
             if cause.code() in ACL_ERRORS:
                 raise missing_acl_error(what, cause) from error
-            if left_s <= 0 or not (cause.code() in TRANSIENT_ERRORS or cause.retriable()):
-                late = f". Kafka gave no answer within {deadline_ms / 1000:g} s" if left_s <= 0 else ""
-                raise ReadTimedOut(f"{what}: {cause.str()}{late}") from error
-            time.sleep(min(ASK_AGAIN_MS / 1000, max(0.0, left_s)))
+            if not (cause.code() in TRANSIENT_ERRORS | UNKNOWN_TOPIC_ERRORS or cause.retriable()):
+                raise ReadTimedOut(f"{what}: {cause.str()}") from error
+            if time.monotonic() + ASK_AGAIN_MS / 1000 >= give_up_at:
+                raise ReadTimedOut(
+                    f"{what}: {cause.str()}. Kafka gave no answer within {deadline_ms / 1000:g} s. Run `amends doctor` "
+                    "to check that the brokers are reachable and that the topics exist"
+                ) from error
+        is_retry = True
+        time.sleep(ASK_AGAIN_MS / 1000)

@@ -7,13 +7,12 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import ClassVar
 
-from confluent_kafka import OFFSET_BEGINNING, KafkaException
 from confluent_kafka import TopicPartition as ClientPartition
 
 from amends.kafka.client.fork_safety import Consumer
 from amends.kafka.client.green_threads import cooperative
 from amends.kafka.client.options import consumer_options, logger
-from amends.kafka.consume.base import HEAD, REQUEST_MS, SHORT_FETCH_WAIT_MS, TAIL, BaseConsumer, request_with_retries
+from amends.kafka.consume.base import HEAD, REQUEST_MS, SHORT_FETCH_WAIT_MS, TAIL, BaseConsumer
 from amends.kafka.errors import ReadTimedOut
 from amends.kafka.records import EndObserved, Record, TopicPartition, by_partition
 from amends.kafka.settings import KafkaSettings
@@ -123,16 +122,7 @@ class PartitionReader(PartitionConsumer):
 
     def beginnings(self, places: Iterable[TopicPartition], deadline_ms: int = REQUEST_MS) -> dict[TopicPartition, int]:
         """Return the oldest offset of each partition, using one request per broker. Raises ReadTimedOut."""
-        consumer, asked = self._owned_consumer(), [ClientPartition(*tp, OFFSET_BEGINNING) for tp in places]
-
-        def request(left_s: float) -> dict[TopicPartition, int]:
-            answers = consumer.offsets_for_times(asked, timeout=left_s) if asked else []
-            for answer in answers:
-                if answer.error is not None:
-                    raise KafkaException(answer.error)
-            return {TopicPartition(answer.topic, answer.partition): answer.offset for answer in answers}
-
-        return request_with_retries(request, "partition start offsets", deadline_ms)
+        return self._find_offsets(dict.fromkeys(places, HEAD), deadline_ms)
 
     def offset_at(self, place: TopicPartition, at_ms: int, deadline_ms: int = REQUEST_MS) -> int:
         """Return the offset of the first record appended at or after `at_ms`, or the end offset if there is none.
@@ -140,13 +130,8 @@ class PartitionReader(PartitionConsumer):
         Raises ReadTimedOut.
         """
         _, end = self.watermarks(place, deadline_ms)
-        consumer, asked = self._owned_consumer(), ClientPartition(*place, at_ms)
-        (found,) = request_with_retries(
-            lambda left_s: consumer.offsets_for_times([asked], timeout=left_s),
-            f"{place.topic}[{place.partition}]",
-            deadline_ms,
-        )
-        return found.offset if found.offset >= 0 else end
+        found = self._find_offsets({place: at_ms}, deadline_ms)[place]
+        return found if found >= 0 else end
 
     def read(
         self,

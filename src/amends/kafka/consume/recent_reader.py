@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from confluent_kafka import TopicPartition as ClientPartition
-
-from amends.kafka.consume.base import REQUEST_MS, request_with_retries
+from amends.kafka.consume.base import REQUEST_MS
 from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.records import Record, TopicPartition
 
@@ -19,12 +17,8 @@ class RecentReader(PartitionReader):
 
         Raises TopicsWrong, AccessRefused or ReadTimedOut.
         """
-        consumer = self._owned_consumer()
-        asked = [ClientPartition(topic, p, at_ms) for p in range(self.partitions_of(topic))]
-        found = request_with_retries(
-            lambda left_s: consumer.offsets_for_times(asked, timeout=left_s), topic, REQUEST_MS
-        )
-        firsts = {TopicPartition(topic, each.partition): each.offset for each in found if each.offset >= 0}
+        times_ms = {TopicPartition(topic, p): at_ms for p in range(self.partitions_of(topic))}
+        firsts = {tp: offset for tp, offset in self._find_offsets(times_ms, REQUEST_MS).items() if offset >= 0}
         if firsts:
             ends = self.ends(topic, [tp.partition for tp in firsts])
             starts = {tp: max(first, ends[tp] - records_max) for tp, first in firsts.items()}
