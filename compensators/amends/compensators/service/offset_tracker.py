@@ -1,34 +1,34 @@
-"""Track which offset of a partition may be committed: the end of the contiguous prefix of finished records."""
+"""Track which offset of a partition may be committed: that of the first unfinished record."""
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter
 
 
 class PartitionProgress:
-    """The progress of one partition between its assignment and revocation. Offsets must be taken in order."""
+    """The progress of one partition between its assignment and revocation.
 
-    __slots__ = ("_done", "_taken", "position")
+    Offsets can go back (see `GroupConsumer`), so one may be taken again. It is finished once all its deliveries are.
+    """
+
+    __slots__ = ("_next", "_unfinished")
 
     def __init__(self) -> None:
-        self._taken: deque[int] = deque()
-        self._done: set[int] = set()
-        self.position: int | None = None
-        """The offset to commit: all records before it are finished. None until the first record is finished."""
+        self._unfinished: Counter[int] = Counter()
+        self._next: int | None = None
 
     def take(self, offset: int) -> None:
         """Note that the record at `offset` was handed out for processing."""
-        assert not self._taken or offset > self._taken[-1], f"{offset} comes after {self._taken[-1]}"
-        self._taken.append(offset)
+        self._unfinished[offset] += 1
+        self._next = offset + 1
 
     def done(self, offset: int) -> None:
         """Note that the record at `offset` is finished, and all the writes that it required are acknowledged."""
-        self._done.add(offset)
-        while self._taken and self._taken[0] in self._done:
-            first = self._taken.popleft()
-            self._done.discard(first)
-            self.position = first + 1
+        self._unfinished[offset] -= 1
+        if self._unfinished[offset] <= 0:
+            del self._unfinished[offset]
 
     @property
-    def open(self) -> int:
-        return len(self._taken)
+    def position(self) -> int | None:
+        """The offset to commit: all records before it are finished. None until a record is taken."""
+        return None if self._next is None else min([self._next, *self._unfinished])

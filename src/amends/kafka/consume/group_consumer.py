@@ -29,7 +29,12 @@ class GroupConsumer(BaseConsumer):
     """A consumer group member that commits offsets manually.
 
     It uses the range assignor, so matching partitions of co-partitioned topics go to the same member. A rebalance
-    revokes all partitions and then assigns them again.
+    revokes all partitions and then assigns them again. Neither fetched records nor pauses carry over to the new
+    assignment.
+
+    A partition's offsets can go back within one assignment. If a partition without a committed offset is revoked while
+    the client looks up where to start, librdkafka repeats the lookup later, and moves the next assignment back to its
+    result. Such records are returned, because they cannot be told from those of a topic that was created again.
 
     Args:
         instance_id: A name that is stable across restarts (static membership). A member that restarts within the
@@ -118,6 +123,7 @@ class GroupConsumer(BaseConsumer):
 
     def _handle_assign(self, consumer: ClientConsumer, partitions: list[ClientPartition]) -> None:
         self._assignments += 1
+        consumer.resume(partitions)  # the client keeps a partition paused across assignments
         topic_partitions = [TopicPartition(p.topic, p.partition) for p in partitions]
         starts = self._on_assigned(topic_partitions) if self._on_assigned is not None else None
         for partition, topic_partition in zip(partitions, topic_partitions, strict=True):

@@ -1,12 +1,16 @@
-"""What a consumer returns when its group rebalances between the two client calls that make up one batch."""
+"""Neither records nor pauses carry over from one assignment to the next."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from confluent_kafka import Message
+from confluent_kafka import TopicPartition as ClientPartition
+from tests.support.kafka_helpers import take
+from tests.support.mock_cluster import MockCluster
 
 from amends.kafka.consume.group_consumer import GroupConsumer
+from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
 
 
@@ -29,6 +33,8 @@ class Client:
 
     def assign(self, partitions: object) -> None: ...
 
+    def resume(self, partitions: object) -> None: ...
+
     def unassign(self) -> None: ...
 
 
@@ -50,3 +56,14 @@ def test_a_record_of_an_assignment_that_ended_while_the_batch_was_taken_is_not_h
 
 def test_without_a_rebalance_a_batch_begins_with_the_record_that_woke_it() -> None:
     assert batch_of(rebalances=False) == [7, 5, 6]
+
+
+def test_a_partition_that_was_paused_before_a_rebalance_is_read_after_it() -> None:
+    cluster = MockCluster()
+    cluster.write("t")
+    with GroupConsumer(cluster.settings(), group="g", topics=("t",)) as consumer:
+        take(consumer, 1)
+        consumer.pause([TopicPartition("t", 0)])
+        consumer._handle_revoke(consumer._consumer, [ClientPartition("t", 0)])
+        consumer._handle_assign(consumer._consumer, [ClientPartition("t", 0)])
+        assert [record.offset for record in take(consumer, 1)] == [0]
