@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 from tests.contract.schema_registry_server import FakeSchemaRegistry
+from tests.support.kafka_helpers import DEADLINE_S
 from tests.support.record_samples import full
 
 from amends.common.monitoring.health_server import Health
@@ -27,6 +28,8 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeSchemaRegistry]:
     with FakeSchemaRegistry() as server:
         monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__URL", server.url)
         monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__AUTO_REGISTER", "true")
+        monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__REQUEST_MS", str(DEADLINE_S * 1000))
+        monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__START_WITHIN_MS", str(DEADLINE_S * 1000))
         yield server
         close_schema_registry()
 
@@ -61,7 +64,7 @@ def test_a_read_only_registry_sends_no_request_until_it_must_write(server: FakeS
     opened = open_schema_registry(learns=False)
     assert opened is not None
     assert (server.asked, is_framed()) == ([], False)
-    assert opened.try_learn() == ""
+    assert opened.try_learn(DEADLINE_S * 1000) == ""
     assert is_framed()
 
 
@@ -90,6 +93,6 @@ def test_health_and_metrics_show_the_registry_state_and_an_outage_is_not_unhealt
     assert lines[0] == "a 1"
     assert "amends_schema_registry_known 0" in lines
     server.fault = None
-    assert opened.try_learn(10_000) == ""
+    assert opened.try_learn(DEADLINE_S * 1000) == ""
     assert with_schema_registry(healthy)().detail["schema_registry"] == {"encoding": "registry", "trouble": ""}
     assert "amends_schema_registry_known 1" in metrics().decode().splitlines()
