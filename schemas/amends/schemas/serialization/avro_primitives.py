@@ -120,37 +120,29 @@ def read_text(data: bytes, at: int) -> tuple[str, int]:
     return data[at + 1 : end].decode(), end
 
 
-def _block(data: bytes, at: int) -> tuple[int, int]:
-    """Return the item count of the next array or map block, and where its items begin. A count of 0 is the end."""
-    if (count := SIZES[data[at]]) >= 0:
-        return count, at + 1
-    count, at = read_long(data, at)
-    if count < 0:  # a negative count is followed by the block's size in bytes
-        _, at = read_long(data, at)
-        count = -count
-    return count, at
+def read_array(data: bytes, at: int, item: Reader) -> tuple[tuple[Any, ...], int]:
+    """Read blocks of items, each after its count, until a count of 0."""
+    found: list[Any] = []
+    while True:
+        count, at = (short, at + 1) if (short := SIZES[data[at]]) >= 0 else read_long(data, at)
+        if count == 0:
+            return tuple(found), at
+        if count < 0:  # a negative count is followed by the block's size in bytes
+            _, at = read_long(data, at)
+        for _ in range(abs(count)):
+            value, at = item(data, at)
+            found.append(value)
 
 
 def read_map(data: bytes, at: int) -> tuple[dict[str, str], int]:
-    found: dict[str, str] = {}
-    while True:
-        count, at = _block(data, at)
-        if count == 0:
-            return found, at
-        for _ in range(count):
-            name, at = read_text(data, at)
-            found[name], at = read_text(data, at)
+    entries, at = read_array(data, at, _read_entry)
+    return dict(entries), at
 
 
-def read_array(data: bytes, at: int, item: Reader) -> tuple[tuple[Any, ...], int]:
-    found: list[Any] = []
-    while True:
-        count, at = _block(data, at)
-        if count == 0:
-            return tuple(found), at
-        for _ in range(count):
-            value, at = item(data, at)
-            found.append(value)
+def _read_entry(data: bytes, at: int) -> tuple[tuple[str, str], int]:
+    name, at = read_text(data, at)
+    value, at = read_text(data, at)
+    return (name, value), at
 
 
 class Members(dict[bytes, Any]):
