@@ -6,14 +6,9 @@ workflow's report and a rewind read them there too, even if the text has been cu
 
 from __future__ import annotations
 
-_UPDATE = (
-    "Another writer or a migration has since updated ",
-    ". If it also wrote the same value, the undo took that back",
-)
-_RECOUNT = (
-    "Another writer or a migration has since written ",
-    ". If it set an absolute value, the counter is now wrong",
-)
+WARNING_START = "Another writer or a migration has since"
+_UPDATE = (f"{WARNING_START} updated ", ". If it also wrote the same value, the undo took that back")
+_RECOUNT = (f"{WARNING_START} written ", ". If it set an absolute value, the counter is now wrong")
 
 
 def describe_later_update(rows: str) -> str:

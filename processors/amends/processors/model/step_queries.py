@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from amends.processors.model.state import (
     ABSENT,
     ATTEMPT_OPEN,
     ATTEMPT_SUCCEEDED,
     ATTEMPT_UNKNOWN,
+    BLANK_UNDO,
     CLOSED_UNDO,
     DEFAULT_SETTLE_MS,
     NO_EFFECT,
@@ -28,7 +31,7 @@ from amends.processors.model.state import (
 )
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.facts import Origin
-from amends.schemas.later_updates import find_later_update, find_recount
+from amends.schemas.later_updates import WARNING_START, find_later_update, find_recount
 
 _EXISTED = Origin.EXISTED
 
@@ -273,21 +276,19 @@ def has_undone_any(step: Step) -> bool:
 def find_undo_warnings(step: Step) -> tuple[str, str]:
     """Return what a closed undo has said of later writes: the sentences of `later_updates`, or "" for each.
 
-    An undo that restored only some rows said them in its error, before an operator decided on the rest.
+    The first says that the undo may have taken back another writer's value, and so needs a check. The second says that
+    it has subtracted from a counter that another writer may have set. An undo that restored only some rows said them in
+    its error, before an operator decided on the rest.
     """
-    undo = step.undo
-    if undo is None or undo.state not in CLOSED_UNDO:
-        return "", ""
+    undo = step.undo or BLANK_UNDO
     error = undo.partial or undo.last_error  # the older layout has no `partial`
+    if undo.state not in CLOSED_UNDO or WARNING_START not in undo.evidence + error:
+        return "", ""
     update = find_later_update(undo.evidence) or find_later_update(error)
     return update, find_recount(undo.evidence) or find_recount(error)
 
 
-def needs_check(step: Step) -> bool:
-    """Return whether a step's undo may have taken back another writer's value."""
-    return bool(find_undo_warnings(step)[0])
-
-
-def has_recount(step: Step) -> bool:
-    """Return whether a step's undo has subtracted from a counter that another writer may have set."""
-    return bool(find_undo_warnings(step)[1])
+def has_undo_warnings(steps: Iterable[Step]) -> tuple[bool, bool]:
+    """Return, for each of the two sentences of `find_undo_warnings`, whether the undo of any step has said it."""
+    warnings = list(filter(any, map(find_undo_warnings, steps)))
+    return any(update for update, _ in warnings), any(recount for _, recount in warnings)

@@ -20,10 +20,10 @@ from amends.processors.model.state import (
 from amends.processors.model.step_queries import (
     call_status,
     find_residue,
-    has_recount,
+    find_undo_warnings,
+    has_undo_warnings,
     has_undone_any,
     is_marked,
-    needs_check,
     outstanding_status,
 )
 from amends.schemas.commands import Phase
@@ -86,7 +86,7 @@ def workflow_report(workflow: Workflow, reported: list[Step] | None = None) -> s
     if len(steps) > LINES_MAX:
         lines.append(f"- and {len(steps) - LINES_MAX} other steps")
     undone = filter(has_undone_any, steps)
-    residues = dict.fromkeys((step.tool_name, find_residue(step, workflow.contract_of(step))) for step in undone)
+    residues = dict.fromkeys([(step.tool_name, find_residue(step, workflow.contract_of(step))) for step in undone])
     lines += [f"The undo of {tool} leaves behind: {truncate_text(text)}" for tool, text in residues if text][:LINES_MAX]
     return "\n".join(map(escape_line, lines))
 
@@ -104,7 +104,7 @@ def _is_gone(step: Step) -> bool:
         return True
     if step.undo is None:
         return call_status(step) is CallStatus.ABSENT
-    return step.undo.state in (UndoState.UNDONE, UndoState.NOTHING) and not (needs_check(step) or has_recount(step))
+    return step.undo.state in (UndoState.UNDONE, UndoState.NOTHING) and not any(find_undo_warnings(step))
 
 
 def _is_withdrawn(workflow: Workflow, step: Step) -> bool:
@@ -115,7 +115,7 @@ def _is_withdrawn(workflow: Workflow, step: Step) -> bool:
     """
     if step.effect is Effect.NONE and step.call_id.startswith(CREDIT_PREFIX):
         return True
-    if not step.attempts or any(attempt.state is not AttemptState.NOT_EXECUTED for attempt in step.attempts):
+    if {attempt.state for attempt in step.attempts} != {AttemptState.NOT_EXECUTED}:
         return False
     if call_status(step) is not ABSENT or step.number in workflow.outstanding:
         return False
@@ -173,16 +173,18 @@ def _headline(workflow: Workflow) -> str:
 
 
 def _describe_check(workflow: Workflow) -> str:
-    if any(map(needs_check, workflow.steps)):
+    needs_check, has_recount = has_undo_warnings(workflow.steps)
+    if needs_check:
         return ", but needs a check"
-    return ", with a counter that another writer had written" if any(map(has_recount, workflow.steps)) else ""
+    return ", with a counter that another writer had written" if has_recount else ""
 
 
 def fate(workflow: Workflow, step: Step) -> str:
     """Return a short description of what happened to a step."""
     marked = step.number in workflow.marked
-    what = outstanding_status(step, workflow.contract_of(step)) if marked else call_status(step)
-    undo = step.undo
+    undo, what = step.undo, ABSENT if marked else call_status(step)
+    if step.number in workflow.outstanding:
+        what = outstanding_status(step, workflow.contract_of(step))
     if step.origin is Origin.EXISTED:
         return "found its effect already there: nothing to undo"
     if what is ABSENT and step.effect is Effect.NONE and call_status(step) is not ABSENT:
@@ -191,20 +193,20 @@ def fate(workflow: Workflow, step: Step) -> str:
         return "did not happen"
     if undo is None:
         return "happened, waits to be undone" if marked and what is PRESENT else _OF_CALL[what]
-    if undo.state in CLOSED_UNDO and what is not ABSENT:
-        return "was undone, then a new effect was found: being undone again"
-    if (later := find_awaited_step(workflow, step)) is not None:
-        return f"waits for the decision on {later.tool_name}, a later write to the same record"
-    if undo.state is UNDO_DUE and undo.attempt:
-        return f"waits for attempt {undo.attempt + 1} of its undo"
     outcome = _OF_UNDO[undo.state]
-    if undo.state is UndoState.LOSS and (needs_check(step) or has_recount(step)):
+    if undo.state not in CLOSED_UNDO:
+        if (later := find_awaited_step(workflow, step)) is not None:
+            return f"waits for the decision on {later.tool_name}, a later write to the same record"
+        is_retry = undo.state is UNDO_DUE and undo.attempt
+        return f"waits for attempt {undo.attempt + 1} of its undo" if is_retry else outcome
+    if what is not ABSENT:
+        return "was undone, then a new effect was found: being undone again"
+    later_update, recount = find_undo_warnings(step)
+    if undo.state is UndoState.LOSS and (later_update or recount):
         outcome += ". A part was undone"
-    if needs_check(step):
+    if later_update:
         outcome += ", but needs a check: another writer may have set the same rows"
-    return outcome + (
-        ". A counter is wrong if another writer had set it to an absolute value" if has_recount(step) else ""
-    )
+    return outcome + (". A counter is wrong if another writer had set it to an absolute value" if recount else "")
 
 
 def find_awaited_step(workflow: Workflow, step: Step) -> Step | None:

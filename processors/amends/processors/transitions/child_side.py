@@ -36,9 +36,8 @@ from amends.processors.model.state import (
 from amends.processors.model.step_queries import (
     find_open_incident,
     find_residue,
-    has_recount,
+    has_undo_warnings,
     has_undone_any,
-    needs_check,
     outstanding_status,
     settles_at_ms,
 )
@@ -211,9 +210,10 @@ def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest
     header = workflow.header
     attributes = {CHILD_STARTED_OFFSET: str(ask.announced), AS_OF: str(max(ask.as_of, ask.offset))}
     if header.phase in CLOSED_PHASES:
-        if any(map(needs_check, workflow.steps)):
+        needs_check, has_recount = has_undo_warnings(workflow.steps)
+        if needs_check:
             attributes[NEEDS_CHECK] = "true"
-        if any(map(has_recount, workflow.steps)):
+        if has_recount:
             attributes[RECOUNTED] = "true"
         residues = (find_residue(step, workflow.contract_of(step)) for step in workflow.steps if has_undone_any(step))
         if residue := "; ".join(filter(None, dict.fromkeys(residues))):
