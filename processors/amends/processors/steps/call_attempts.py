@@ -153,9 +153,9 @@ def apply_evidence(step: Step, event: Resolution, offset: int, at_ms: int) -> St
     named = set(event.attempts)
     if event.decision is Decision.PRESENT:
         if not _is_known_better(step, event):
-            arguments = (
-                step.undo_arguments if _is_commanded(step) else _usable(event.undo_arguments) or step.undo_arguments
-            )
+            arguments = event.undo_arguments
+            if not arguments or holds_lost_value(arguments) or _is_commanded(step):
+                arguments = step.undo_arguments
             holds_output = event.output_payload is not None or event.written is not None
             step = replace(
                 step,
@@ -276,7 +276,9 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
     These are the call's description from its first STARTED, the offset and ids of its output, and the undo arguments.
     """
     changes: dict[str, Any] = {}
-    output, undo_arguments = event.output_payload, _usable(event.undo_arguments)
+    output, undo_arguments = event.output_payload, event.undo_arguments
+    if undo_arguments is not None and holds_lost_value(undo_arguments):  # another producer's can hold a placeholder
+        undo_arguments = None
     succeeded = event.status is _SUCCEEDED
     if event.status is _STARTED:
         if not step.attempts or all(a.started_offset == NOWHERE for a in step.attempts):
@@ -327,11 +329,6 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
     if step.undo_arguments is None or (succeeded and not (reads and _has_sent_before(step, event))):
         changes["undo_arguments"], changes["generated_id"] = undo_arguments, event.generated_id
     return changes
-
-
-def _usable(undo_arguments: bytes | None) -> bytes | None:
-    """Return an event's undo arguments, or None if they hold a placeholder, as another producer's can."""
-    return None if undo_arguments is None or holds_lost_value(undo_arguments) else undo_arguments
 
 
 def _had_no_effect(step: Step, new_attempt: str) -> bool:

@@ -29,7 +29,10 @@ _AGENT: Final = Party.AGENT
 
 
 def after_step_event(workflow: Workflow, step: Step, event: StepEvent, offset: int, at_ms: int) -> Step:
-    """Return the step with its approval updated for an event that has already been applied to its attempts."""
+    """Return the step with its approval updated for an event that has already been applied to its attempts.
+
+    Call it only for a step that has an approval, or whose contract or event says that it needs one.
+    """
     status, approval = event.status, step.approval
     if status is _STARTED:
         return _apply_started(workflow, step, event, offset, at_ms) if event.writer is _AGENT else step
@@ -156,9 +159,8 @@ def _rejection_of(workflow: Workflow, argument_digest: str) -> Approval | None:
 
 
 def _apply_started(workflow: Workflow, step: Step, event: StepEvent, offset: int, at_ms: int) -> Step:
-    approval, contract = step.approval, workflow.contract_of(step)
-    needs_approval = event.approval is not None or (contract is not None and contract.approval_ms is not None)
-    if approval is None and (not needs_approval or workflow.header.observe):
+    approval = step.approval
+    if approval is None and workflow.header.observe:
         return step
     if not any(a.name == event.attempt and a.started_offset == offset and _is_sent(a) for a in step.attempts):
         return step  # a duplicate, or known not to have been sent

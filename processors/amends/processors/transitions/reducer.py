@@ -25,6 +25,7 @@ from amends.processors.model.state import (
     NOT_STARTED,
     NOWHERE,
     RUNNING,
+    TURNED_PHASES,
     Step,
     replace,
     truncate_text,
@@ -93,7 +94,7 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
         return
     if offset - header.folded_to > SKIP_MIN and header.folded_to != NOWHERE:
         header = replace(header, skips=with_skip(header.skips, header.folded_to, offset))
-    if _renews(workflow, event):
+    if is_from_its_agent := _renews(workflow, event):  # which shows that the event belongs to this run
         workflow.put_progress(replace(header, folded_to=offset, armed_offset=offset, armed_at_ms=at_ms))
         if header.is_vacant and failure_policy.is_agent_active(header, event):
             failure_policy.take_over(workflow, header.instance, at_ms)
@@ -123,7 +124,7 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
             acknowledgements.acknowledge(workflow, event, at_ms)  # even for an orphan event, which has no start
             completion.close(workflow, offset, at_ms)
             return
-    if not _belongs(workflow, event, offset, at_ms):
+    if not (is_from_its_agent or _belongs(workflow, event, offset, at_ms)):
         return
     if isinstance(event, StepEvent):
         _apply_step_event(workflow, event, contract, offset, at_ms)
@@ -237,17 +238,19 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         step = Step(len(workflow.steps), event.step_id, tool_name, event.epoch, offset, at_ms, contract=contract)
     elif contract and not step.contract:
         step = replace(step, contract=contract)
-    after = call_attempts.apply_step_event(step, event, workflow.contract_of(step), offset, at_ms)
+    declared = workflow.contract_of(step)
+    after = call_attempts.apply_step_event(step, event, declared, offset, at_ms)
     if AMOUNT in event.attributes:
         after = with_amount(after, event.attributes)
     is_kept = workflow.header.phase is _SUCCEEDED and not workflow.is_marked_step(after)
     if is_kept and not event.call_id.endswith(UNDONE_BY_RELATIVE):
         after = _after_success(step, after, offset, at_ms)
-    if status is not _HEARTBEAT:
+    needs_approval = event.approval is not None or (declared is not None and declared.approval_ms is not None)
+    if needs_approval or after.approval is not None:
         after = approvals.after_step_event(workflow, after, event, offset, at_ms)
-    if (status is _STARTED and FENCE in event.attributes) or (
-        status is not _HEARTBEAT and _has_rollback_stopped(workflow)
-    ):
+    # The agent of a late call needs a new status even if the rollback has ended or may wait for an operator.
+    has_rollback_stopped = workflow.header.phase in TURNED_PHASES and (workflow.abandoned or not workflow.outstanding)
+    if (status is _STARTED and FENCE in event.attributes) or (status is not _HEARTBEAT and has_rollback_stopped):
         workflow.put_header(replace(workflow.header, fenced_offset=offset))
     failed = status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
     may_be_retry = event.may_repeat or (
@@ -262,11 +265,6 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         failure_policy.count_failed_call(workflow, after, event, offset, at_ms)
     elif event.error is not None and is_permanent_refusal(event):
         end_resending(workflow, after.number, event.error, offset, at_ms)
-
-
-def _has_rollback_stopped(workflow: Workflow) -> bool:
-    """Whether a rollback has ended or may wait for an operator. The agent of a late call still needs a new status."""
-    return workflow.is_rolled_back and (bool(workflow.abandoned) or not workflow.outstanding)
 
 
 def _correct_first_tries(workflow: Workflow, retry: Step, offset: int, at_ms: int) -> None:
