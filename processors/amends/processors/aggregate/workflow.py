@@ -233,9 +233,10 @@ class Workflow(Struct):
         """Update the indexes for one step."""
         number, undo, rollbacks = step.number, step.undo, self.header.rollbacks
         what = call_status(step)
+        contract = self.contract_of(step) if rollbacks else None  # only compensation depends on it
         remaining = None  # what is left to undo, if the step is marked for compensation
         if rollbacks and is_marked(step, rollbacks):
-            remaining = outstanding_status(step, self.contract_of(step))
+            remaining = outstanding_status(step, contract)
             if remaining is UNKNOWN and what is PRESENT and undo is not None and undo.state in CLOSED_UNDO:
                 what = UNKNOWN  # its effect was undone, but a later attempt has an unknown outcome
         if what is OPEN:
@@ -253,7 +254,7 @@ class Workflow(Struct):
         if step.approval is not None:
             marks |= _ASKED
         if rollbacks:
-            marks |= self._index_marked(step, marks, remaining)
+            marks |= self._index_marked(step, contract, marks, remaining)
         if marks and marks != _IN_FLIGHT:
             self.is_quiet = False
         self._mark(number, marks)
@@ -282,13 +283,12 @@ class Workflow(Struct):
         else:
             self.reconciliations.drop(number)
 
-    def _index_marked(self, step: Step, marks: int, remaining: CallStatus | None) -> int:
+    def _index_marked(self, step: Step, contract: Contract | None, marks: int, remaining: CallStatus | None) -> int:
         """Update the indexes that exist only after a rollback, and return the step's bits for their sets.
 
         This runs for every undo event, so a feature that the contract does not declare must cost only one check.
         """
-        number, contract = step.number, self.contract_of(step)
-        marked = remaining is not None
+        number, marked = step.number, remaining is not None
         outstanding = marked and remaining is not ABSENT
         terms = contract.undo if contract is not None else None
         if terms is not None and (terms.covers or (marked and terms.agent_tool)):
@@ -340,7 +340,7 @@ class Workflow(Struct):
     def reindex(self) -> None:
         """Rebuild every index, after a restore or a rollback."""
         self.by_id = {step.step_id: step.number for step in self.steps}
-        self.order = sorted((step.first_offset, step.number) for step in self.steps)
+        self.order = sorted([(step.first_offset, step.number) for step in self.steps])
         self._dependencies, self._kept_back, self.coverage = None, None, NO_COVERAGE
         for step in self.steps:
             self.index(step)
@@ -356,8 +356,8 @@ class Workflow(Struct):
         if self._dependencies is None:
             if self.is_in_one_order:
                 self._moved.clear()
-                in_order = (self.steps[number] for _, number in self.order)
-                return LinearOrder((step, self._holds(step), self._closes_at_ms(step)) for step in in_order)
+                in_order = [self.steps[number] for _, number in self.order]
+                return LinearOrder([(step, self._holds(step), self._closes_at_ms(step)) for step in in_order])
             self._dependencies = DependencyGraph(lifo=not policy_of(self.header).parallel_undos)
             self._dependencies.build(
                 (step, self._declared_dependencies(step), self._holds(step), self._closes_at_ms(step))
@@ -424,21 +424,15 @@ class Workflow(Struct):
     def _holds(self, step: Step) -> bool:
         """Whether a step must be resolved before the steps that it depends on.
 
-        A covered step need not be, because it is undone with its covering step. An agent's undo with an unknown outcome
-        must be, even if it has become an incident.
+        A covered step need not be, because it is undone with its covering step. A step that waits for an operator must
+        be only under `halt`, or if it is an agent's undo with an unknown outcome.
         """
-        if not self.coverage.is_used:
-            return self._is_pending(step)
-        if is_covered_by_another(self, step):
+        number, has_coverage = step.number, self.coverage.is_used
+        if has_coverage and is_covered_by_another(self, step):
             return False
-        return self._is_pending(step) or (step.number in self.outstanding and may_have_undone(self, step))
-
-    def _is_pending(self, step: Step) -> bool:
-        """Whether the step's dependencies wait for it. One that waits for an operator blocks them only under `halt`."""
-        number = step.number
-        if self.abandoned and (number in self.abandoned or number in self.waiting()):
-            return self.halts_around(step)
-        return number in self.outstanding
+        if not self.abandoned or not (number in self.abandoned or number in self.waiting()):
+            return number in self.outstanding
+        return self.halts_around(step) or (has_coverage and number in self.outstanding and may_have_undone(self, step))
 
     def halts_around(self, step: Step) -> bool:
         """Whether the step's dependencies must wait while its undo waits for an operator."""

@@ -214,11 +214,11 @@ def safe_retry_ends_ms(undo: Undo, contract: Contract | None) -> int | None:
 
     That is when the service forgets the key or, if it takes none, when the deadline of an accepted request passes.
     """
+    if not undo.doubt or not undo.first_opened_at_ms:
+        return None
     if contract is None or contract.undo is None or shows_whether_undone(contract):
         return None
     terms = contract.undo
-    if not undo.doubt or not undo.first_opened_at_ms:
-        return None
     if terms.idempotency is Idempotency.NEITHER and undo.accepted_until_ms:
         return undo.accepted_until_ms
     reusable_ms = terms.key_reusable_ms

@@ -19,6 +19,7 @@ from amends.processors.model.state import (
     ABSENT,
     ATTEMPT_SUCCEEDED,
     CLOSED_UNDO,
+    NO_NOTES,
     NOWHERE,
     PRESENT,
     UNDO_DEAD,
@@ -58,7 +59,7 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
         step.incidents and step.undo is None and call_status(step) in (PRESENT, ABSENT)
     ):  # the workflow was waiting for this
         step = call_attempts.without_incident(step, "unknown", at_ms, "the outcome became known")
-    if abandoned_steps.is_abandoned(step) and not workflow.is_rolled_back:
+    if step.notes != NO_NOTES and abandoned_steps.is_abandoned(step) and not workflow.is_rolled_back:
         step = abandoned_steps.review(workflow, step, offset, at_ms)
     before = workflow.steps[number].undo if number < len(workflow.steps) else None
     workflow.put(step)
@@ -172,11 +173,10 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         return
     step = workflow.steps[number]
     undo = step.undo
-    what = outstanding_status(step, workflow.contract_of(step)) if number in workflow.outstanding else ABSENT
     if step.child is not None:
-        workflow.put(parent_side.advance_child(step, what, at_ms))
+        workflow.put(parent_side.advance_child(step, outstanding_status(step, workflow.contract_of(step)), at_ms))
         return
-    if what is ABSENT:
+    if number not in workflow.outstanding:
         if step.may_repeat:
             step = _report_client_retry(step, offset, at_ms)
             workflow.put(step)
@@ -188,6 +188,8 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         return
     if undo is not None and undo.state is UNDO_OPEN and not workflow.coverage.is_used:
         return  # only the end of its attempt can advance it
+    contract = workflow.contract_of(step)
+    what = outstanding_status(step, contract)
     if what is PRESENT and workflow.coverage.is_used and covered_steps.close_if_covered(workflow, step, at_ms):
         return
     if what is PRESENT and workflow.coverage.is_used and relative_undos.close_if_undone(workflow, step, at_ms):
@@ -197,15 +199,15 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         step = undo_attempts.with_undo_dead(step, "undo_failed", reason, offset, at_ms)
         workflow.put(step)
     if what is PRESENT and not _is_blocked(step):
-        step = _with_undo(workflow, step, offset, at_ms)
+        step = _with_undo(workflow, step, contract, offset, at_ms)
         if workflow.coverage.is_used:
             step = covered_order.with_alone_flag(workflow, step, at_ms)
             step = covered_steps.with_doubt(workflow, step, offset, at_ms)
     if not (workflow.coverage.is_used and covered_steps.is_covered_by_another(workflow, step)):
-        guarded = guard_undo(workflow, step, offset, at_ms)
+        guarded = guard_undo(workflow, step, contract, offset, at_ms)
         step = repeated_calls.guard_repeated_call(workflow, guarded, offset, at_ms)
         if step is not guarded:  # it may be due again
-            step = guard_undo(workflow, step, offset, at_ms)
+            step = guard_undo(workflow, step, contract, offset, at_ms)
         step = guard_reverted(workflow, step, offset, at_ms)
     if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
@@ -309,24 +311,24 @@ def _cancel_abandoned_undo(step: Step, at_ms: int) -> Step:
     return replace(step, undo=_proven_absent(undo))
 
 
-def _with_undo(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
+def _with_undo(workflow: Workflow, step: Step, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Make the undo of a present step due, or open an incident if it cannot run automatically."""
     undo = step.undo
     if undo is not None and undo.state not in CLOSED_UNDO and undo.state is not UNDO_DEAD:
         return step
     if undo is not None and undo.state is UNDO_DEAD:
-        return _revived(workflow, step, offset, at_ms)
+        return _revived(step, contract, offset, at_ms)
     due = undo_attempts.with_undo_due(step, at_ms)
-    obstacle = _obstacle(workflow, step, at_ms)
+    obstacle = _obstacle(step, contract, at_ms)
     if obstacle is None:
-        if _may_revert_another_call(workflow, step):
+        if undo is not None and _may_revert_another_call(workflow, step, undo, contract):
             why = "its success was reported after its undo, and undoing it again may revert what another call has done"
             return undo_attempts.with_undo_dead(
                 due, undo_attempts.UNDO_FAILED, f"{step.tool_name}: {why}", offset, at_ms
             )
         if undo is not None and covered_steps.raced_its_undo(step):
             why = "it was sent again while it was being undone, so its effect may or may not remain"
-            return covered_steps.doubted(due, workflow.contract_of(step), why, offset, at_ms)
+            return covered_steps.doubted(due, contract, why, offset, at_ms)
         return due
     kind, reason = obstacle
     if covered_steps.is_covered_by_another(workflow, step):
@@ -337,14 +339,13 @@ def _with_undo(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     return undo_attempts.with_undo_dead(due, kind, reason, offset, at_ms)
 
 
-def _may_revert_another_call(workflow: Workflow, step: Step) -> bool:
+def _may_revert_another_call(workflow: Workflow, step: Step, undo: Undo, contract: Contract | None) -> bool:
     """Whether repeating a naturally idempotent undo might revert another call's effect.
 
     This can happen when another call touches the same resource, and this call may have landed either before or after
     the undo.
     """
-    undo, contract = step.undo, workflow.contract_of(step)
-    if undo is None or undo.state is not UndoState.UNDONE or contract is None or contract.undo is None:
+    if undo.state is not UndoState.UNDONE or contract is None or contract.undo is None:
         return False
     if contract.undo.idempotency is not Idempotency.NATURAL or contract.restores == COMPARE:
         return False
@@ -360,13 +361,13 @@ def _is_undone_first(workflow: Workflow, other: Step, step: Step) -> bool:
     return is_gone and other.number not in workflow.outstanding and first_sent(other) > step.first_offset
 
 
-def _revived(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
+def _revived(step: Step, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Make an abandoned undo due again, if the outcome, arguments or contract that it lacked have arrived."""
     undo = step.undo
     assert undo is not None
     if undo.started or all(t.kind not in REVIVABLE or t.closed_at_ms for t in step.incidents):
         return step
-    if (obstacle := _obstacle(workflow, step, at_ms)) is not None:
+    if (obstacle := _obstacle(step, contract, at_ms)) is not None:
         kind, reason = obstacle
         known = call_attempts.without_incident(step, "unknown", at_ms, "the outcome became known")
         return (
@@ -379,12 +380,11 @@ def _revived(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     return replace(step, undo=replace(undo, state=UndoState.DUE, not_before_ms=at_ms, version=undo.version + 1))
 
 
-def _obstacle(workflow: Workflow, step: Step, at_ms: int) -> tuple[str, str] | None:
+def _obstacle(step: Step, contract: Contract | None, at_ms: int) -> tuple[str, str] | None:
     """Return (incident kind, reason) if the step cannot be undone automatically, and otherwise None.
 
     The kind "resend" opens no incident, because a probe or a re-send may still retrieve the missing output.
     """
-    contract = workflow.contract_of(step)
     if step.effect is Effect.IRREVERSIBLE:
         return "irreversible", f"{step.tool_name} is irreversible: an operator must decide"
     if contract is not None and contract.undo is None and DECLARED in contract.attributes:

@@ -24,6 +24,7 @@ class SafeguardIndex(Struct):
     beyond_repair: dict[int, int] = field(default_factory=dict)  # steps that destroyed data and kept no before-image
     overwrites: dict[int, int] = field(default_factory=dict)  # outstanding steps that overwrote a record
     by_target: dict[tuple[str, bytes], list[int]] = field(default_factory=dict)  # see `generated_target`
+    targeted: set[tuple[int, str, bytes | None]] = field(default_factory=set)  # what `by_target` was derived from
     waiting: dict[int, int] | None = None  # see `overwrites.find_waiting`; None until it is computed again
     was_waiting: frozenset[int] = frozenset()  # its last result
     unrelated: dict[int, int] = field(default_factory=dict)  # per step, a bit mask of later writes to other records
@@ -34,10 +35,10 @@ class SafeguardIndex(Struct):
         number, self.waiting = step.number, None
         if number in self.compared and self.compared[number] != record_of(step):
             self.unrelated, self.compared = {}, {}
-        if step.generated_id and (target := generated_target(step, contract)) is not None:
-            same = self.by_target.setdefault(target, [])
-            if number not in same:
-                same.append(number)
+        source = number, step.generated_id, step.undo_arguments
+        if step.generated_id and source not in self.targeted and (target := generated_target(step, contract)):
+            self.targeted.add(source)
+            self.by_target.setdefault(target, []).append(number)
         if contract is not None and contract.undo is not None:
             if deletes or number in self.deleting:
                 _set(self.deleting, step, deletes and outstanding)

@@ -20,7 +20,7 @@ from numbers import Number
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import ATTEMPT_SUCCEEDED, NOWHERE, PRESENT, UNDO_NOTHING, UNDONE, Danger, Step
 from amends.processors.model.step_queries import call_status, generated_target
-from amends.schemas.contract import Idempotency, UndoTerms
+from amends.schemas.contract import Contract, Idempotency, UndoTerms
 from amends.schemas.facts import Origin
 from amends.schemas.keys import retried_step
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
@@ -34,9 +34,8 @@ class Sharing(Enum):
     DOUBTFUL = auto()
 
 
-def find_sharing(workflow: WorkflowView, step: Step) -> tuple[Sharing, Step] | None:
+def find_sharing(workflow: WorkflowView, step: Step, contract: Contract | None) -> tuple[Sharing, Step] | None:
     """Return the step that answers for the same undo and what follows from that, or None if `step` runs it."""
-    contract = workflow.contract_of(step)
     target = generated_target(step, contract)
     if target is None or contract is None or contract.undo is None:
         return None

@@ -28,17 +28,18 @@ from amends.schemas.facts import Origin
 from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
 
 
-def guard_undo(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
+def guard_undo(workflow: WorkflowView, step: Step, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Return an outstanding step with its undo withheld, released or closed, as the safeguards require."""
     undo = step.undo
     if undo is None or not (undo.state is UNDO_DUE or is_withheld(step)):
         return step
-    shared = find_sharing(workflow, step) if step.generated_id and not (undo.started or undo.edited_by) else None
+    may_share = step.generated_id and not (undo.started or undo.edited_by)
+    shared = find_sharing(workflow, step, contract) if may_share else None
     if shared is not None and shared[0] is Sharing.NOTHING_TO_UNDO:
         evidence = f"it returned the same id as step {shared[1].step_id}"
         closed = replace(undo, state=UNDO_NOTHING, evidence=evidence, over_offset=offset, version=undo.version + 1)
         return close_undo_incidents(replace(step, origin=Origin.EXISTED, undo=closed), at_ms, evidence)
-    danger, reason = _find_danger(workflow, step, undo, None if shared is None else shared[1])
+    danger, reason = _find_danger(workflow, step, contract, undo, None if shared is None else shared[1])
     if undo.state is UNDO_DEAD:
         if danger == undo.withheld:
             return step
@@ -55,9 +56,11 @@ def is_withheld(step: Step) -> bool:
     return bool(step.incidents) and find_open_incident(step.incidents, UNDO_WITHHELD) is not None
 
 
-def _find_danger(workflow: WorkflowView, step: Step, undo: Undo, same: Step | None) -> tuple[str, str]:
+def _find_danger(
+    workflow: WorkflowView, step: Step, contract: Contract | None, undo: Undo, same: Step | None
+) -> tuple[str, str]:
     """Return the first danger that no operator has overruled and a sentence about it, or two empty strings."""
-    if _may_be_anothers(step, workflow.contract_of(step)) and Danger.NOT_OURS not in undo.overruled:
+    if _may_be_anothers(step, contract) and Danger.NOT_OURS not in undo.overruled:
         return Danger.NOT_OURS, (
             f"amends cannot tell whether {step.tool_name} made its effect or found it already there, so the undo may "
             "remove another caller's work"
