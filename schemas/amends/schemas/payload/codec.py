@@ -50,6 +50,7 @@ _encode = msgspec.json.Encoder().encode
 _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 _EXPONENT_FROM = 1e16  # larger floats are written with an exponent, whose sign msgspec omits
 _OPAQUE_BEGINS = _encode({FORM: "opaque"})[:-1]  # no string matches: its quotes are escaped
+_CONTAINERS = (dict, list)
 CUT_BYTES_MIN = 256
 RESULT_BYTES_MAX = 900 * 1024
 """The size limit of a recorded result. It leaves room for the other fields in a ledger record of one megabyte."""
@@ -110,13 +111,14 @@ def former_form(value: object) -> Any:
 
 def snapshot(value: object) -> Any:
     """Return an independent copy of `value` in decoded form."""
-    return _copy_containers(value) if is_plain(value) else from_json_value(to_json_value(value))
+    return copy_plain(value) if is_plain(value) else from_json_value(to_json_value(value))
 
 
-def _copy_containers(value: Any) -> Any:
+def copy_plain(value: Any) -> Any:
+    """Return an independent copy of a value that `is_plain`."""
     if type(value) is dict:
-        return {key: _copy_containers(item) for key, item in value.items()}
-    return [_copy_containers(item) for item in value] if type(value) is list else value
+        return {key: copy_plain(item) if type(item) in _CONTAINERS else item for key, item in value.items()}
+    return [copy_plain(item) for item in value] if type(value) is list else value
 
 
 def contains_not_kept(value: object) -> bool:
@@ -184,9 +186,6 @@ def encode_result(value: object, external_resource_ids: Mapping[str, str]) -> by
 _CUT_BEGINS = encode_payload(Cut(0, "")).partition(b",")[0]  # a unique prefix, because `FORM` is reserved
 
 
-_OPAQUE_BEGINS = encode_payload(Opaque("", "", "")).partition(b",")[0]
-
-
 def holds_lost_value(payload: bytes) -> bool:
     """Return whether a payload has an `Opaque` or `Cut` placeholder anywhere, without decoding it."""
     return _OPAQUE_BEGINS in payload or _CUT_BEGINS in payload
@@ -219,16 +218,19 @@ def canonical(value: object, *, exact_text: bool = False) -> bytes:
     Keys are sorted, numbers are compared by value (100, 100.0 and `Decimal("100")` are equal), and datetimes are in
     UTC. Strings are normalized to NFC unless `exact_text` is set.
     """
-    plain = value if is_plain(value) else to_json_value(value)
-    form = canonical_value(plain, str if exact_text else nfc)
-    # The format is that of `json.dumps`. msgspec is faster, and differs only in not escaping DEL and non-ASCII text.
+    if is_plain(value, float_end=0) and (data := _dump_ascii(value)):  # without floats, there is nothing to normalize
+        return data
+    form = canonical_value(value if is_plain(value) else to_json_value(value), str if exact_text else nfc)
+    return _dump_ascii(form) or json.dumps(form, separators=(",", ":"), sort_keys=True).encode()
+
+
+def _dump_ascii(value: object) -> bytes | None:
+    """Return what `json.dumps` would, only faster, or None if it would escape DEL or non-ASCII text."""
     try:
-        data = _encode_sorted(form)
-        if data.isascii() and b"\x7f" not in data:
-            return data
+        data = _encode_sorted(value)
     except UnicodeEncodeError:  # a lone surrogate
-        pass
-    return json.dumps(form, separators=(",", ":"), sort_keys=True).encode()
+        return None
+    return data if data.isascii() and b"\x7f" not in data else None
 
 
 def canonical_digest(value: object) -> str:

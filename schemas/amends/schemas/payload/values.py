@@ -21,7 +21,7 @@ import dataclasses
 import json
 import math
 from collections import deque
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -49,7 +49,6 @@ INTEGER_MIN, INTEGER_MAX = -(2**63), 2**63 - 1
 
 _THEIR_OWN_TEXT = frozenset({"ipaddress", "zoneinfo", "pydantic.networks"})
 """Modules whose values are fully described by `str()`. They are listed by name to avoid importing them."""
-_LEAVES = frozenset({str, bool, type(None)})
 
 
 def is_plain(value: Any, depth: int = 0, float_end: float = math.inf) -> bool:
@@ -57,23 +56,26 @@ def is_plain(value: Any, depth: int = 0, float_end: float = math.inf) -> bool:
 
     The magnitude of each float must be below `float_end`.
     """
-    # Loops are faster than generators, and this runs several times for each tool call.
-    kind = type(value)
-    if kind is dict:
-        if depth >= DEPTH_MAX or FORM in value:
-            return False
-        for key, item in value.items():
-            if type(key) is not str or not (type(item) is str or is_plain(item, depth + 1, float_end)):
+    # This runs several times for each tool call, so it checks leaves in place and recurses only into containers.
+    items: Iterable[Any] = value if type(value) is list else (value,)
+    if type(value) is dict:
+        for key in value:
+            if type(key) is not str:
                 return False
-        return True
-    if kind is int:
-        return INTEGER_MIN <= value <= INTEGER_MAX  # type: ignore[no-any-return]
-    if kind is float:
-        return -float_end < value < float_end  # type: ignore[no-any-return]
-    if kind is not list or depth >= DEPTH_MAX:
-        return kind in _LEAVES
-    for item in value:  # noqa: SIM110
-        if not (type(item) is str or is_plain(item, depth + 1, float_end)):
+        if FORM in value:
+            return False
+        items = value.values()
+    for item in items:
+        if type(item) is str:
+            continue
+        kind = type(item)
+        if kind is int:
+            fits = INTEGER_MIN <= item <= INTEGER_MAX
+        elif kind is dict or kind is list:
+            fits = depth + 1 < DEPTH_MAX and is_plain(item, depth + 1, float_end)
+        else:
+            fits = -float_end < item < float_end if kind is float else kind is bool or item is None
+        if not fits:
             return False
     return True
 

@@ -249,29 +249,28 @@ def _ids(value: Any) -> list[str]:
     """Return the id digests in a decoded value. Avoids recursion, because the value may be deeply nested."""
     ids: list[str] = []
     waiting: list[Any] = [value]
-    seen = 0
-    while waiting:
-        seen += 1
-        if seen > VALUES_MAX:
-            return [*ids, UNKNOWN_ID]
+    for _ in range(VALUES_MAX):
+        if not waiting:
+            break
         found = waiting.pop()
         kind = type(found)
         if kind is str:
             # A longer string is never an id, and must not fill the cache.
             if len(found) <= _TEXT_MAX and (digest := _digest_if_id(found)) is not None:
                 ids.append(digest)
+        elif kind is int:
+            if _NUMBER_MIN <= abs(found) < _NUMBER_END:
+                ids.append(id_digest(str(found)))
         elif kind is dict:
             waiting += [*found.values()][VALUES_MAX::-1]
-            for name in found:
-                if type(name) is str and _is_id_as_field(name):
-                    ids.append(id_digest(name))
+            ids += map(id_digest, filter(_is_id_as_field, found))
         elif kind is list:
             waiting += found[VALUES_MAX::-1]
-        elif (text := _as_text(found)) is not None:
-            ids.append(id_digest(text))
         elif kind is Cut:
             ids.append(UNKNOWN_ID)
-    return ids
+        elif isinstance(found, (UUID, Opaque)):
+            ids.append(id_digest(found.digest if isinstance(found, Opaque) else str(found)))
+    return [*ids, UNKNOWN_ID] if waiting else ids
 
 
 @lru_cache(maxsize=8_192)
@@ -280,16 +279,7 @@ def _digest_if_id(text: str) -> str | None:
     return id_digest(text) if is_id(text) else None
 
 
-def _as_text(value: object) -> str | None:
-    """Return the string form of a non-string value if it could be an id."""
-    if type(value) is int:
-        return str(value) if _NUMBER_MIN <= abs(value) < _NUMBER_END else None
-    if isinstance(value, UUID):
-        return str(value)
-    return value.digest if isinstance(value, Opaque) else None
-
-
 @lru_cache(maxsize=1_024)
-def _is_id_as_field(name: str) -> bool:
+def _is_id_as_field(name: object) -> bool:
     """Field names are usually ordinary identifiers, so one counts as an id only if it has several digits."""
-    return len(_DIGIT.findall(name)) >= _FIELD_DIGITS_MIN and is_id(name)
+    return type(name) is str and len(_DIGIT.findall(name)) >= _FIELD_DIGITS_MIN and is_id(name)

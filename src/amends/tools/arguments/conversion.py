@@ -97,7 +97,8 @@ def _walk(hint: Any, value: Any, convert: Callable[[type, Any], Any]) -> Any:
         if type(value) is dict and (fields := _field_hints(kind)):
             return {name: _walk(fields.get(name, Any), item, convert) for name, item in value.items()}
         if type(value) is dict and issubclass(kind, Mapping) and len(arguments) == 2:
-            return {name: _walk(arguments[1], item, convert) for name, item in value.items()}
+            part = arguments[1]
+            return dict(value) if part is Any else {name: _walk(part, item, convert) for name, item in value.items()}
         if type(value) is list and arguments and issubclass(kind, Collection) and not is_array_class(kind):
             each = arguments if kind is tuple and ... not in arguments else arguments[:1] * len(value)
             return [_walk(part, item, convert) for part, item in zip(each, value, strict=True)]

@@ -8,7 +8,8 @@ appears nowhere in the input. It must also be the undo's only argument, look lik
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any
 
 from amends.schemas.contract import COMPARE, Contract, Idempotency
@@ -17,6 +18,7 @@ from amends.tools.arguments.expressions import needs_outcome, needs_outcome_for
 from amends.tools.arguments.live_objects import leaves
 
 _AMOUNT_NAME = re.compile(r"(?i)(?:^|_)(?:amount|cents|count|price|qty|quantity|total)$")
+_LISTS, _SCALARS = (list, tuple), (str, int, bool, float)
 
 
 def find_generated_id(
@@ -33,7 +35,7 @@ def find_generated_id(
     if undo is None or contract.restores == COMPARE:
         return ""
     if undo.arguments:
-        found = [str(value) for value in _ids_among(arguments, undo.arguments)]
+        found = _ids_among(arguments, undo.arguments)
     elif contract.captures or undo.idempotency is Idempotency.NATURAL or not needs_outcome(contract):
         return ""
     else:  # the undo takes the whole step, so its target can only be presumed
@@ -41,7 +43,7 @@ def find_generated_id(
         found = [str(value) for value in (own, *(ids or {}).values()) if type(value) in (str, int)]
     if not found:
         return ""
-    named = {str(leaf).casefold() for leaf in _without_amounts(input)}
+    named = set(map(str.casefold, map(str, _without_amounts(input))))
     generated = [value for value in found if value.casefold() not in named]
     return id_digest("\n".join(generated)) if generated else ""
 
@@ -51,25 +53,30 @@ def _is_bare_id(output: object) -> bool:
     return type(output) in (str, int) and is_id(str(output)) and any(map(str.isdecimal, str(output)))
 
 
-def _without_amounts(value: object) -> Iterator[object]:
-    """Yield the leaves of an input, except amounts and counts, which can equal a small id by chance."""
-    if isinstance(value, dict):
-        for name, item in value.items():
-            if not (type(item) is int and _AMOUNT_NAME.search(str(name))):
-                yield from _without_amounts((name, item))
-    elif isinstance(value, list | tuple):
-        for item in value:
-            yield from _without_amounts(item)
-    else:
-        yield value
+def _without_amounts(value: object) -> list[object]:
+    """Return the keys and leaves of an input, except amounts and counts, which can equal a small id by chance."""
+    if not isinstance(value, dict):
+        return [leaf for item in value for leaf in _without_amounts(item)] if isinstance(value, _LISTS) else [value]
+    found: list[object] = []
+    for name, item in value.items():
+        if type(item) is not int or not _is_amount_name(str(name)):
+            found += (name, item) if type(name) is str and type(item) in _SCALARS else _without_amounts((name, item))
+    return found
 
 
-def _ids_among(arguments: Mapping[str, Any], expressions: Mapping[str, str]) -> Iterator[object]:
+@lru_cache(maxsize=1_024)
+def _is_amount_name(name: str) -> bool:
+    return _AMOUNT_NAME.search(name) is not None
+
+
+def _ids_among(arguments: Mapping[str, Any], expressions: Mapping[str, str]) -> list[str]:
+    found: list[str] = []
     for name, value in arguments.items():
         text = expressions[name]
         if not needs_outcome_for(text):
             continue
         is_named = len(arguments) == 1 or is_id_name(name) or is_id_name(text) or "external_resource_ids" in text
         for leaf in value if type(value) is list else leaves(list(value.values())) if type(value) is dict else (value,):
-            if (isinstance(leaf, str) and is_id(leaf)) or (is_named and leaf is not None and type(leaf) is not bool):
-                yield leaf
+            if (is_named and leaf is not None and type(leaf) is not bool) or (isinstance(leaf, str) and is_id(leaf)):
+                found.append(str(leaf))
+    return found

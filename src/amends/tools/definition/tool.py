@@ -27,7 +27,15 @@ from amends.schemas.contract import (
     UndoTerms,
     VerifyTerms,
 )
-from amends.schemas.payload.codec import SecretDigest, canonical, contains_not_kept, former_form, opaque_in, snapshot
+from amends.schemas.payload.codec import (
+    SecretDigest,
+    canonical,
+    contains_not_kept,
+    copy_plain,
+    former_form,
+    opaque_in,
+    snapshot,
+)
 from amends.schemas.payload.encrypted import ENCRYPTED
 from amends.schemas.payload.values import is_plain
 from amends.schemas.serialization.codec import encode
@@ -365,7 +373,7 @@ class Tool:
         """Return the call that records `given`. Secrets are redacted from errors if they are anywhere in `passed`."""
         if not self.shape.secrets and not self.shape.masking:
             if is_plain(given):
-                recorded = snapshot(given)
+                recorded = copy_plain(given)
                 unrecorded = _find_unrecorded(own, given, recorded, options) if own else NOTHING_UNRECORDED
                 return BoundCall(self, recorded, options, invoke, (), unrecorded)
             recorded = {name: snapshot(value) for name, value in given.items()}
