@@ -217,7 +217,7 @@ class AgentProcess(Process):
     def _perform(self, effect: Any, answer: Callable[[Any], None]) -> None:
         scope, pipeline = self._scope, self._pipeline
         if type(effect) not in _NOT_AT_ONCE:  # most are
-            answer(scope.at_once(effect))
+            answer(scope.at_once_or_later(effect))
             return
         match effect:
             case effects.WriteEvent(fact=fact):

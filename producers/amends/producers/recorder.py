@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Generator, Mapping
+from functools import partial
 from types import TracebackType
 from typing import Any, Self, cast
 
@@ -214,7 +215,8 @@ class RecordedStep:
         assert self._flow is not None
         assert self._scope is not None
         assert self._send is not None
-        return await drive_async(self._flow.as_flow(), self._scope.perform_async, self._send.at_once_or_later)
+        at_once = partial(self._scope.at_once_or_later, on_event=self._send.mark)
+        return await drive_async(self._flow.as_flow(), self._scope.perform_async, at_once)
 
 
 class Recorder:

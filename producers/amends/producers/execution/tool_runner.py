@@ -10,25 +10,24 @@ import inspect
 import logging
 import threading
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from amends.common.monitoring.tracing import Span
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.execution import clock
 from amends.producers.execution.drivers import drive, drive_async, unwrap_result
-from amends.producers.execution.scope import AT_ONCE, Scope
+from amends.producers.execution.scope import EVENT_EFFECTS, Scope
 from amends.producers.flows.tool_call import call_flow, observed_flow
 from amends.producers.model.effects import (
     CallFlow,
     Effect,
     Invoke,
-    QueueEvent,
     Raised,
     ReadImage,
     Result,
     Returned,
     StatusView,
-    WriteEvent,
 )
 from amends.producers.model.interceptor import CallInterceptor, CallObserver, EventObserver
 from amends.producers.model.outcome import Call, build_outcome
@@ -47,7 +46,6 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_FACTS = (WriteEvent, QueueEvent)
 _UNTRACED = contextlib.nullcontext()
 
 
@@ -268,7 +266,7 @@ class CallExecution:
                     return self._invoke(effect, wrapped)
             if type(effect) is ReadImage:
                 return _result_of(run_capture, effect)
-            if type(effect) in _FACTS:
+            if type(effect) in EVENT_EFFECTS:
                 self.mark(effect)
             return self._scope.perform(effect)
 
@@ -285,20 +283,13 @@ class CallExecution:
             return read_image(effect) if type(effect) is ReadImage else self._scope.perform_async(effect)
 
         try:
-            return await drive_async(flow, perform, self.at_once_or_later)
+            return await drive_async(flow, perform, partial(self._scope.at_once_or_later, on_event=self.mark))
         finally:
             self.left()
 
-    def at_once_or_later(self, effect: Effect) -> Any:
-        """Like the scope's method, for the effects of this call."""
-        if type(effect) in _FACTS:
-            self.mark(effect)
-        do = AT_ONCE.get(type(effect))  # the scope's method, inlined because this runs ten times per call
-        return self._scope.at_once(effect) if do is None else do(self._scope, effect)
-
     def mark(self, effect: Effect) -> None:
         """Remember the STARTED event if `effect` writes one, and show any event of the step to the observer."""
-        if isinstance(effect, _FACTS) and isinstance(event := effect.fact, StepEvent):
+        if isinstance(effect, EVENT_EFFECTS) and isinstance(event := effect.fact, StepEvent):
             if event.status is STARTED:
                 self.started = event
             if self._observer is not None:

@@ -9,6 +9,6 @@
 A part refers only to the parts above it in this list, so an ended scope is freed without a garbage collection.
 """
 
-from amends.producers.execution.scope.effects import AT_ONCE, Scope
+from amends.producers.execution.scope.effects import EVENT_EFFECTS, Scope
 
-__all__ = ["AT_ONCE", "Scope"]
+__all__ = ["EVENT_EFFECTS", "Scope"]

@@ -60,6 +60,11 @@ from amends.tools.errors import ContractError
 
 Look = AwaitStatus | AwaitEnd | AwaitRollback | AwaitPendingWrites | AwaitProcessed | AwaitApproval | AwaitReport
 _LOOKS = (AwaitStatus, AwaitEnd, AwaitRollback, AwaitPendingWrites, AwaitProcessed, AwaitApproval, AwaitReport)
+_ALWAYS_LATER = frozenset(
+    {WriteEvent, Invoke, ReadImage, AskPreflight, Follow, ReadHistory, ReadLastStatus}
+    | {AwaitEnd, AwaitRollback, AwaitApproval, AwaitReport}
+)
+EVENT_EFFECTS = (WriteEvent, QueueEvent)
 
 AroundTool = Callable[["Scope", str, Callable[[str], Any]], AbstractContextManager[Callable[[str], Any]]]
 
@@ -112,10 +117,31 @@ class Scope:
 
     # --- effects ----------------------------------------------------------------------------------------------------
 
-    def at_once(self, effect: Effect) -> Any:
-        """Perform an effect that needs no waiting."""
-        if type(effect) in (ReadClock, ReadStatus, Admit):
-            return AT_ONCE[type(effect)](self, effect)
+    def at_once_or_later(self, effect: Effect, on_event: Callable[[Effect], None] | None = None) -> Any:
+        """Perform `effect` if it needs no waiting, or else return LATER.
+
+        Args:
+            on_event: Is first shown an effect that writes or queues an event.
+        """
+        if type(effect) is ReadClock:
+            return clock.now()
+        if on_event is not None and type(effect) in EVENT_EFFECTS:
+            on_event(effect)
+        if type(effect) in _ALWAYS_LATER:
+            return LATER
+        if type(effect) is ReadStatus:
+            return self.status.latest
+        if type(effect) is Admit:
+            return self.events.admit(effect)
+        if type(effect) is AwaitStatus:
+            status = self.status.latest
+            return LATER if status is None else status if status.own else self._wait_result(effect, status)
+        if type(effect) is AwaitPendingWrites:
+            return LATER if self.events.outbox else True
+        if type(effect) is AwaitProcessed:
+            return self.status.if_processed(effect.offset) or LATER
+        if type(effect) is ReadOthers:
+            return LATER if effect.surely or self.events.others.may_write() else ()
         if isinstance(effect, QueueEvent):
             return self.events.queue(effect.fact)
         if isinstance(effect, AdmitAgain):
@@ -124,38 +150,6 @@ class Scope:
             return self.events.load(effect.history)
         with self._lock:
             return self.events.apply(effect)
-
-    def at_once_or_later(self, effect: Effect) -> Any:
-        """Perform `effect` if it needs no waiting, or else return LATER."""
-        do = AT_ONCE.get(type(effect))
-        return self.at_once(effect) if do is None else do(self, effect)
-
-    def _admit(self, effect: Admit) -> Any:
-        return self.events.admit(effect)
-
-    def _later(self, effect: Effect) -> Any:
-        return LATER
-
-    def _clock(self, effect: Effect) -> Any:
-        return clock.now()
-
-    def _status(self, effect: Effect) -> Any:
-        return self.status.latest
-
-    def _status_or_later(self, effect: AwaitStatus) -> Any:
-        status = self.status.latest
-        if status is None:
-            return LATER
-        return status if status.own else self._wait_result(effect, status)
-
-    def _flushed_or_later(self, effect: AwaitPendingWrites) -> Any:
-        return LATER if self.events.outbox else True
-
-    def _processed_or_later(self, effect: AwaitProcessed) -> Any:
-        return self.status.if_processed(effect.offset) or LATER
-
-    def _no_others_or_later(self, effect: ReadOthers) -> Any:
-        return LATER if effect.surely or self.events.others.may_write() else ()
 
     def perform(self, effect: Effect) -> Any:
         """Perform `effect`, blocking this thread if necessary."""
@@ -266,8 +260,8 @@ class Scope:
     def _wait_result(self, effect: Effect, found: Any) -> Any:
         if isinstance(effect, AwaitPendingWrites):
             return found is not None
-        if isinstance(effect, AwaitStatus) and found is not None and self.started_offset is not None:
-            require_own_workflow(self.opening, self.started_offset, found)
+        if isinstance(effect, AwaitStatus) and found is not None and self.status.started_offset is not None:
+            require_own_workflow(self.opening, self.status.started_offset, found)
         return found
 
     # --- children ---------------------------------------------------------------------------------------------------
@@ -353,20 +347,3 @@ async def _run_check_async(check: Callable[[], Any]) -> Result:
         return Returned(await answer if inspect.isawaitable(answer) else answer)
     except BaseException as error:  # the flow re-raises it or rejects the call
         return Raised(error)
-
-
-AT_ONCE: dict[type[Effect], Callable[[Scope, Any], Any]] = {
-    # Effects that always need waiting.
-    **dict.fromkeys(
-        (WriteEvent, AwaitEnd, AwaitRollback, AwaitApproval, Follow, ReadHistory, AskPreflight), Scope._later
-    ),
-    **dict.fromkeys((AwaitReport, ReadLastStatus, Invoke, ReadImage), Scope._later),
-    ReadClock: Scope._clock,
-    ReadStatus: Scope._status,
-    Admit: Scope._admit,
-    AwaitStatus: Scope._status_or_later,
-    AwaitPendingWrites: Scope._flushed_or_later,
-    AwaitProcessed: Scope._processed_or_later,
-    ReadOthers: Scope._no_others_or_later,
-}
-"""The method that performs an effect or returns LATER, by effect type. `Scope.at_once` performs all other effects."""
