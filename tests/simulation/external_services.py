@@ -13,7 +13,6 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
-from amends.producers.model.outcome import qualified_name
 from amends.schemas.contract import (
     COMPARE,
     PLAIN,
@@ -26,6 +25,7 @@ from amends.schemas.contract import (
     VerifyTerms,
 )
 from amends.schemas.serialization.codec import encode
+from amends.tools.definition.handlers import qualified_name
 
 BY_HAND = "by hand"
 BY_AGENT = "by the agent itself"

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 BUDGETS = {
-    "agent, job H": 2_981,
-    "agent, job S": 1_311,
+    "agent, job H": 2_372,
+    "agent, job S": 1_070,
     "state machine, job H": 1_314,
     "state machine, job S": 1_611,
 }

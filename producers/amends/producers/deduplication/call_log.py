@@ -216,7 +216,8 @@ class CallLog:
     def _register_contract(self, contract: Contract | None) -> None:
         if contract is not None and contract.undo is not None:
             self.undo_can_hit_repeat = self.undo_can_hit_repeat or contract.undo.idempotency is Idempotency.NATURAL
-            self._self_undos.declared(contract.tool_name, contract.undo)
+            if contract.undo.agent_tool or contract.undo.covers:
+                self._self_undos.declared(contract.tool_name, contract.undo)
 
     def _answer(self, call: Admit, identity: str, step: KnownStep, wall_ms: int) -> NotMade | None:
         """Return the result for a call that matches an existing step, or None if the call should be made."""

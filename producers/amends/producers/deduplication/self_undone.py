@@ -46,13 +46,12 @@ class SelfUndoTracker:
         self._covering: dict[str, UndoTerms] = {}  # by tool whose undo covers other tools
 
     def declared(self, tool_name: str, undo: UndoTerms) -> None:
-        """Register the `agent_tool` and `covers` of a tool's undo."""
+        """Register a tool's undo that has an `agent_tool` or `covers`."""
         if undo.covers:
             self._covering[tool_name] = undo
-        if undo.agent_tool or undo.covers:
-            self._undone_with.setdefault(undo.agent_tool, {})[tool_name] = undo
-            for tool in (undo.agent_tool, *undo.covers):
-                self._deciding[tool] = self._deciding.get(tool, frozenset()) | deciding(undo.arguments)
+        self._undone_with.setdefault(undo.agent_tool, {})[tool_name] = undo
+        for tool in (undo.agent_tool, *undo.covers):
+            self._deciding[tool] = self._deciding.get(tool, frozenset()) | deciding(undo.arguments)
 
     def deciding(self, tool_name: str) -> frozenset[str]:
         """Return the arguments that identify which call a call of this tool undoes or is covered by."""

@@ -35,9 +35,10 @@ from amends.producers.model.ledger import (
     OnWritten,
     filter_by_run,
 )
-from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure, qualified_name
+from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure
 from amends.producers.model.rollback_report import build_workflow_story, is_rollback_over
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
+from amends.tools.definition.handlers import qualified_name
 
 __all__ = [
     "NEWEST",

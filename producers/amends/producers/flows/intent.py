@@ -130,7 +130,7 @@ def build_started(
         call_digest=admit.call_digest,
         data_flow=RULES,
         uses=bounded((*uses, *values_in(call.arguments, admission.deciding))) if admission.deciding else uses,
-        touches=resource_digests(contract, call.arguments),
+        touches=resource_digests(contract, call.arguments) if contract.resources else (),
         is_request=is_request,
         optional=is_request and call.is_optional,
         shared_key=call.is_key_shared,

@@ -148,7 +148,10 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         started = replace(
             started, captured=captured, written=written, undo_arguments=undo_arguments, timestamp_ms=asked.wall_ms
         )
-    started = with_conditions(started, call)
+    if call.contract.probe is not None:  # the processor compares it with that of a retry
+        started = replace(started, image_digest="" if captured is None else digest(captured)[:16])
+    if call.contract.destroys_data or call.contract.existed_when:
+        started = with_conditions(started, call)
     cleared = yield from _write_intent(started, asked, admit, admission, config, subject)
     if not isinstance(cleared, int):
         return _result_without_call(cleared, call, subject, config, status)

@@ -16,7 +16,6 @@ from amends.producers.model.effects import Result, Returned
 from amends.schemas._record import Record, replace
 from amends.schemas.contract import Contract
 from amends.schemas.facts import ACCEPTED, NOT_AWAITED, UNDO_UNRESOLVED, Failure, Origin, StepEvent, StepStatus
-from amends.schemas.keys import digest
 from amends.schemas.payload.codec import RESULT_BYTES_MAX, Bounded, decode_payload, encode_after_image, encode_bounded
 from amends.schemas.payload.encrypted import encrypted_among
 from amends.schemas.rules.data_flow import RULES, ids_made
@@ -37,7 +36,7 @@ from amends.tools.arguments.expressions import (
 from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.arguments.secrets import redact_secrets
 from amends.tools.calling.selective_record import SelectiveRecord
-from amends.tools.definition.handlers import Handler, is_one_of
+from amends.tools.definition.handlers import Handler, is_one_of, qualified_name
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 MESSAGE_CHARACTERS_MAX = 2_000
@@ -266,12 +265,7 @@ def _follow_up(
 
 def with_conditions(started: StepEvent, call: Call) -> StepEvent:
     """Return a STARTED event with what the contract's conditions say about the input and the before-image."""
-    contract = call.contract
-    if contract.probe is not None:  # the processor compares it with that of a retry
-        started = replace(started, image_digest="" if started.captured is None else digest(started.captured)[:16])
-    if not contract.destroys_data and not contract.existed_when:
-        return started
-    captured = None if started.captured is None else decode_payload(started.captured)
+    contract, captured = call.contract, _before_image(started)
     destroys = destroys_data(contract, call.arguments, captured)
     return replace(started, destroys=destroys, origin=find_origin(contract, call.arguments, captured))
 
@@ -299,11 +293,6 @@ def refused(contract: Contract, error: BaseException) -> bool:
     return is_one_of(error, contract.refused_by)
 
 
-def qualified_name(kind: type) -> str:
-    """Return the name by which a contract refers to an exception type."""
-    return f"{kind.__module__}.{kind.__qualname__}"
-
-
 def failure(error: BaseException, secrets: Collection[str] = ()) -> Failure:
     """Convert `error` to a `Failure` record, with `secrets` redacted."""
     try:
@@ -315,11 +304,12 @@ def failure(error: BaseException, secrets: Collection[str] = ()) -> Failure:
 
 def redacted(message: str, secrets: Collection[str]) -> str:
     """Return `message` with `secrets` redacted, truncated for the ledger."""
-    return _text(redact_secrets(secrets, message))
+    return text_of(redact_secrets(secrets, message) if secrets else message, MESSAGE_CHARACTERS_MAX)
 
 
 def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, limits: Limits, wall_ms: int) -> StepEvent:
-    value, ids, written, origin = result.value, None, MISSING, _OWN
+    value, ids, origin = result.value, None, _OWN
+    written: object = MISSING
     if type(value) is Reported:
         origin = value.origin
         value, ids, written = value.value, whole_ids(value.external_resource_ids, MESSAGE_CHARACTERS_MAX), value.written
@@ -335,11 +325,10 @@ def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, lim
         return _follow_up(started, StepStatus.UNKNOWN, wall_ms, error=later)
     output = encode_bounded(value, limits.output_bytes_max)
     taken = result.accepted
-    if taken is None and is_accepted(call.contract, call.arguments, value):
+    if taken is None and call.contract.accepted_when and is_accepted(call.contract, call.arguments, value):
         taken = ""
     if call.contract.existed_when and origin is _OWN:
-        captured = None if started.captured is None else decode_payload(started.captured)
-        origin = find_origin(call.contract, call.arguments, captured, value)
+        origin = find_origin(call.contract, call.arguments, _before_image(started), value)
     undo, attributes, generated_id = None, None, ""
     if call.contract.undo is not None:
         found = call.resolved(value, ids, started.captured)
@@ -357,6 +346,9 @@ def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, lim
         accepted_error = Failure(
             ACCEPTED, redacted(taken or "the service accepted the request for later", call.secrets)
         )
+        written = MISSING
+    elif written is MISSING and call.contract.writes:  # the after-image is known without a read
+        written = written_by_call(call.contract, input=call.arguments, captured=_before_image(started), output=value)
     return _follow_up(
         started,
         StepStatus.SUCCEEDED if accepted_error is None else StepStatus.UNKNOWN,
@@ -367,22 +359,14 @@ def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, lim
         external_resource_ids=ids,
         attributes=attributes,
         makes=ids_made(value, ids),
-        written=_written(started, call, value, written, limits) if accepted_error is None else None,
+        written=None if written is MISSING else encode_after_image(written, limits.captured_bytes_max),
         origin=origin,
         generated_id=generated_id,
     )
 
 
-def _written(started: StepEvent, call: Call, output: object, written: object, limits: Limits) -> bytes | None:
-    """Return the after-image if it is known without a read: from the caller, or from the contract's `writes`."""
-    if written is MISSING and call.contract.writes:
-        captured = None if started.captured is None else decode_payload(started.captured)
-        written = written_by_call(call.contract, input=call.arguments, captured=captured, output=output)
-    return None if written is MISSING else encode_after_image(written, limits.captured_bytes_max)
-
-
-def _text(value: object) -> str:
-    return text_of(value, MESSAGE_CHARACTERS_MAX)
+def _before_image(started: StepEvent) -> Any:
+    return None if started.captured is None else decode_payload(started.captured)
 
 
 def _not_yet_run(value: Any) -> bool:

@@ -31,12 +31,12 @@ def parse_duration(value: object) -> float:
         return value / timedelta(milliseconds=1)
     text = "".join(str(value).split())
     parts = _PART.findall(text)
-    is_whole = parts and "".join(number + unit for number, unit in parts) == text
-    if not is_whole or any(unit.lower() not in _UNITS_MS for _, unit in parts):
+    units = [unit for _, unit in parts]
+    if not parts or "".join(map("".join, parts)) != text or not _UNITS_MS.keys() >= set(map(str.lower, units)):
         raise ValueError(
             f'{value!r} is not a duration: use a number and a unit (ms, s, m, h, d or w), such as "30s" or "90d"'
         )
-    if any(unit == "M" for _, unit in parts):
+    if "M" in units:
         raise ValueError(f"{value!r} is not a duration: M could mean minutes or months, so use m or d")
     return sum(float(number) * _UNITS_MS[unit.lower()] for number, unit in parts)
 

@@ -30,6 +30,7 @@ class Role(StrEnum):
 
 
 def qualified_name(kind: type) -> str:
+    """Return the name by which a contract refers to an exception type."""
     return f"{kind.__module__}.{kind.__qualname__}"
 
 

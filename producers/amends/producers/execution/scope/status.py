@@ -93,7 +93,7 @@ class StatusTracker:
     def note_started(self, offset: int) -> None:
         """Note a call's STARTED, unless a rollback is known, so that the fence keeps the call from being made."""
         if self.latest is not None and self.latest.known and self.latest.phase is Phase.RUNNING:
-            self.note_call(offset)
+            self._called_to = max(self._called_to, offset)
 
     def _build_view(self, record: WorkflowEcho) -> StatusView:
         if self._known_epoch is None:
