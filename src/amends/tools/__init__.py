@@ -1,8 +1,10 @@
 """Declare tools and their undos: the decorators, the handlers' answers and the errors. Does not use Kafka."""
 
 import sys
+from typing import TYPE_CHECKING
 
 from amends.schemas._aliases import install_aliases
+from amends.schemas._lazy_exports import install_lazy_exports
 from amends.tools.answers import (
     Absent,
     Accepted,
@@ -20,7 +22,6 @@ from amends.tools.answers import (
 )
 from amends.tools.arguments.injected import NotRecorded, Recorded
 from amends.tools.arguments.secrets import Secret, secret
-from amends.tools.contracts.declaration import ToolContract, contract
 from amends.tools.decorators import (
     DeclaredTool,
     compensable,
@@ -50,9 +51,12 @@ from amends.tools.errors import (
     WorkflowTurned,
 )
 from amends.tools.http_errors import HttpRefusal
-from amends.tools.registry import HandlerRegistry, needs_step
 from amends.tools.runner import BoundCall, CallOptions, Runner, RunningStep, current_step, set_outside, set_testing
 from amends.tools.step import Step, step_from_facts
+
+if TYPE_CHECKING:
+    from amends.tools.contracts.declaration import ToolContract, contract
+    from amends.tools.registry import HandlerRegistry, needs_step
 
 __all__ = [
     "KEY",
@@ -113,6 +117,14 @@ __all__ = [
     "unclassified",
 ]
 
+# An agent that only declares its own tools needs neither module.
+install_lazy_exports(
+    __name__,
+    {
+        "amends.tools.contracts.declaration": ("ToolContract", "contract"),
+        "amends.tools.registry": ("HandlerRegistry", "needs_step"),
+    },
+)
 install_aliases(__name__)
 # Importing this old module path through the alias hook would replace the function `options` with the module.
 sys.modules["amends.tools.options"] = sys.modules["amends.tools.definition.options"]

@@ -33,6 +33,12 @@ def test_importing_and_declaring_a_tool_load_no_slow_library():
     assert loaded_by(DECLARE) & slow == set()
 
 
+def test_the_default_runtime_loads_nothing_for_features_that_are_not_configured():
+    unused = {"http.client", "http.server", "amends.kafka.schema_registry.cache", "amends.tools.contracts"}
+    unused |= {"amends.kafka.admin.topics", "cryptography", "fastavro", "yaml"}
+    assert loaded_by(f"{DECLARE}\nfrom amends.producers import default_runtime; default_runtime()") & unused == set()
+
+
 def test_current_records_are_written_and_read_without_fastavro():
     program = """
 import amends.producers.execution.kafka_ledger
@@ -61,7 +67,9 @@ print(*create.tool.shape.secrets)
     assert run(DECLARE + program) == "password\n"
 
 
-@pytest.mark.parametrize("package", ["amends.kafka", "amends.producers"])
+@pytest.mark.parametrize(
+    "package", ["amends.kafka", "amends.kafka.schema_registry", "amends.producers", "amends.tools"]
+)
 def test_every_exported_name_is_listed_and_can_be_imported(package):
     program = f"""
 import {package} as package

@@ -36,7 +36,7 @@ from amends.kafka.schema_registry.responses import (
     SchemaRegistryFault,
     SchemaRegistryRefused,
 )
-from amends.kafka.schema_registry.settings import SchemaRegistrySettings
+from amends.kafka.schema_registry.settings import LOOKUP_TIMEOUT_MS, SchemaRegistrySettings
 from amends.kafka.schema_registry.subjects import (
     SchemasRefused,
     find_schema_ids,
@@ -49,9 +49,6 @@ from amends.schemas.serialization.codec import ON_TOPICS, schema_of
 from amends.schemas.serialization.registry_framing import Framing, frame
 
 log = logging.getLogger("amends.schema_registry")
-
-LOOKUP_TIMEOUT_MS = 1_000
-"""The lookup timeout of every component but the processor. It is short because an event loop or a user is waiting."""
 
 LATE_MS = 300
 """The delay before an unknown id is requested a second time. A clustered registry may not have replicated it yet."""

@@ -6,12 +6,15 @@ import os
 import threading
 from collections.abc import Callable
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from amends.common.config.loader import load_settings
-from amends.common.monitoring.health_server import Health
-from amends.kafka.schema_registry.cache import LOOKUP_TIMEOUT_MS, SchemaRegistry
-from amends.kafka.schema_registry.settings import SECTION, SchemaRegistrySettings
+from amends.kafka.schema_registry.settings import LOOKUP_TIMEOUT_MS, SECTION, SchemaRegistrySettings
 from amends.schemas.serialization.codec import use_framing
+
+if TYPE_CHECKING:  # they load an HTTP server and client, which most agents never use
+    from amends.common.monitoring.health_server import Health
+    from amends.kafka.schema_registry.cache import SchemaRegistry
 
 _lock = threading.Lock()
 _opened: SchemaRegistry | None = None
@@ -39,6 +42,8 @@ def open_schema_registry(
         settings = load_settings(SchemaRegistrySettings, SECTION)
         if not settings.is_set:
             return None
+        from amends.kafka.schema_registry.cache import SchemaRegistry
+
         patience_ms = min(waits_max_ms, settings.unknown_within_ms)
         registry = SchemaRegistry(settings, unknown_within_ms=patience_ms, gives_up=gives_up)
         if learns:

@@ -12,6 +12,9 @@ from amends.common.errors import SettingsMisfit
 
 SECTION = "schema_registry"
 
+LOOKUP_TIMEOUT_MS = 1_000
+"""The lookup timeout of every component but the processor. It is short because an event loop or a user is waiting."""
+
 Milliseconds = Annotated[int, Field(ge=1, le=600_000)]
 
 
