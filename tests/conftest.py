@@ -53,6 +53,10 @@ hypothesis_settings.register_profile(
 hypothesis_settings.load_profile("amends")
 
 
+def pytest_collection_finish() -> None:
+    gc.freeze()  # the imported modules and the collected tests last, so no collection needs to scan them
+
+
 @pytest.fixture(scope="session")
 def kafka() -> Iterator[KafkaServer]:
     """Apache Kafka, shared by the session."""
