@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import socket
 import sys
@@ -48,6 +50,12 @@ def replaced(original: object, substitute: object) -> Iterator[None]:
                 if value is original:
                     stack.enter_context(mock.patch.object(module, name, substitute))
         yield
+
+
+def stop_collecting_garbage() -> None:
+    """Speed up a short-lived process that mostly imports: it would scan the same modules again and again."""
+    gc.disable()
+    atexit.register(gc.freeze)  # the interpreter collects at its exit even so
 
 
 def _no_network(*_: object, **__: object) -> NoReturn:

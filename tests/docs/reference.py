@@ -14,8 +14,8 @@ from collections.abc import Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
 
-from tests.compatibility.isolation import isolated, without_kafka_clients
-from tests.compatibility.modules import ROOT, collect_importable_modules
+from tests.compatibility.isolation import isolated, stop_collecting_garbage, without_kafka_clients
+from tests.compatibility.modules import ROOT, source_modules
 
 COMMAND = "python -m tests.docs.reference"
 PAGES = ROOT / "docs" / "reference"
@@ -27,7 +27,10 @@ def render(only: Sequence[str] = ()) -> dict[str, str]:
     for path in sorted(Path(__file__).parent.glob("topics/[a-z]*.py")):
         modules[path.stem.replace("_", "-")] = f"tests.docs.topics.{path.stem}"
     with isolated():
-        collect_importable_modules(())  # the exit codes of the processor are spread over its modules
+        # The processor's exit codes are spread over its modules, and `without_kafka_clients` needs the clients.
+        for module in source_modules():
+            if module.startswith(("amends.processors.", "amends.kafka.")):
+                import_module(module)
         # Imported here because importing amends may read settings, which `isolated` hides.
         generators = {name: import_module(modules[name]) for name in only or modules}
         with without_kafka_clients():
@@ -58,4 +61,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    stop_collecting_garbage()
     main()
