@@ -6,7 +6,10 @@ BIN    := $(VENV)/bin
 PRODUCT := $(VENV)/.product-installed
 STAMP  := $(VENV)/.installed
 
-.PHONY: demo test test-slow test-frameworks lock-frameworks test-all test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service up clean install
+# Without cached bytecode, each of the many processes that the demo and the tests start would compile amends again.
+unexport PYTHONDONTWRITEBYTECODE
+
+.PHONY: demo test test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service up clean install
 
 demo: $(PRODUCT)
 ifneq ($(findstring trip,$(ARGS)),)
@@ -14,25 +17,18 @@ ifneq ($(findstring trip,$(ARGS)),)
 endif
 	$(BIN)/amends demo $(ARGS)
 
-# Suites that start servers mostly wait, so they run two files at once, each process with its own servers.
-# Servers named in the environment (see tests/README.md) are used by one process only.
-AT_ONCE ?= $(if $(AMENDS_TEST_KAFKA)$(AMENDS_TEST_REDIS)$(AMENDS_TEST_SERVERS),0,2)
 # Tests run in a new random order each time. ORDER=<number> gives the same order again.
 SHUFFLE := $(if $(ORDER),--randomly-seed=$(ORDER))
-WITH_SERVERS := -q -n $(AT_ONCE) --dist loadfile $(SHUFFLE)
-SLOW_SUITES := $(addprefix tests/,console services postgres contract security upgrades installs mcp_proxy chaos killing containers)
-ifdef ARGS
+# Servers named in the environment (see tests/README.md) are used by one process only.
+GIVEN_SERVERS := $(AMENDS_TEST_KAFKA)$(AMENDS_TEST_REDIS)$(AMENDS_TEST_SERVERS)
 test: $(STAMP)
-	$(BIN)/python -m pytest $(ARGS)
-else
-test: $(STAMP)
-	$(BIN)/python -m pytest -q -n 2 $(SHUFFLE) $(addprefix --ignore=,tests/integration tests/frameworks tests/engines $(SLOW_SUITES))
-	FRAMEWORKS=langchain,tool_loop $(BIN)/python -m pytest $(WITH_SERVERS) tests/integration tests/frameworks
-endif
+	$(BIN)/python -m pytest $(or $(ARGS),-q --suite everyday -n 2 --dist loadfile $(SHUFFLE))
 
-# MARKS="not exhaustive" leaves out the cases that repeat a slow one for a further version or variant.
+# Tests with servers wait for much of their time, so more files run at once than there are cores.
+AT_ONCE ?= $(if $(GIVEN_SERVERS),0,3)
+# MARKS="not exhaustive" leaves out the cases that repeat another for a further version or variant.
 test-slow: $(STAMP)
-	$(BIN)/python -m pytest $(WITH_SERVERS) -m "$(MARKS)" $(SLOW_SUITES)
+	$(BIN)/python -m pytest -q --suite slow -m "$(MARKS)" -n $(AT_ONCE) --dist loadfile $(SHUFFLE) $(ARGS)
 
 # Runs the suite of `protect` for each agent framework in its own environment, and the durable engines' tests on their
 # real servers, all at pinned versions. A skipped test is a failure. ARGS="crewai temporal" selects some, and
@@ -44,11 +40,11 @@ NAMED_ENGINES := $(filter $(ENGINES),$(ARGS))
 ENGINES_AT_ONCE := $(if $(filter 0,$(AT_ONCE)),1,3)
 test-frameworks: $(STAMP)
 ifneq ($(NAMED_FRAMEWORKS)$(if $(NAMED_ENGINES),,all),)
-	$(BIN)/python -m tests.frameworks.environments $(filter-out $(ENGINES),$(ARGS))
+	$(BIN)/python -m tests.frameworks.environments $(filter-out $(ENGINES),$(ARGS)) $(if $(MARKS),$(if $(filter --,$(ARGS)),,--) -m "$(MARKS)")
 endif
 ifneq ($(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),)
 	echo $(or $(NAMED_ENGINES),$(ENGINES)) | tr ' ' '\n' | xargs -P $(ENGINES_AT_ONCE) -I NAME \
-	  $(BIN)/python -m tests.engines NAME $(filter-out --newest --after-make-test $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
+	  $(BIN)/python -m tests.engines NAME $(filter-out --newest $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
 endif
 
 # Locks the frameworks' environments again, for the releases in constraints.txt.
@@ -56,6 +52,13 @@ lock-frameworks: $(STAMP)
 	$(BIN)/python -m tests.frameworks.environments --lock $(ARGS)
 
 test-all: test test-slow test-frameworks
+
+# Measures branch coverage, in subprocesses too. SUITES=test measures only that target, which also takes ARGS.
+SUITES ?= test test-slow test-frameworks
+coverage: $(STAMP)
+	rm -rf build/coverage
+	COVERAGE_PROCESS_START=pyproject.toml $(MAKE) --keep-going $(SUITES) MARKS="$(or $(MARKS),not exhaustive)"; tests=$$?; \
+	  $(BIN)/coverage combine --quiet && $(BIN)/coverage html && $(BIN)/coverage report | sed -n '1p;$$p' && exit $$tests
 
 # Builds the image and runs every demo scenario under Compose. Run as root, it starts a Docker engine if none is running.
 test-docker: $(STAMP)

@@ -7,7 +7,7 @@ import os
 
 import pytest
 from tests.frameworks import travel
-from tests.frameworks.driver import FEATURES, load_driver, read_lacks, selected_frameworks
+from tests.frameworks.driver import CORE_DRIVERS, FEATURES, load_driver, read_lacks, selected_frameworks
 from tests.frameworks.servers import running_amends
 from tests.frameworks.world import VARIABLE, World
 
@@ -25,6 +25,16 @@ os.environ.pop("AMENDS_TEST_SERVERS", None)
 @pytest.fixture(params=selected_frameworks())
 def framework(request):
     return request.param
+
+
+def pytest_collection_finish():
+    gc.freeze()
+
+
+def pytest_itemcollected(item):
+    """A rule that lives in the agent core needs two drivers. For the others, its test only repeats those."""
+    if item.get_closest_marker("core") and item.callspec.params["framework"] not in CORE_DRIVERS:
+        item.add_marker("exhaustive")
 
 
 @pytest.fixture

@@ -27,6 +27,8 @@ FRAMEWORKS = {
     "tool_loop": "anthropic",
 }
 
+CORE_DRIVERS = ("langchain", "tool_loop")  # CI runs the tests marked `core` only with these
+
 # The guide's table of differences shows these descriptions: `python -m tests.docs.framework_table`.
 FEATURES = {
     "approvals": "the framework itself can pause a run for an approval, before the tool starts",

@@ -18,6 +18,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from xml.etree import ElementTree
 
+from tests.frameworks.driver import CORE_DRIVERS
 from tests.support.environments import CHECKOUT, Environment, UnlockedError, read_pins
 
 from amends.local.servers.kafka import start_kafka
@@ -44,17 +45,24 @@ MCP_CLIENTS = {
     "google_adk": ["google-adk[mcp]"],
     "llama_index": ["llama-index-tools-mcp"],
 }
-# The plain loop needs no environment of its own, so `make test` runs its driver and these files.
-TOOL_LOOP_TESTS = {"test_tool_loop", "test_tool_loop_sdks"}
+PLAIN_LOOP = "tool_loop"  # it needs no environment of its own
+SUITES = [*FRAMEWORKS, PLAIN_LOOP]
 # This model provider of deepagents, which no test uses, would hold back a package that LangChain shares with it.
 EXCLUDED = {"langchain": ("langchain-google-genai",)}
-# Files that need a further distribution of an environment. They are skipped everywhere else, also in `make test`.
-FURTHER_TESTS = {"test_deepagents": "langchain"}
-# `make test` runs LangChain's suite too, but lacks the packages for these files.
-BEYOND_MAKE_TEST = {"langchain": ["-k", "test_deepagents or test_shared_mcp"]}
+# A file named `test_NAME*.py` runs only in that suite, and so do these. Every other file runs in all suites.
+OWNERS = {"test_deepagents": "langchain", "test_environments": PLAIN_LOOP, "test_real_approvals": PLAIN_LOOP}
 EXTRAS = "processors,compensators,overlay,console"
-COMMON = ["psutil", "pytest", "pytest-timeout"]
-SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "-q", "-p", "no:cacheprovider", "tests/frameworks"]
+COMMON = ["coverage", "psutil", "pytest", "pytest-timeout"]
+SUITE = [
+    "-c",
+    "tests/frameworks/pytest.ini",
+    "--timeout=300",
+    "-q",
+    "-p",
+    "no:cacheprovider",
+    "-p",
+    "no:langsmith_plugin",
+]
 TELEMETRY_OFF = {
     "ANONYMIZED_TELEMETRY": "false",
     "CREWAI_DISABLE_TELEMETRY": "true",
@@ -81,6 +89,13 @@ def environment_for(name):
     )
 
 
+def files_of(name):
+    def owner(file):
+        return OWNERS.get(file.stem) or next((each for each in SUITES if file.stem.startswith(f"test_{each}")), name)
+
+    return [file for file in sorted(LOCKS.parent.glob("test_*.py")) if owner(file) == name]
+
+
 def release(name, python):
     distribution = FRAMEWORKS[name][0]
     program = f"from importlib.metadata import version; print({distribution!r}, version({distribution!r}))"
@@ -90,18 +105,14 @@ def release(name, python):
 def missing_cases(name, report):
     """Says why a JUnit report does not show that the framework's cases ran, or returns None if it does.
 
-    A test may be skipped only if it is about another framework, or if the driver declares that it lacks the feature.
+    A test may be skipped only if the driver declares that it lacks the feature.
     """
-    files = (file for other in FRAMEWORKS if other != name for file in LOCKS.parent.glob(f"test_{other}*.py"))
-    others = {file.stem for file in files} | TOOL_LOOP_TESTS
-    others |= {file for file, owner in FURTHER_TESTS.items() if owner != name}
     shared, skipped = 0, []
     for case in ElementTree.fromstring(report).iter("testcase"):
         title, skip = case.get("name"), case.find("skipped")
-        is_foreign = not others.isdisjoint(f"{case.get('classname')}.{title}".split("."))
         if skip is None:
             shared += name in title.partition("[")[2].rstrip("]").split("-")
-        elif not is_foreign and f"{name} lacks " not in skip.get("message", ""):
+        elif f"{name} lacks " not in skip.get("message", ""):
             skipped.append(title)
     if skipped:
         return f"skipped: {', '.join(skipped)}"
@@ -125,10 +136,11 @@ def run_suite(name, python, servers, pytest_arguments, *, is_alone):
     Unless the suite runs alone, its output is printed in one piece when it ends.
     """
     started = time.monotonic()
+    strict = ["-W", "error"] if name in CORE_DRIVERS else []  # the other frameworks warn of their own code
     with tempfile.TemporaryDirectory() as directory:
         report = Path(directory) / "report.xml"
         finished = subprocess.run(
-            [python, "-m", "pytest", *SUITE, f"--junitxml={report}", *pytest_arguments],
+            [python, "-m", "pytest", *SUITE, *strict, f"--junitxml={report}", *files_of(name), *pytest_arguments],
             cwd=CHECKOUT,
             env={**os.environ, **TELEMETRY_OFF, **servers, "FRAMEWORKS": name},
             stdout=None if is_alone else subprocess.PIPE,
@@ -144,33 +156,33 @@ def run_suite(name, python, servers, pytest_arguments, *, is_alone):
 
 def parse_options(arguments):
     parser = argparse.ArgumentParser(prog="python -m tests.frameworks.environments", description=__doc__.split("\n")[0])
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(FRAMEWORKS)} (default: all)")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(SUITES)} (default: all)")
     versions = parser.add_mutually_exclusive_group()
     versions.add_argument("--newest", action="store_true", help="use the newest releases instead of the locked ones")
     versions.add_argument("--lock", action="store_true", help="only write the lock files again")
     parser.add_argument("--install-only", action="store_true", help="do not run the suite")
-    parser.add_argument("--after-make-test", action="store_true", help="leave out what `make test` has run")
     parser.add_argument("--at-once", type=int, default=2, metavar="N", help="how many suites run at once (default: 2)")
     options = parser.parse_args(arguments)
-    if unknown := [name for name in options.names if name not in FRAMEWORKS]:
-        parser.error(f"unknown framework {', '.join(unknown)}: choose from {', '.join(FRAMEWORKS)}")
+    if unknown := [name for name in options.names if name not in SUITES]:
+        parser.error(f"unknown framework {', '.join(unknown)}: choose from {', '.join(SUITES)}")
     return options
 
 
 def main(arguments):
     split = arguments.index("--") if "--" in arguments else len(arguments)
     options = parse_options(arguments[:split])
-    names = options.names or list(FRAMEWORKS)
+    names = options.names or SUITES
     if options.lock:
         pins = read_pins(CHECKOUT / "constraints.txt")
-        for name in names:
+        for name in FRAMEWORKS.keys() & names:
             environment_for(name).write_lock([f"{each}=={pins[each]}" for each in FRAMEWORKS[name]])
         return 0
 
     pythons, problems = {}, {}
     for name in names:
         try:
-            pythons[name] = environment_for(name).install(newest=options.newest)
+            is_own = name in FRAMEWORKS
+            pythons[name] = environment_for(name).install(newest=options.newest) if is_own else sys.executable
         except subprocess.CalledProcessError:
             problems[name] = "the environment could not be installed"
         except UnlockedError as error:
@@ -178,16 +190,13 @@ def main(arguments):
     if pythons and not options.install_only:
         at_once = max(1, min(options.at_once, len(pythons)))
         with shared_servers() as servers, ThreadPoolExecutor(at_once) as pool:
-            runs = {}
-            for name, python in pythons.items():
-                selection = [
-                    *(BEYOND_MAKE_TEST.get(name, ()) if options.after_make_test else ()),
-                    *arguments[split + 1 :],
-                ]
-                runs[name] = pool.submit(run_suite, name, python, servers, selection, is_alone=at_once == 1)
+            runs = {
+                name: pool.submit(run_suite, name, python, servers, arguments[split + 1 :], is_alone=at_once == 1)
+                for name, python in pythons.items()
+            }
             problems |= {name: run.result() for name, run in runs.items()}
     for name in names:
-        label = release(name, pythons[name]) if name in pythons else name
+        label = release(name, pythons[name]) if name in pythons and name in FRAMEWORKS else name
         print(f"{label}: {f'FAILED, {problems[name]}' if problems.get(name) else 'ok'}")
     return int(any(problems.values()))
 

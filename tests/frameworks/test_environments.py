@@ -1,8 +1,11 @@
 """A framework whose cases did not run does not count as tested."""
 
+from collections import Counter
+from pathlib import Path
+
 import pytest
 from tests.frameworks import driver
-from tests.frameworks.environments import FRAMEWORKS, environment_for, main, missing_cases
+from tests.frameworks.environments import FRAMEWORKS, SUITES, environment_for, files_of, main, missing_cases
 from tests.support.environments import CHECKOUT, read_pins
 
 PASSED = '<testcase classname="test_shared" name="test_a[crewai-flight]"/>'
@@ -17,28 +20,27 @@ def skipped(name, message):
     [
         (PASSED, None),
         (PASSED + skipped("test_b[crewai]", "crewai lacks pauses: it blocks"), None),
-        (PASSED + skipped("test_strands", "collection skipped"), None),
         (PASSED + skipped("test_b[crewai]", "no Apache Kafka"), "skipped: test_b[crewai]"),
         (PASSED + skipped("test_crewai", "collection skipped"), "skipped: test_crewai"),
         (PASSED + skipped("test_gate", "collection skipped"), "skipped: test_gate"),
         (skipped("test_b[crewai]", "crewai lacks pauses: it blocks"), "no case of the shared suite ran"),
         ('<testcase classname="test_shared" name="test_a[strands]"/>', "no case of the shared suite ran"),
     ],
-    ids=range(8),
+    ids=range(7),
 )
 def test_only_declared_skips_are_accepted(cases, problem):
     assert missing_cases("crewai", f"<testsuite>{cases}</testsuite>") == problem
 
 
-def test_the_tests_of_deepagents_must_run_in_the_environment_of_langchain():
-    cases = PASSED + PASSED.replace("crewai", "langchain") + skipped("test_deepagents", "collection skipped")
-    assert missing_cases("langchain", f"<testsuite>{cases}</testsuite>") == "skipped: test_deepagents"
-    assert missing_cases("crewai", f"<testsuite>{cases}</testsuite>") is None
+def test_each_file_runs_in_one_suite_or_in_all():
+    counts = Counter(file.stem for name in SUITES for file in files_of(name))
+    assert counts.keys() == {file.stem for file in Path(__file__).parent.glob("test_*.py")}
+    assert set(counts.values()) == {1, len(SUITES)}
+    assert (counts["test_shared"], counts["test_deepagents"], counts["test_crewai_sub_agents"]) == (len(SUITES), 1, 1)
 
 
-def test_each_driver_has_an_environment_or_runs_in_make_test():
-    assert {*FRAMEWORKS, "tool_loop"} == set(driver.FRAMEWORKS)
-    assert "FRAMEWORKS=langchain,tool_loop " in (CHECKOUT / "Makefile").read_text()
+def test_each_driver_has_a_suite():
+    assert set(SUITES) == set(driver.FRAMEWORKS)
 
 
 def test_each_lock_has_the_release_that_the_constraints_pin():

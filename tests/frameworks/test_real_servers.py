@@ -16,6 +16,7 @@ def world(deployment, monkeypatch):
     return World()
 
 
+@pytest.mark.core
 def test_a_failure_that_the_model_apologises_for_is_rolled_back(framework, deployment, world):
     agent = deployment.run_agent(framework, "sold-out")
     assert agent.returncode == 0, agent.stderr

@@ -70,6 +70,7 @@ def test_the_blocking_entry_point_is_protected_too(driver, needs, outcome):
     assert outcome() == (["flight Oslo"], FLIGHT_AND_HOTEL)
 
 
+@pytest.mark.core
 def test_a_rollback_can_return_the_answer_instead_of_raising(driver, outcome):
     trip = Trip(driver, flight(), car("Full"), "Sorry.", on_rollback="return")
     assert asyncio.run(trip.run()).text == "Sorry."
@@ -83,6 +84,7 @@ def test_an_exception_rolls_back_and_reaches_the_caller(driver, outcome):
     assert outcome() == ([], FLIGHT_AND_HOTEL)
 
 
+@pytest.mark.core
 def test_failures_of_reads_and_optional_tools_do_not_count(driver, outcome):
     trip = Trip(driver, flight(), call("search", city="Atlantis"), car("Full"), "No car.", optional=["book_car"])
     asyncio.run(trip.run())
@@ -96,6 +98,7 @@ def test_invalid_arguments_do_not_count(driver, backend, outcome):
     assert backend.incidents() == []
 
 
+@pytest.mark.core
 def test_a_run_that_skips_a_required_tool_is_rolled_back(driver, outcome):
     required = ["book_flight", "book_hotel"]
     rolled_back(Trip(driver, flight("Oslo"), "All booked.", requires=required).run())
@@ -113,6 +116,7 @@ def test_the_users_rule_replaces_the_default(driver, outcome):
 
 
 @pytest.mark.parametrize(("company", "cancelled"), [("Slow", ["car Slow"]), ("Deaf", []), ("Full", [])])
+@pytest.mark.core
 def test_a_trip_is_kept_when_the_model_books_another_car(driver, backend, outcome, company, cancelled):
     trip = Trip(driver, flight(), hotel(), car(company), car("Avis"), "Booked.")
     assert asyncio.run(trip.run()).text == "Booked."
@@ -133,6 +137,7 @@ def test_an_alternative_replaces_a_refused_call_and_the_model_is_told(driver, ou
     assert trip.script.requests[-1].count("book_taxi") > trip.script.requests[0].count("book_taxi")
 
 
+@pytest.mark.core
 def test_a_call_that_a_probe_finds_is_neither_retried_nor_replaced(driver, world, outcome):
     trip = Trip(driver, car("Slow"), "Booked.", retries=2, retry_delay="1ms", alternatives={"book_car": ["book_taxi"]})
     asyncio.run(trip.run())
@@ -140,6 +145,7 @@ def test_a_call_that_a_probe_finds_is_neither_retried_nor_replaced(driver, world
     assert world.requests() == ["car Slow"]
 
 
+@pytest.mark.core
 def test_an_outcome_that_stays_unknown_is_neither_retried_nor_replaced(driver, backend, world, outcome):
     def book_taxi(company: str) -> dict:
         """Book a taxi."""
@@ -165,6 +171,7 @@ def test_a_call_that_the_model_repeats_is_made_once(driver, world, outcome, book
     assert outcome() == (world.requests(), [])
 
 
+@pytest.mark.core
 def test_an_equal_call_of_a_tool_without_a_contract_is_no_repeat(driver, outcome):
     asyncio.run(Trip(driver, call("send_postcard", city="Rome"), call("send_postcard", city="Rome"), "Sent.").run())
     assert outcome() == (["postcard Rome"] * 2, [])
@@ -224,6 +231,7 @@ def test_a_failure_before_a_pause_still_counts_after_it(driver, needs, outcome):
     assert outcome() == ([], ["hotel Rome"])
 
 
+@pytest.mark.core
 def test_a_required_call_before_a_pause_still_counts_after_it(driver, needs, outcome):
     needs("pauses")
     trip, reply = paused_before_the_hotel(driver, "Booked.", requires=["book_flight"])
@@ -259,6 +267,7 @@ def test_the_next_task_of_a_thread_is_told_what_was_undone(driver, needs, backen
     assert "undone" in trip.script.requests[3]
 
 
+@pytest.mark.core
 def test_a_failed_task_leaves_the_earlier_tasks_of_its_thread_alone(driver, outcome):
     trip = Trip(driver, flight(), "Booked.", hotel(), car("Full"), "Sorry.")
     asyncio.run(trip.run())

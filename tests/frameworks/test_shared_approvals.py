@@ -66,6 +66,7 @@ def test_the_run_pauses_and_the_approved_call_runs_once(driver, pausing, backend
     assert has_succeeded(backend, trip)
 
 
+@pytest.mark.core
 def test_the_run_does_not_wait_before_it_pauses(driver, needs, world):
     needs("pauses")
     with Sandbox(contracts=travel.CONTRACTS, settings=ProducerSettings()):  # a wait would last a minute, and raise
@@ -115,6 +116,7 @@ def test_a_declined_request_leaves_the_operators_list_while_the_run_goes_on(driv
     assert (resume(trip, reply).text, world.requests()) == ("Paid less.", ["payment 3"])
 
 
+@pytest.mark.core
 def test_the_grant_of_a_declined_call_does_not_cover_an_equal_one(driver, pausing, backend, world):
     trip = paying_trip(driver, payment(), payment(), "Paid.")
     reply = run(trip)
@@ -141,6 +143,7 @@ def test_an_expired_request_is_made_again(driver, pausing, backend, world, was_g
 
 
 @pytest.mark.parametrize("tool", ["pay", "tip", "check_out"])
+@pytest.mark.core
 def test_a_rollback_of_the_paused_run_opens_no_incident(driver, pausing, backend, world, tool):
     trip = paying_trip(driver, flight(), call(tool, amount=5))
     run(trip)
@@ -258,6 +261,7 @@ def approve_when_asked(backend):
     return thread
 
 
+@pytest.mark.core
 def test_a_call_waits_in_place_if_the_setting_says_how_long(driver, world):
     with Sandbox(contracts=travel.CONTRACTS, settings=ProducerSettings(approval_within_ms=120_000)) as backend:
         trip, operator = paying_trip(driver, payment(), "Paid."), approve_when_asked(backend)
@@ -265,6 +269,7 @@ def test_a_call_waits_in_place_if_the_setting_says_how_long(driver, world):
         operator.join()
 
 
+@pytest.mark.core
 def test_a_call_waits_in_place_if_it_says_how_long(driver, backend, world):
     def check_out(amount: int) -> dict:
         """Tip the guide."""

@@ -117,6 +117,7 @@ def test_the_models_retry_after_an_error_text_runs_and_is_then_a_repeat(driver, 
         assert (kinds(sandbox), world.booked()) == (incidents, [TAXI])
 
 
+@pytest.mark.core
 def test_an_error_text_is_no_refusal(driver, world):
     contracts = taxi_contract(probe=find_taxi)
     with Sandbox(contracts=contracts) as sandbox:
@@ -126,6 +127,7 @@ def test_an_error_text_is_no_refusal(driver, world):
         assert (kinds(sandbox), world.booked(), world.cancelled()) == ([], [], ["flight Rome", TAXI])
 
 
+@pytest.mark.core
 def test_a_retry_does_not_repeat_an_effect_that_the_probe_finds_after_an_error_text(driver, world):
     contracts = taxi_contract(probe=find_taxi)
     with Sandbox(contracts=contracts) as sandbox:
@@ -223,6 +225,7 @@ def test_a_wrapper_without_a_contract_is_unclassified(driver, backend, world, ca
     assert ("no contract of their own: check_in" in caplog.text) is bool(incidents)
 
 
+@pytest.mark.core
 def test_a_wrapper_that_declares_no_effect_of_its_own_leaves_nothing_to_an_operator(driver, backend, world):
     options = {"contracts": [*travel.CONTRACTS, {"tools": {"stay": {"effect": "none"}}}], "unclassified": "block"}
     with pytest.raises(RolledBack):

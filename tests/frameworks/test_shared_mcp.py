@@ -166,6 +166,7 @@ def test_a_server_without_the_proxy_gets_each_call_once_and_leaves_it_to_an_oper
     assert (len(bytes.fromhex(meta["dev.amends/ask"])), shop.state()) == (16, ("6", []))
 
 
+@pytest.mark.core
 def test_an_order_that_the_model_has_cancelled_is_not_cancelled_again(run, shop):
     turns = call("order", item="mug"), call("cancel", order_id="order-mug-20240117")
     ended, _, _ = run("http", *turns, succeeded=lambda ending: False)

@@ -123,12 +123,14 @@ def test_the_answer_to_a_question_continues_the_task(chat, backend, world):
     assert (world.booked(), backend.incidents()) == (["flight Rome", "taxi Roma"], [])
 
 
+@pytest.mark.core
 def test_without_the_option_a_question_ends_the_task(new_chat, world):
     with pytest.raises(RolledBack):
         new_chat(keep_open=None).ask()
     assert world.cancelled() == ["flight Rome"]
 
 
+@pytest.mark.core
 def test_a_failure_of_the_first_turn_still_fails_the_task(chat, world):
     chat.ask()
     with pytest.raises(RolledBack, match="book_car failed"):
@@ -137,6 +139,7 @@ def test_a_failure_of_the_first_turn_still_fails_the_task(chat, world):
 
 
 @pytest.mark.usefixtures("_only_stored_state")
+@pytest.mark.core
 def test_a_task_lasts_many_turns_and_the_next_one_is_separate(chat, backend, world):
     id = chat.ask()
     for turns in ([hotel(), "And the taxi?"], ["Are you sure?"], [taxi(), "Booked."]):
@@ -148,6 +151,7 @@ def test_a_task_lasts_many_turns_and_the_next_one_is_separate(chat, backend, wor
     assert (world.booked(), world.cancelled()) == (["flight Rome", "hotel Rome", "taxi Roma"], ["flight Oslo"])
 
 
+@pytest.mark.core
 def test_an_equal_call_in_a_later_turn_is_answered_from_the_record(chat, world):
     chat.ask()
     chat.say(flight(), taxi(), "Booked.")
@@ -200,6 +204,7 @@ def test_after_a_rollback_the_next_message_starts_a_task_whose_model_is_told(cha
     assert (chat.workflow_id != id, world.booked()) == (True, ["flight Rome"])
 
 
+@pytest.mark.core
 def test_a_pause_that_expires_as_the_next_message_arrives_starts_a_new_task(chat, backend, world, monkeypatch):
     id, ledger = chat.ask(), type(backend.runtime.ledger)
     write, expired = ledger.write, []
@@ -217,6 +222,7 @@ def test_a_pause_that_expires_as_the_next_message_arrives_starts_a_new_task(chat
     assert backend.incidents() == []
 
 
+@pytest.mark.core
 def test_the_application_can_accept_an_open_task(new_chat, backend, world):
     chat = new_chat(requires=["book_hotel"])
     id = chat.ask()
@@ -227,6 +233,7 @@ def test_the_application_can_accept_an_open_task(new_chat, backend, world):
     assert (chat.workflow_id != id, world.booked(), backend.incidents()) == (True, ["flight Rome", "hotel Rome"], [])
 
 
+@pytest.mark.core
 def test_an_expired_task_cannot_be_accepted(chat, backend):
     id = chat.ask()
     backend.advance("25h")
@@ -259,6 +266,7 @@ def test_a_second_message_is_refused_while_the_first_continues_the_task(framewor
 
 
 @pytest.mark.parametrize("how", ["cancelled", "killed"])
+@pytest.mark.core
 def test_a_continued_task_that_is_stopped_is_undone_whole_before_the_next(chat, needs, backend, world, how):
     needs("cancellation")
     id = chat.ask()
@@ -337,6 +345,7 @@ def test_blocking_runs_keep_and_continue_a_task(chat, needs, backend, world):
 @pytest.mark.parametrize(
     ("rule", "kind"), [(lambda ending: 1 / 0, ZeroDivisionError), (lambda ending: ending.unrecovered, TypeError)]
 )
+@pytest.mark.core
 def test_a_broken_rule_raises_and_loses_nothing(new_chat, backend, world, rule, kind):
     chat = new_chat(keep_open=rule)
     with pytest.raises(kind) as raised:
@@ -347,6 +356,7 @@ def test_a_broken_rule_raises_and_loses_nothing(new_chat, backend, world, rule, 
     assert (len(backend.workflows()), world.booked()) == (1, ["flight Rome", "taxi Roma"])
 
 
+@pytest.mark.core
 def test_the_rule_is_not_asked_about_a_task_that_is_being_rolled_back(new_chat, backend, world):
     asked = []
     chat = new_chat(keep_open=lambda ending: asked.append(ending) or True)

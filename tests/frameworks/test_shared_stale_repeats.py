@@ -70,12 +70,14 @@ def next_turn(trip, *turns):
     asyncio.run(trip.run("Go on."))
 
 
+@pytest.mark.core
 def test_a_value_that_a_sub_agent_has_overwritten_is_written_again(team, needs, backend, world):
     needs("sub_agents")
     asyncio.run(team(write("Rome"), delegation(), write("Rome"), "Done.", inner=[write("Oslo")]).run())
     assert world.itinerary.read_text() == "Rome"
 
 
+@pytest.mark.core
 def test_only_the_charge_that_a_sub_agent_has_refunded_is_made_again(team, needs, backend, world):
     needs("sub_agents")
     orders = ["a", "b", None, "b", "b", "a"]
@@ -86,6 +88,7 @@ def test_only_the_charge_that_a_sub_agent_has_refunded_is_made_again(team, needs
     assert NOT_RUN in trip.script.requests[-1]
 
 
+@pytest.mark.core
 def test_a_rollback_does_not_refund_again_what_a_sub_agent_has_refunded(team, needs, backend, world):
     needs("sub_agents")
     turns = call("charge", order="a"), delegation(), call("charge", order="a"), ModelDown()
@@ -95,6 +98,7 @@ def test_a_rollback_does_not_refund_again_what_a_sub_agent_has_refunded(team, ne
     assert (world.booked(), REFUNDS) == (["charge a"] * 2, ["a"] * 2)
 
 
+@pytest.mark.core
 def test_a_sub_agents_refund_still_counts_in_the_next_turn(team, needs, backend, world):
     needs("sub_agents", "threads")
     trip = team(call("charge", order="a"), delegation(), "More?", inner=[call("refund", order="a")])
@@ -103,6 +107,7 @@ def test_a_sub_agents_refund_still_counts_in_the_next_turn(team, needs, backend,
     assert world.booked() == ["charge a"] * 2
 
 
+@pytest.mark.core
 def test_the_next_turn_writes_a_changed_value_again_but_does_not_book_again(team, needs, backend, world):
     needs("threads")
     trip = team(write("Rome"), flight(), hotel(), "More?")
@@ -113,6 +118,7 @@ def test_the_next_turn_writes_a_changed_value_again_but_does_not_book_again(team
     assert all(f"{tool} {NOT_RUN}" in trip.script.requests[-1] for tool in ("book_flight", "book_hotel"))
 
 
+@pytest.mark.core
 def test_a_report_does_not_deny_the_call_of_a_sub_agent(team, needs, backend, world):
     needs("sub_agents", "threads")
     trip = team(delegation(), "More?", inner=[flight()])

@@ -158,6 +158,7 @@ def test_a_sub_agent_with_its_own_protect_keeps_its_own_options(driver, ask, bac
 
 
 @pytest.mark.parametrize("is_undone", [False, True])
+@pytest.mark.core
 def test_the_parent_can_require_a_tool_of_its_sub_agent(driver, ask, outcome, is_undone):
     script = [hotel(), *([car("Full")] if is_undone else []), "Booked."]
     team = Team(driver, [flight(), ask(), "Done."], hotels=script, options={"requires": ["book_hotel"]})
@@ -166,6 +167,7 @@ def test_the_parent_can_require_a_tool_of_its_sub_agent(driver, ask, outcome, is
     assert outcome() == (([], FLIGHT_AND_HOTEL) if is_undone else (FLIGHT_AND_HOTEL, []))
 
 
+@pytest.mark.core
 def test_the_rule_of_the_parent_sees_the_calls_of_a_sub_agent_and_does_not_judge_it(driver, ask, outcome):
     seen = []
 
@@ -178,17 +180,20 @@ def test_the_rule_of_the_parent_sees_the_calls_of_a_sub_agent_and_does_not_judge
     assert outcome() == (["car Avis", "flight Rome"], [])
 
 
+@pytest.mark.core
 def test_a_sub_agent_recovers_as_the_options_of_its_parent_say(driver, ask, outcome):
     options = {"retries": {"book_car": 1}, "retry_delay": "1ms", "workflow_id": "trip-1", "requires": ["book_flight"]}
     Team(driver, [flight(), ask(), "Done."], hotels=[car("Busy"), "Booked."], options=options).run()
     assert outcome() == (["car Busy", "flight Rome"], [])
 
 
+@pytest.mark.core
 def test_the_call_of_a_sub_agent_recovers_a_failure_of_its_parent(driver, ask, outcome):
     Team(driver, [flight(), car("Full"), ask(), "Done."], hotels=[car("Avis"), "Booked."]).run()
     assert outcome() == (["car Avis", "flight Rome"], [])
 
 
+@pytest.mark.core
 def test_a_required_call_of_a_sub_agent_still_counts_after_a_resume(driver, ask, needs, outcome):
     needs("pauses")
     team = Team(driver, [ask(), flight(), "Done."], hotels=[hotel(), "Booked."], options={"requires": ["book_hotel"]})

@@ -119,6 +119,7 @@ def test_a_stopped_task_is_undone_before_the_next_one_acts(driver, needs, backen
 
 
 @pytest.mark.parametrize("saved", [True, False])
+@pytest.mark.core
 def test_a_dead_task_is_undone_before_the_next_one_acts(driver, needs, backend, world, move, saved):
     needs("threads", "cancellation")
     chat = Chat(driver)
@@ -138,6 +139,7 @@ def test_a_dead_task_is_undone_before_the_next_one_acts(driver, needs, backend, 
     assert_only_the_second_task_remains(backend, world)
 
 
+@pytest.mark.core
 def test_a_stopped_task_is_found_under_the_users_own_ids(driver, needs, backend, world, move):
     needs("threads", "cancellation")
     chat = Chat(driver, workflow_id=lambda thread, task: f"chat:{thread}:{task}:v1")
@@ -197,6 +199,7 @@ def test_a_running_task_is_left_alone(driver, needs, backend, world, move, where
     assert (world.booked(), world.itinerary.read_text()) == (["flight Rome", "hotel Rome"], "Rome")
 
 
+@pytest.mark.core
 def test_a_task_that_stops_after_the_next_one_began_is_undone_before_its_effects(driver, needs, backend, world):
     needs("threads", "cancellation")
     chat, has_begun = Chat(driver), threading.Event()
@@ -237,6 +240,7 @@ def _stays_open_when_stopped(needs):
 
 
 @pytest.mark.usefixtures("_stays_open_when_stopped")
+@pytest.mark.core
 def test_a_stopped_task_stays_open_if_its_policy_says_so(driver, needs, backend, world):
     needs("threads", "cancellation")
     chat = Chat(driver, policy=Policy(failed_by=frozenset({FailedBy.ERROR})))
@@ -251,6 +255,7 @@ def test_a_stopped_task_stays_open_if_its_policy_says_so(driver, needs, backend,
 
 
 @pytest.mark.usefixtures("_stays_open_when_stopped")
+@pytest.mark.core
 def test_a_stopped_task_of_another_thread_is_left_to_its_lease(driver, needs, backend, world):
     needs("threads", "cancellation")
     chat = Chat(driver, lease="1h")
@@ -269,6 +274,7 @@ def test_a_repeated_workflow_id_is_blamed_on_its_function(driver, backend, world
     assert (world.requests(), world.booked(), backend.incidents()) == (["flight Rome"], ["flight Rome"], [])
 
 
+@pytest.mark.core
 def test_a_repeated_workflow_id_still_serves_reads_and_deliberate_replays(driver, needs, backend, world):
     needs("threads")
     turns = flight(), "Booked.", call("search", city="Rome"), "Sunny.", flight(), "Booked before."
@@ -281,6 +287,7 @@ def test_a_repeated_workflow_id_still_serves_reads_and_deliberate_replays(driver
     assert world.requests() == ["flight Rome"]
 
 
+@pytest.mark.core
 def test_the_repeated_id_of_a_failed_task_is_blamed_on_its_function(driver, backend, world):
     trip = Trip(driver, car("Full"), "Sorry.", hotel(), "Booked.", workflow_id=lambda thread, task: "trip")
     with pytest.raises(RolledBack, match="book_car failed"):

@@ -94,12 +94,14 @@ def roll_back(backend, running):
         pytest.param([(pay(504), pay(2)), pay_back(504)], id="with an unknown outcome"),
     ],
 )
+@pytest.mark.core
 def test_each_charge_is_refunded_once(team, backend, turns):
     roll_back(backend, team(*turns, ModelDown()).run())
     assert "order-2" in CHARGES
     assert sorted(REFUNDS) == sorted(CHARGES)
 
 
+@pytest.mark.core
 def test_a_refund_after_a_long_pause_is_not_paid_again(team, needs, backend):
     needs("pauses")
     trip = team((pay(), pay(2)), flight(), pay_back(), ModelDown(), needs_approval=["book_flight"], pause="7d")
@@ -109,12 +111,14 @@ def test_a_refund_after_a_long_pause_is_not_paid_again(team, needs, backend):
     assert REFUNDS == CHARGES == ["order-1", "order-2"]
 
 
+@pytest.mark.core
 def test_an_operator_decides_after_a_partial_refund(team, backend):
     roll_back(backend, team((pay(), pay(2)), call("refund", order="order-1", amount=4), ModelDown()).run())
     assert REFUNDS == ["order-1", "order-2"]
     assert any(each.summary.startswith("charge") for each in backend.incidents())
 
 
+@pytest.mark.core
 def test_a_task_that_succeeds_after_such_a_refund_needs_no_operator(team, backend, caplog):
     asyncio.run(team((pay(), pay(2)), pay_back(), "Done.").run())
     backend.settle()

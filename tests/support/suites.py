@@ -1,0 +1,65 @@
+"""A pytest plugin that divides the tests between `make test` and `make test-slow`, so that each runs in exactly one."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+TESTS = Path(__file__).parents[1]
+EVERYDAY = {
+    TESTS / "unit": "unit tests",
+    TESTS / "scenarios": "scenarios of the whole pipeline, in memory",
+    TESTS / "properties": "properties under generated events",
+    TESTS / "simulation": "tests of the simulation, with crashes and lost messages",
+    TESTS / "integration" / "test_killed_agent.py": "on real Kafka and Redis, with an agent killed inside a call",
+}
+"""What `make test` runs, except for the tests marked `slow`. It needs nothing but Python."""
+SEPARATE = (TESTS / "frameworks", TESTS / "engines")
+"""What `make test-frameworks` runs, each with its own environment or server."""
+
+
+def describe_everyday(path: Path) -> str | None:
+    return next((title for place, title in EVERYDAY.items() if path.is_relative_to(place)), None)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--suite", choices=["everyday", "slow"], help="run what `make test` or `make test-slow` runs")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Skip whole folders, because importing their libraries would take each worker many seconds."""
+    if config.option.suite == "everyday":
+        leads_there = any(place.is_relative_to(collection_path) for place in EVERYDAY)
+        return None if leads_there or describe_everyday(collection_path) else True
+    return True if config.option.suite == "slow" and collection_path in SEPARATE else None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    def suite_of(item: pytest.Item) -> str:
+        return "everyday" if describe_everyday(item.path) and not item.get_closest_marker("slow") else "slow"
+
+    if config.option.suite:
+        items[:] = [item for item in items if suite_of(item) == config.option.suite]
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Keep skipped tests out of `make test`. Outside CI, another operating system may be the reason for one."""
+    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
+    if session.config.option.suite == "everyday" and os.environ.get("CI") and reporter.stats.get("skipped"):
+        reporter.write_line("\nA test of `make test` was skipped. Let it run everywhere, or mark it `slow`.")
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if config.option.suite == "everyday":
+        paths = Counter(report.fspath for report in terminalreporter.stats.get("passed", []))
+        terminalreporter.write_sep("-", "passed")
+        for title in EVERYDAY.values():
+            count = sum(n for path, n in paths.items() if describe_everyday(config.rootpath / path) == title)
+            terminalreporter.write_line(f"{count:>6,} {title}")
+        terminalreporter.write_line(
+            "`make test-all` also tests the integrations, the console, upgrades and the manual."
+        )
