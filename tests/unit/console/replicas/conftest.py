@@ -1,13 +1,14 @@
 import contextlib
 
 import pytest
-from tests.support.console_databases import emptied_postgres_url
+from tests.support.empty_stores import DATABASES, empty_database
 
 from amends.console.store.database import open_database
+from amends.schemas.topics import Topics
 
 
-@pytest.fixture(params=["sqlite", "postgres"])
+@pytest.fixture(params=DATABASES)
 def database(request, tmp_path):
-    location = tmp_path / "console.db" if request.param == "sqlite" else emptied_postgres_url("replicas")
-    with contextlib.closing(open_database(location, "shop")) as opened:
+    location = empty_database(request.param, tmp_path / "console.db")
+    with contextlib.closing(open_database(location, Topics().prefix)) as opened:
         yield opened

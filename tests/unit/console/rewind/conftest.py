@@ -1,7 +1,7 @@
 import contextlib
 
 import pytest
-from tests.support.console_databases import emptied_postgres_url
+from tests.support.empty_stores import empty_database
 from tests.support.rewind_bench import RewindBench
 
 from amends.console.store import Store
@@ -16,7 +16,7 @@ def database():
 
 @pytest.fixture
 def bench(pipeline, tmp_path, database):
-    location = tmp_path / "console.db" if database == "sqlite" else emptied_postgres_url("rewind")
+    location = empty_database(database, tmp_path / "console.db")
     with contextlib.closing(Store(location, Topics())) as store:
         yield RewindBench(pipeline, store)
 

@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 import pytest
+from tests.support.empty_stores import DATABASES
 
 from amends.console.actions.leases import LEASE_MS
 from amends.console.commands.rewind.session import find_exit_code
@@ -31,7 +32,7 @@ def notes(service, rewind):
 
 @pytest.mark.usefixtures("writers")
 class TestTwoWritersOfOneRecord:
-    @pytest.mark.parametrize("database", ["sqlite", "postgres"])
+    @pytest.mark.parametrize("database", DATABASES)
     def test_the_preview_skips_the_newer_one_after_a_rewind_of_the_older_one(self, bench, service):
         bench.rewind(service, bench.preview(service, ids=("old",)))
         bench.evict()
@@ -87,7 +88,7 @@ def test_a_rollback_that_has_not_reached_the_older_writer_in_its_child_counts(be
     assert "rollback of parent" in notes(service, bench.preview(service))["new"]
 
 
-@pytest.mark.parametrize("database", ["sqlite", "postgres"])
+@pytest.mark.parametrize("database", DATABASES)
 def test_a_rollback_that_has_waited_since_before_the_write_counts(bench, service):
     bench.run("old", (bench.overwrite, "ada", 1), agent="other")
     request_rollback(bench, service, "old")

@@ -2,6 +2,7 @@
 
 import pytest
 from starlette.testclient import TestClient
+from tests.support.empty_stores import DATABASES
 
 from amends.console.advisor.service import Advisor
 from amends.console.advisor.settings import AdvisorSettings
@@ -20,7 +21,7 @@ from amends.kafka.settings import KafkaSettings
 from amends.producers import workflow
 from amends.tools import compensable, unclassified
 
-BOTH = pytest.mark.parametrize("database", ["sqlite", "postgres"])
+BOTH = pytest.mark.parametrize("database", DATABASES)
 
 
 def ready(service, rewind):

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from tests.support.empty_stores import DATABASES
 
 from amends.console.actions.bulk import LEASE_MS, RESUMED_WITHIN_MS
 from amends.console.decisions.model import Action, ActionRequest, Target
@@ -13,7 +14,7 @@ from amends.kafka.errors import MaybeWritten, NotWritten
 from amends.producers import workflow
 from amends.schemas.topics import Topics
 
-BOTH = pytest.mark.parametrize("database", ["sqlite", "postgres"])
+BOTH = pytest.mark.parametrize("database", DATABASES)
 
 
 class Killed(BaseException):

@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 import pytest
-from tests.support.console_databases import emptied_postgres_url
+from tests.support.empty_stores import DATABASES, empty_database
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.console.store import Store
@@ -71,7 +71,7 @@ def ledger():
     return ShopLedger(PartitionConfig(breaker=BreakerConfig(failures=0)))
 
 
-@pytest.fixture(params=["sqlite", "postgres"])
+@pytest.fixture(params=DATABASES)
 def database(request):
     """The kind of database. Parametrize a test with it to run that test on only one."""
     return request.param
@@ -85,7 +85,7 @@ def open_store(tmp_path, database):
     def open_one(name=None, topics=None, **options):
         name = name or f"{next(numbers)}.db"
         if name not in places:
-            places[name] = tmp_path / name if database == "sqlite" else emptied_postgres_url(str(len(places)))
+            places[name] = empty_database(database, tmp_path / name, str(len(places)))
         opened.append(Store(places[name], topics or Topics(), **options))
         return opened[-1]
 

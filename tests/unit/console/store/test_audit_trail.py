@@ -6,6 +6,7 @@ import json
 
 import pytest
 from tests.compatibility.golden_console import restored
+from tests.support.empty_stores import POSTGRES
 from tests.support.reports import NOW_MS, decide, in_sqlite, synchronize, totals
 from tests.support.signing import KAFKA, Keys
 from tests.support.workflow_trees import WorkflowTrees
@@ -173,7 +174,7 @@ def test_only_entries_that_a_console_has_signed_count_where_decisions_are_signed
     assert rebuild() == ({}, "4 records")
 
 
-@pytest.mark.parametrize("database", ["postgres"])
+@pytest.mark.parametrize("database", [POSTGRES])
 def test_one_of_the_consoles_that_share_a_database_keeps_the_trail_until_it_falls_silent(open_store):
     first, second = (Trail(open_store("shared")) for _ in range(2))
     turns = [(first, 0), (second, 1), (first, 5_000), (second, 14_000), (second, 16_000), (first, 17_000)]

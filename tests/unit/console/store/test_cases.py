@@ -10,7 +10,7 @@ from decimal import Decimal
 
 import pytest
 from tests.compatibility.golden_records import GOLDEN
-from tests.support.sandbox_console import read_page
+from tests.support.console_pages import read_page
 from tests.support.workflow_trees import WorkflowTrees
 from tests.unit.console.store.conftest import FakeKafka
 

@@ -7,6 +7,7 @@ import traceback
 import psycopg
 import pytest
 from tests.support.console_databases import emptied_postgres_url
+from tests.support.empty_stores import POSTGRES
 
 from amends.common.config.loader import load_settings
 from amends.console.settings import ConsoleSettings
@@ -43,6 +44,7 @@ def test_the_url_of_another_database_is_not_taken_for_a_file():
         load_settings(ConsoleSettings, "console", {"AMENDS_CONSOLE__DATABASE": "mysql://ann:hunter2@localhost/db"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "why"), [("UPDATE {} SET version = 999", "newer amends"), ("DROP TABLE {}", "another program")]
 )
@@ -55,7 +57,7 @@ def test_a_newer_or_foreign_schema_is_refused(statement, why):
         Store(url, Topics())
 
 
-@pytest.mark.parametrize("database", ["postgres"])
+@pytest.mark.parametrize("database", [POSTGRES])
 def test_topic_prefixes_share_a_database_and_lost_connections_are_replaced(ledger, open_store):
     ledger.order("w")
     store = open_store("one")

@@ -28,6 +28,7 @@ def everything(store):
     )
 
 
+@pytest.mark.slow
 def test_restarts_repeats_and_the_order_of_topics_do_not_change_the_result(ledger, open_store):
     ledger.order("fine", end="SUCCEEDED")
     ledger.stuck("stuck")

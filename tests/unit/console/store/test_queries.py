@@ -78,36 +78,36 @@ def test_a_call_that_waits_for_approval_puts_nothing_at_risk(ledger, read):
     assert (decision.outcome, decision.note) == ("ignored", "the arguments have changed: review the current request")
 
 
+SEARCHES = [
+    (WorkflowQuery(), ["100%", "b-1", "a-2", "a-1"]),
+    (WorkflowQuery("a-"), ["a-2", "a-1"]),
+    (WorkflowQuery(" bot "), ["b-1", "a-2"]),
+    (WorkflowQuery("ship"), ["b-1"]),
+    (WorkflowQuery("acme"), ["b-1", "a-1"]),
+    (WorkflowQuery("ch_a-2"), ["a-2"]),
+    (WorkflowQuery("%"), []),
+    (WorkflowQuery("' OR 1 --\x00\ud800"), []),
+    (WorkflowQuery(tenant="acme", agent="bot"), ["b-1"]),
+    (WorkflowQuery("a-", tool="pay", open_only=True), ["a-2"]),
+    (WorkflowQuery(phases=frozenset({Phase.SUCCEEDED, Phase.TURNED})), ["100%", "b-1", "a-1"]),
+    (WorkflowQuery(with_incidents=True), ["100%", "b-1"]),
+    (WorkflowQuery(started_since_ms=1_000_003), ["100%", "b-1"]),
+]
+
+
 @pytest.mark.parametrize("few", [2, 10_000], ids=["common", "rare"])
-@pytest.mark.parametrize(
-    ("query", "expected"),
-    [
-        (WorkflowQuery(), ["100%", "b-1", "a-2", "a-1"]),
-        (WorkflowQuery("a-"), ["a-2", "a-1"]),
-        (WorkflowQuery(" bot "), ["b-1", "a-2"]),
-        (WorkflowQuery("ship"), ["b-1"]),
-        (WorkflowQuery("acme"), ["b-1", "a-1"]),
-        (WorkflowQuery("ch_a-2"), ["a-2"]),
-        (WorkflowQuery("%"), []),
-        (WorkflowQuery("' OR 1 --\x00\ud800"), []),
-        (WorkflowQuery(tenant="acme", agent="bot"), ["b-1"]),
-        (WorkflowQuery("a-", tool="pay", open_only=True), ["a-2"]),
-        (WorkflowQuery(phases=frozenset({Phase.SUCCEEDED, Phase.TURNED})), ["100%", "b-1", "a-1"]),
-        (WorkflowQuery(with_incidents=True), ["100%", "b-1"]),
-        (WorkflowQuery(started_since_ms=1_000_003), ["100%", "b-1"]),
-    ],
-)
-def test_search_finds_the_same_workflows_page_by_page(ledger, read, monkeypatch, few, query, expected):
+def test_search_finds_the_same_workflows_page_by_page(ledger, read, monkeypatch, few):
     monkeypatch.setattr(workflow_queries, "FEW", few)
     ledger.order("a-1", tenant="acme", end="SUCCEEDED")
     ledger.order("a-2", agent="bot")
     ledger.stuck("b-1", agent="bot", tenant="acme", tool="ship")
     ledger.stuck("100%")
     store = read()
-    pages = [store.workflows(query, limit=1)]
-    while pages[-1].next:
-        pages.append(store.workflows(query, pages[-1].next, limit=1))
-    assert ids(store.workflows(query)) == [name for page in pages for name in ids(page)] == expected
+    for query, expected in SEARCHES:
+        pages = [store.workflows(query, limit=1)]
+        while pages[-1].next:
+            pages.append(store.workflows(query, pages[-1].next, limit=1))
+        assert ids(store.workflows(query)) == [name for page in pages for name in ids(page)] == expected, query
 
 
 @pytest.mark.parametrize("name", ["workflows", "incidents", "dead_letters", "audit"])

@@ -9,9 +9,9 @@ from decimal import Decimal
 import pytest
 from msgspec.structs import replace
 from tests.support.action_bench import ActionBench
+from tests.support.console_pages import read_page
 from tests.support.partition_ledger import contract_of
 from tests.support.reports import decide, in_sqlite, totals
-from tests.support.sandbox_console import read_page
 from tests.support.workflow_trees import WorkflowTrees
 
 from amends.console.decisions.model import Action, ActionRequest, Outcome, Target

@@ -6,6 +6,7 @@ import hashlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from tests.support.empty_stores import POSTGRES
 from tests.unit.console.store.conftest import FakeKafka
 
 from amends.console.store import StoreError
@@ -13,7 +14,7 @@ from amends.console.store.writer import StoreResetError
 from amends.kafka.records import Record
 from amends.schemas.facts import Decision, Party
 
-pytestmark = pytest.mark.parametrize("database", ["postgres"])
+pytestmark = pytest.mark.parametrize("database", [POSTGRES])
 
 
 def answers(store):

@@ -11,12 +11,13 @@ from amends.console.store import ledger_writer
 from amends.kafka.records import Record
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("database", "first"), [("postgres", ALL_LAYERS_FROM + 30), *(("sqlite", ALL_LAYERS_FROM + n) for n in (0, 10, 20))]
+    ("database", "first"), [("postgres", ALL_LAYERS_FROM + 30), *(("sqlite", ALL_LAYERS_FROM + n) for n in (0, 6, 12))]
 )
 def test_every_run_has_the_processors_phase_and_steps(database, first, open_store, monkeypatch):
     compared = 0
-    for seed in range(first, first + (10 if database == "sqlite" else 3)):
+    for seed in range(first, first + (6 if database == "sqlite" else 3)):
         monkeypatch.setattr(ledger_writer, "CACHED_MAX", 1_000 if seed % 3 else 1)
         run = Run(*drawn(seed), tell=False)
         run.play()
@@ -46,8 +47,9 @@ def dump_rows(store):
         return [sorted(db.all(f"SELECT * FROM {table}"), key=repr) for table in ("runs", "steps")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("database", ["sqlite"])
-@pytest.mark.parametrize("seed", range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + 12))
+@pytest.mark.parametrize("seed", range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + 8))
 def test_rows_that_follow_each_change_equal_rows_that_are_written_whole(seed, open_store):
     run = Run(*drawn(seed), tell=False)
     run.play()

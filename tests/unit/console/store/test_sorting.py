@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.support.sandbox_console import read_page
+from tests.support.console_pages import read_page
 from tests.support.workflow_trees import WorkflowTrees
 
 from amends.console.api import downloads

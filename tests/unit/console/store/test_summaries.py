@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from tests.support.console_pages import read_page
 from tests.support.partition_ledger import contract_of
-from tests.support.sandbox_console import read_page
 
 from amends.console.store import PayloadsUnavailableError
 from amends.console.store.database import RowRejectedError

@@ -5,6 +5,7 @@ from __future__ import annotations
 import psycopg
 import pytest
 from tests.support.console_databases import new_postgres_url
+from tests.support.empty_stores import POSTGRES
 from tests.support.partition_ledger import contract_of
 from tests.support.signing import KAFKA, Keys
 
@@ -19,7 +20,7 @@ from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, Wor
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import Topics
 
-only_postgres = pytest.mark.parametrize("database", ["postgres"])
+only_postgres = pytest.mark.parametrize("database", [POSTGRES])
 
 
 @pytest.mark.parametrize("end", [None, "SUCCEEDED"])
@@ -74,6 +75,7 @@ def test_a_workflow_id_comes_back_unchanged(ledger, read, name):
     assert store.freshness().unreadable == 0
 
 
+@pytest.mark.slow
 def test_a_database_that_cannot_hold_all_text_is_refused():
     url = new_postgres_url()
     name = url.rpartition("/")[2]

@@ -6,7 +6,7 @@ import html
 import re
 
 import pytest
-from tests.support.sandbox_console import read_page
+from tests.support.console_pages import read_page
 from tests.support.workflow_trees import WorkflowTrees
 
 from amends.console.store import Store
@@ -39,6 +39,7 @@ def list_steps(page):
     return [int(number) for number in re.findall(r'class="ordinal">(\d+)', page)]
 
 
+@pytest.mark.slow
 def test_a_long_workflow_opens_at_its_stuck_step_and_links_reach_every_other(shop, read):
     shop.stuck.add("line-60")
     with shop.pipeline.failing():
@@ -53,6 +54,7 @@ def test_a_long_workflow_opens_at_its_stuck_step_and_links_reach_every_other(sho
     assert list_steps(page) == list(range(120, 0, -1))
 
 
+@pytest.mark.slow
 def test_many_stuck_children_make_a_small_page_and_one_series_of_metrics(shop, read):
     shop.stuck |= {f"invoice-{number}" for number in range(20, 100)}
     with shop.pipeline.failing():
