@@ -31,6 +31,7 @@ def overwriting(files, error=None):
     return write
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [None, ConnectionError()])
 @pytest.mark.parametrize(
     "before",

@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 DECLARE = """
 from amends.producers import workflow
 from amends.tools import compensable

@@ -95,6 +95,7 @@ def test_the_pickle_of_a_dataclass_loads():
     assert pickle.loads(of_a_record) == ShownUndo("a", 2)
 
 
+@pytest.mark.slow
 def test_a_serializer_that_knows_dataclasses_writes_it():
     ormsgpack = pytest.importorskip("ormsgpack")
     assert ormsgpack.packb([Compact("a")]) == ormsgpack.packb([Plain("a")])

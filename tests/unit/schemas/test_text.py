@@ -17,6 +17,7 @@ IDS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", ["sh", "bash"])
 @pytest.mark.parametrize("name", IDS)
 def test_a_shell_passes_the_id_on_unchanged_and_runs_nothing_else(shell, name, tmp_path):

@@ -18,6 +18,8 @@ from amends.testing import Sandbox
 from amends.tools import HttpRefusal, compensable, irreversible
 from amends.tools.described import contract_from
 
+pytestmark = pytest.mark.usefixtures("no_public_certificates")
+
 ERRORS = (requests.HTTPError, httpx.HTTPStatusError, aiohttp.ClientResponseError, urllib.error.HTTPError)
 DISCONNECT, HUGE_HEADER = "disconnect", "huge header"
 
@@ -46,7 +48,7 @@ class Service(BaseHTTPRequestHandler):
 def service():
     with ThreadingHTTPServer(("127.0.0.1", 0), Service) as server:
         server.url = f"http://127.0.0.1:{server.server_port}"
-        threading.Thread(target=server.serve_forever).start()
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.shutdown()
 

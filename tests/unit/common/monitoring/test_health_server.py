@@ -15,6 +15,8 @@ from amends.common.monitoring.health_server import Health, HealthServer
 from amends.processors.runtime.health import prometheus_metrics
 from amends.processors.runtime.watchdog import Progress
 
+pytestmark = pytest.mark.usefixtures("quick_shutdown")
+
 
 class Part:
     def __init__(self) -> None:

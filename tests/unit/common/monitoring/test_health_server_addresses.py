@@ -10,6 +10,8 @@ import pytest
 from amends.common.monitoring.health_server import Health, HealthServer
 from amends.kafka.errors import SettingsWrong
 
+pytestmark = pytest.mark.usefixtures("quick_shutdown")
+
 
 def has_ipv6():
     try:
@@ -27,8 +29,8 @@ needs_ipv6 = pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6
     [
         ("127.0.0.1", "127.0.0.1"),
         ("localhost", "127.0.0.1"),
-        pytest.param("::1", "::1", marks=needs_ipv6),
-        pytest.param("[::1]", "::1", marks=needs_ipv6),
+        pytest.param("::1", "::1", marks=[pytest.mark.slow, needs_ipv6]),
+        pytest.param("[::1]", "::1", marks=[pytest.mark.slow, needs_ipv6]),
     ],
 )
 def test_a_loopback_host_is_served_on_that_address_only(host, address):
@@ -58,6 +60,7 @@ def binds(monkeypatch):
     return asked
 
 
+@pytest.mark.slow
 @needs_ipv6
 @pytest.mark.parametrize(
     ("host", "expected"),

@@ -100,6 +100,7 @@ async def results_of(settings, lane, is_done):
         await asyncio.wait([task])
 
 
+@pytest.mark.slow
 async def test_a_function_that_crashes_affects_no_other_check_and_no_reason_has_a_secret(monkeypatch):
     monkeypatch.setenv("SHOP_TOKEN", "token-0123456789")
     settings = CompensatorSettings(modules=(__name__,), undo_check_ms=60_000)
@@ -117,6 +118,7 @@ async def test_a_function_that_crashes_affects_no_other_check_and_no_reason_has_
     assert "token-0123456789" not in str(found)
 
 
+@pytest.mark.slow
 async def test_a_function_that_hangs_is_ended(monkeypatch):
     monkeypatch.setattr(checker, "CHECK_MS", 200)
     found = await results_of(CompensatorSettings(modules=(__name__,)), "slow", bool)
@@ -183,6 +185,7 @@ def test_a_request_that_cannot_be_sent_never_passes(tmp_path, url, status):
     assert [check.status for _, check in find_checks(loaded_tools(settings), settings)] == [status]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["stripe", "github", "slack"])
 async def test_the_tools_of_a_ready_made_set_share_their_requests(service, name):
     settings = CompensatorSettings(modules=(name,), connections={name: service.connection})
@@ -211,6 +214,7 @@ async def test_a_process_that_does_not_start_is_tried_once_per_round(monkeypatch
     assert (len(starts), found["shop.passes"][0]) == (1, "unknown")
 
 
+@pytest.mark.slow
 async def test_checks_that_only_send_requests_do_not_import_the_tool_modules_again(service, tmp_path, monkeypatch):
     imports = tmp_path / "imports"
     (tmp_path / "counted.py").write_text(

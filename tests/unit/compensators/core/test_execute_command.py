@@ -119,19 +119,20 @@ def test_each_handler_result_maps_to_one_attempt_outcome(answer: CallAnswer, sta
     assert settle.state is SETTLED[status]
 
 
-@pytest.mark.parametrize(
-    ("registry", "before", "clock_ms", "answer", "verify_first"),
-    list(
-        product(
-            ("absent", "busy", "ended", "done", "below", "lease over"),
-            BEFORE,
-            (0, LEASE_MS // 2 - 1, LEASE_MS // 2),
-            (Succeeded(), Uncertain(ERROR)),
-            (None, IsUndone(), IsStillThere(), Inconclusive()),
-        )
-    ),
-)
+@pytest.mark.parametrize("registry", ["absent", "busy", "ended", "done", "below", "lease over"])
+@pytest.mark.parametrize("before", BEFORE)
 def test_the_handler_runs_only_with_a_granted_claim_an_owned_attempt_and_a_fresh_lease(
+    registry: str, before: str
+) -> None:
+    for case in product(
+        (0, LEASE_MS // 2 - 1, LEASE_MS // 2),
+        (Succeeded(), Uncertain(ERROR)),
+        (None, IsUndone(), IsStillThere(), Inconclusive()),
+    ):
+        _check_when_the_handler_runs(registry, before, *case)
+
+
+def _check_when_the_handler_runs(
     registry: str, before: str, clock_ms: int, answer: CallAnswer, verify_first: VerifyAnswer | None
 ) -> None:
     undo = entry(verify=None if verify_first is None else "v", verify_first=verify_first is not None)

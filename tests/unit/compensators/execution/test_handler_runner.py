@@ -44,7 +44,7 @@ from amends.schemas.payload.codec import decode_payload, encode_payload
 from amends.tools.registry import HandlerRegistry
 from amends.tools.step import Step
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 MODULE = "tests.support.misbehaving_tools"
 ROOT = Path(__file__).resolve().parents[4]

@@ -13,6 +13,8 @@ from amends.compensators.execution.mcp_transport import call_mcp_tool
 from amends.tools import NotUndone, Role, Undone, Unknown
 from amends.tools.overrides.request_spec import parse_request_spec
 
+pytestmark = pytest.mark.usefixtures("no_public_certificates")
+
 CALL = {"tool": "cancel", "arguments": {"id": 7}}
 HELLO = {"protocolVersion": "2025-06-18", "capabilities": {"tools": {}}, "serverInfo": {"name": "s", "version": "1"}}
 

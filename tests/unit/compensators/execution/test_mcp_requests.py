@@ -24,6 +24,8 @@ from amends.tools import AlreadyUndone, Role, Unknown
 from amends.tools.overrides.precedence import ContractSources
 from amends.tools.overrides.request_spec import parse_request_spec
 
+pytestmark = [pytest.mark.usefixtures("no_public_certificates"), pytest.mark.slow]
+
 FAR_MS = 120_000
 
 

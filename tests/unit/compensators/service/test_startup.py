@@ -47,6 +47,7 @@ if "pytest" in sys.modules:
 """
 
 
+@pytest.mark.slow
 async def test_a_handler_that_only_this_process_finds_is_an_error_at_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -61,6 +62,7 @@ async def test_a_handler_that_only_this_process_finds_is_an_error_at_start(
     del sys.modules["amends_test_half"]
 
 
+@pytest.mark.slow
 async def test_a_handler_of_the_main_script_is_an_error_at_start() -> None:
     settings = CompensatorSettings(modules=("__main__",), processes=1)
     tools = HandlerRegistry()

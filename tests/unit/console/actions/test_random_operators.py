@@ -37,6 +37,7 @@ def fail_over(pipeline, changelog):
     pipeline.partition.restored(old.folded_to)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_no_refund_is_paid_twice_or_silently_left_unpaid(bench, seed):
     chance, pipeline, bank = random.Random(seed), bench.pipeline, bench.bank

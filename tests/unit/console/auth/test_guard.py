@@ -13,6 +13,8 @@ from amends.console.auth.limits import RateLimiter
 from amends.console.auth.origins import safe_return_path
 from amends.console.auth.rules import requires
 
+pytestmark = pytest.mark.usefixtures("no_public_certificates")
+
 PROXY = {"proxy_user_header": "X-User", "proxy_addresses": ["127.0.0.1"], "default_role": "admin"}
 
 

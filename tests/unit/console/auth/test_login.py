@@ -14,6 +14,8 @@ from amends.console.cli.app import run
 from amends.console.store.database.memory import MemoryDatabase
 from amends.kafka.errors import SettingsWrong
 
+pytestmark = pytest.mark.usefixtures("no_public_certificates")
+
 PROXY = {"proxy_user_header": "X-User", "proxy_roles_header": "X-Groups", "proxy_addresses": ["192.0.2.0/24"]}
 ANN = {"X-User": "ann", "X-Groups": "staff, operator"}
 SECRET = "s" * 20

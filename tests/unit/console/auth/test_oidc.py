@@ -12,7 +12,7 @@ from tests.support.oidc_provider import IGNORE_PROVIDER_WARNINGS, running_provid
 
 from amends.console.store.database.memory import MemoryDatabase
 
-pytestmark = IGNORE_PROVIDER_WARNINGS
+pytestmark = [IGNORE_PROVIDER_WARNINGS, pytest.mark.usefixtures("no_public_certificates")]
 
 
 @pytest.fixture(scope="module")

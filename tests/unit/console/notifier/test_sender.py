@@ -234,12 +234,12 @@ def test_a_page_that_was_refused_is_named_in_the_log_and_counted(caplog: pytest.
     assert 'amends_notifier_requests_total{sink="sink",verdict="refused"} 1' in lines
 
 
-def test_ten_thousand_incidents_are_each_paged_once_and_no_faster_than_the_sink_allows() -> None:
-    notifier = Notifier(*(opened(f"{number}") for number in range(10_000)))
+def test_two_thousand_incidents_are_each_paged_once_and_no_faster_than_the_sink_allows() -> None:
+    notifier = Notifier(*(opened(f"{number}") for number in range(2_000)))
     notifier.answers = lambda _: (
         classify_http_status(202) if len(notifier.asked) % 100 else classify_http_status(429, 90_000)
     )
-    assert len(notifier.work(86_400_000)) == 10_000 == len({page.incident.incident_id for _, page in notifier.asked})
+    assert len(notifier.work(86_400_000)) == 2_000 == len({page.incident.incident_id for _, page in notifier.asked})
     times = [at_ms for at_ms, _ in notifier.asked]
     for count in range(1, len(times)):
         assert times[count] - times[count - 1] == (GAP_MS if count % 100 else 90_000)

@@ -21,10 +21,10 @@ def read_cells(*cells: Cell, delimiter: str = ",") -> list[str]:
 
 @pytest.mark.parametrize("delimiter", [",", ";", "\t"])
 @pytest.mark.parametrize("start", ["", " ", "\t", "\r", "\n", "\u00a0", '"', "a;", 'a;"', "a,", 'a",', "a\n", "a\t"])
-@pytest.mark.parametrize("formula", ["=1+1", "+1+1", "-1+1", "@SUM(A1)", "\uff1d1+1"])
-def test_text_never_becomes_a_formula_whichever_separator_is_assumed(formula: str, start: str, delimiter: str) -> None:
-    cells = read_cells(start + formula, start + formula, delimiter=delimiter)
-    assert not [cell for cell in cells if cell.strip().startswith(formula[0])]
+def test_text_never_becomes_a_formula_whichever_separator_is_assumed(start: str, delimiter: str) -> None:
+    for formula in ("=1+1", "+1+1", "-1+1", "@SUM(A1)", "\uff1d1+1"):
+        cells = read_cells(start + formula, start + formula, delimiter=delimiter)
+        assert not [cell for cell in cells if cell.strip().startswith(formula[0])]
 
 
 def test_numbers_stay_numbers_and_ordinary_text_is_unchanged() -> None:

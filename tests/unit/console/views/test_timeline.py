@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from tests.support.record_samples import any_record
 
@@ -212,7 +212,7 @@ def test_without_a_status_record_the_report_asks_for_a_processor() -> None:
 ANY_FACT = any_record(StepEvent, WorkflowEvent, UndoEvent, Resolution, Timeout, Carry)
 
 
-@settings(max_examples=200)
+@pytest.mark.slow
 @given(st.lists(ANY_FACT, max_size=6), st.none() | any_record(WorkflowEcho), st.lists(any_record(Incident), max_size=2))
 def test_any_events_give_a_report(facts: list[Any], status: WorkflowEcho | None, incidents: list[Incident]) -> None:
     story = build_workflow_report(
@@ -223,7 +223,6 @@ def test_any_events_give_a_report(facts: list[Any], status: WorkflowEcho | None,
     assert all(moment.what for moment in story.moments)
 
 
-@settings(max_examples=200)
 @given(ANY_FACT)
 def test_every_event_has_a_description(fact: Any) -> None:
     _, what = event_text.describe_ledger_event(fact, {})

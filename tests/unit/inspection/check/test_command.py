@@ -96,7 +96,13 @@ def test_modules_and_files_are_shown_in_a_table(check):
     ]
 
 
-@pytest.mark.parametrize("agent", ["trip_tools:plain", "trip_agent:tools", "trip_agent:node", "trip_agent:agent"])
+@pytest.mark.parametrize(
+    "agent",
+    [
+        "trip_tools:plain",
+        *(pytest.param(f"trip_agent:{name}", marks=pytest.mark.slow) for name in ("tools", "node", "agent")),
+    ],
+)
 def test_an_agents_tool_without_a_contract_fails_the_check(check, agent):
     if agent.startswith("trip_agent"):
         pytest.importorskip("langchain")
@@ -111,6 +117,7 @@ def test_an_agents_tool_without_a_contract_fails_the_check(check, agent):
     assert (report["unclassified"], report["unused_contracts"]) == (["send_mail"], ["send_male"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sources", "unclassified"),
     [
@@ -124,6 +131,7 @@ def test_a_protected_agent_is_judged_by_its_own_contracts(check, sources, unclas
     assert json.loads(check(*sources, "--json").stdout)["unclassified"] == unclassified
 
 
+@pytest.mark.slow
 def test_a_contract_that_a_protected_agent_applies_is_not_reported_as_unused(check):
     pytest.importorskip("langchain")
     result = check("trip_protected:with_contracts", "c.yaml", "--json")
@@ -185,6 +193,7 @@ several = [agent, without_tool_node]
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "exit_code"), [("without_tool_node", 2), ("several", 1)])
 def test_an_agent_that_protect_refuses_fails_the_check(check, tmp_path, name, exit_code):
     pytest.importorskip("langchain")
@@ -195,6 +204,7 @@ def test_an_agent_that_protect_refuses_fails_the_check(check, tmp_path, name, ex
     assert "The graph 'LangGraph' has no ToolNode" in result.output
 
 
+@pytest.mark.slow
 def test_a_refusal_while_a_module_is_imported_is_named(check, tmp_path):
     pytest.importorskip("langchain")
     protecting = "from amends.integrations.langchain import protect\nprotect(without_tool_node)"

@@ -1,6 +1,7 @@
 """`amends discover` from each source to an accepted contract whose undo really runs."""
 
 import asyncio
+import functools
 import json
 import sys
 
@@ -17,6 +18,8 @@ from amends.tools.contracts.catalog import Catalog
 from amends.tools.overrides.precedence import ContractSources
 from amends.tools.registry import HandlerRegistry
 from amends.tools.runner import active_runner
+
+pytestmark = pytest.mark.usefixtures("no_public_certificates")
 
 TRAVEL = travel_tools.__name__
 KEY = "sk-not-a-real-key-123"
@@ -70,6 +73,11 @@ def call(contracts, name, function, **arguments):
     return active_runner.get().call(Catalog(contracts).resolve(name).bind(arguments, lambda given: function(**given)))
 
 
+@functools.cache
+def proposed_without_an_llm():
+    return found("python", TRAVEL)[0]
+
+
 def asking(remote, content):
     text = content if isinstance(content, str) else json.dumps({"proposals": content})
     remote.answers(reply(200, {"choices": [{"message": {"content": text}}]}))
@@ -105,6 +113,7 @@ def test_the_handlers_of_a_declared_tool_are_not_tools(tmp_path):
     assert (list(proposed), list(report["without_proposal"])) == (["send_email"], ["order"])
 
 
+@pytest.mark.slow
 def test_langchain_tools(tmp_path, proposals, contracts):
     (tmp_path / "decorated_shop.py").write_text(
         "from langchain_core.tools import tool\nCARTS = set()\n"
@@ -195,6 +204,7 @@ def test_an_openapi_proposal_sends_the_delete(tmp_path, proposals, contracts, re
     assert (remote.requests, box.phase()) == (["DELETE /shops/north/pets/7"], "COMPENSATED")
 
 
+@pytest.mark.slow
 def test_a_proposal_for_a_stdio_server_calls_its_tool(tmp_path, proposals, contracts):
     command = [sys.executable, travel_tools.__file__, str(tmp_path)]
     run("mcp", "--connection", "hotel", "-o", proposals, "--", *command)
@@ -205,6 +215,7 @@ def test_a_proposal_for_a_stdio_server_calls_its_tool(tmp_path, proposals, contr
     assert not (tmp_path / "7").exists()
 
 
+@pytest.mark.slow
 def test_an_http_server_is_only_listed(tmp_path, monkeypatch):
     monkeypatch.setenv("SHOP_TOKEN", TOKEN)
     with mcp_remote(tmp_path / "calls") as url:
@@ -254,7 +265,7 @@ def test_the_llm_finds_an_undo_that_names_do_not(remote, proposals, contracts):
 )
 def test_invalid_llm_output_is_dropped_and_reported(remote, answer, why):
     proposed, report = found(*asking(remote, answer))
-    assert proposed == found("python", TRAVEL)[0]
+    assert proposed == proposed_without_an_llm()
     assert why in report["dropped"][0]
 
 
@@ -307,6 +318,7 @@ def pair_what_is_listed(request):
     return reply(200, {"choices": [{"message": {"content": json.dumps(items)}}]})
 
 
+@pytest.mark.slow
 def test_a_large_api_is_sent_in_bounded_batches_that_keep_each_undo_with_its_tool(tmp_path, remote):
     remote.answer = pair_what_is_listed
     _, report = found(*large_api(tmp_path, remote))
@@ -316,6 +328,7 @@ def test_a_large_api_is_sent_in_bounded_batches_that_keep_each_undo_with_its_too
     assert (sum(each["by"] == "llm" for each in report["proposals"]), report["dropped"]) == (60, [])
 
 
+@pytest.mark.slow
 def test_a_failing_batch_keeps_the_earlier_answers(tmp_path, remote):
     remote.answer = lambda request: pair_what_is_listed(request) if len(remote.seen) == 1 else reply(500)
     proposed, _ = found(*large_api(tmp_path, remote), code=1)

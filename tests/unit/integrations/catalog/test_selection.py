@@ -45,11 +45,13 @@ def lanes_in(folder, *sources, script="main.py"):
     return ran.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_the_names_select_the_sets_without_importing_an_sdk(tmp_path):
     (tmp_path / "github").mkdir()  # a directory is not a module of tools
     assert lanes_in(tmp_path, "stripe", "github", "slack") == ["github slack stripe"]
 
 
+@pytest.mark.slow
 def test_a_users_module_of_tools_keeps_its_name(tmp_path):
     (tmp_path / "github.py").write_text(OWN_TOOLS)
     (tmp_path / "slack.py").write_text("CHANNEL = 'general'")
@@ -57,6 +59,7 @@ def test_a_users_module_of_tools_keeps_its_name(tmp_path):
     assert lanes_in(tmp_path, "github", "amends.integrations.catalog.github") == ["github mine"]
 
 
+@pytest.mark.slow
 def test_a_script_with_the_name_of_a_set_does_not_run_twice(tmp_path):
     assert lanes_in(tmp_path, "slack", script="slack.py") == ["slack"]
 

@@ -16,6 +16,8 @@ from amends.producers import workflow
 from amends.testing import Sandbox
 from amends.tools import ContractError, Secret, compensable, irreversible
 
+pytestmark = pytest.mark.usefixtures("no_public_certificates")
+
 ME = {"http": {"method": "GET", "url": "{base}/me"}, "credentials": "shop"}
 USAGE = {"http": {"method": "GET", "url": "{base}/usage"}, "credentials": "shop"}
 

@@ -204,6 +204,7 @@ with memory_runtime():
 """
 
 
+@pytest.mark.slow
 def test_hanging_checks_time_out_and_the_process_exits():
     done = subprocess.run(
         [sys.executable, "-c", HANGING], cwd=ROOT, capture_output=True, text=True, timeout=60, check=True

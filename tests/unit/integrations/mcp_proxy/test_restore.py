@@ -13,6 +13,8 @@ from amends.integrations.mcp_proxy.stdio import StdioRelay
 from amends.integrations.mcp_proxy.tool_contracts import ToolContracts
 from amends.producers import default_runtime
 
+pytestmark = pytest.mark.slow
+
 CONTRACTS = """
 tools:
   set:

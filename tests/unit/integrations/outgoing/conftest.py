@@ -52,7 +52,7 @@ def with_urllib3(method, url, body, headers):
 
 def with_aiohttp(method, url, body, headers):
     async def send():
-        data = io.BytesIO(body) if body and len(body) > 2**20 else body  # aiohttp warns of large bytes
+        data = io.BytesIO(body) if body and len(body) > 2**17 else body  # aiohttp wants large bodies as files
         async with aiohttp.request(method, url, data=data, headers=headers) as response:
             return Answer(response.status, response.headers, await response.read())
 

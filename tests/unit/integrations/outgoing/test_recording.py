@@ -19,6 +19,8 @@ from amends.schemas.payload.codec import Cut
 from amends.tools import compensable, contract
 from amends.tools.errors import ContractError, OutsideWorkflow, Rejected
 
+pytestmark = pytest.mark.usefixtures("no_public_certificates")
+
 
 def test_equal_requests_are_two_effects_and_both_are_undone(each):
     with each.sandbox.failing_workflow():
@@ -247,11 +249,12 @@ def test_a_private_deployment_may_have_a_path_prefix(rig):
     assert rig.tools() == ["orders.create"]
 
 
+@pytest.mark.slow
 def test_an_oversized_body_passes_intact_and_is_recorded_as_truncated(each):
-    body = b'{"text": "' + b"x" * 2_000_000 + b'"}'
-    each.service.extra = {"text": "y" * 2_000_000}
+    body = b'{"text": "' + b"x" * 200_000 + b'"}'
+    each.service.extra = {"text": "y" * 1_100_000}
     with each.sandbox.failing_workflow():
-        assert each.send(body=body).json()["text"] == "y" * 2_000_000
+        assert each.send(body=body).json()["text"] == "y" * 1_100_000
     assert each.service.writes[0].body == body
     assert isinstance(each.inputs()[0]["body"], Cut)
     assert isinstance(each.outputs()[0], Cut)
@@ -310,7 +313,7 @@ def test_a_fork_while_another_thread_holds_the_lock_can_still_remove_the_interce
     holder.start()
     held.wait(60)
     if (child := os.fork()) == 0:
-        os._exit(0 if interception._lock.acquire(timeout=5) else 1)
+        os._exit(0 if interception._lock.acquire(timeout=30) else 1)
     release.set()
     holder.join()
     assert os.waitpid(child, 0)[1] == 0

@@ -16,6 +16,8 @@ from amends.producers import workflow
 from amends.testing import AgentKilled
 from amends.tools.errors import AlreadyDone, Rejected
 
+pytestmark = pytest.mark.usefixtures("no_public_certificates")
+
 NO_RESPONSE = "RemoteProtocolError|ConnectionError|RemoteDisconnected|ProtocolError|ServerDisconnectedError"
 
 

@@ -25,6 +25,7 @@ def someone_listens() -> bool:
 needs_nobody_there = pytest.mark.skipif(someone_listens(), reason="somebody listens at 127.0.0.1:9092")
 
 
+@pytest.mark.slow
 @needs_nobody_there
 def test_an_unreachable_default_broker_is_an_error_that_names_the_setting() -> None:
     with pytest.raises(SettingsWrong) as raised:
@@ -53,6 +54,7 @@ def test_a_configured_broker_is_not_checked(tmp_path: Path) -> None:
     assert load_kafka_settings(env={"AMENDS_CONFIG_FILE": str(file)}).bootstrap_servers == "127.0.0.1:2"
 
 
+@pytest.mark.slow
 @needs_nobody_there
 @pytest.mark.parametrize("command", [["processor"], ["compensator", "shop"], ["topics", "create"]])
 def test_each_command_reports_a_missing_broker_before_it_waits(command: list[str], tmp_path: Path) -> None:

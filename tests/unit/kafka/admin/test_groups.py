@@ -19,6 +19,7 @@ from amends.local.servers.readiness import wait_for
 from amends.local.supervision.child_process import free_port
 
 
+@pytest.mark.slow
 def test_unreachable_brokers_are_retried_until_the_deadline_and_reported_as_a_timeout() -> None:
     settings = KafkaSettings(bootstrap_servers=f"127.0.0.1:{free_port()}")
     began_at = time.monotonic()

@@ -38,6 +38,7 @@ assert ended == 0, ended
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("made", MADE.values(), ids=MADE.keys())
 def test_a_forked_child_that_lets_go_of_its_parents_handle_does_not_hang(made: str) -> None:
     code = LET_GO_IN_A_CHILD.replace("HANDLE", made)
@@ -49,7 +50,10 @@ def test_every_handle_of_the_client_is_made_where_it_is_safe_after_a_fork() -> N
     kinds, own = {"Producer", "Consumer", "AdminClient"}, (portion("kafka") / "handles.py", SCRIPT)  # it never forks
     called = []
     for path in (path for part in PARTS for path in portion(part).rglob("*.py") if path not in own):
-        tree = ast.parse(path.read_text("utf-8"))
+        source = path.read_text("utf-8")
+        if not any(kind in source for kind in kinds):
+            continue
+        tree = ast.parse(source)
         theirs = {
             name.asname or name.name
             for node in ast.walk(tree)

@@ -69,7 +69,7 @@ def made(server: FakeSchemaRegistry) -> Iterator[Made]:
 
 
 def settings_of(server: FakeSchemaRegistry, **more: Any) -> SchemaRegistrySettings:
-    return SchemaRegistrySettings(**{"url": (server.url,), "again_ms": 50, "request_ms": 1_000, **more})
+    return SchemaRegistrySettings(**{"url": (server.url,), "again_ms": 50, "request_ms": 30_000, **more})
 
 
 def registered(server: FakeSchemaRegistry) -> None:
@@ -154,7 +154,7 @@ def test_a_registry_that_never_answers_holds_a_start_up_for_a_bounded_time(made:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
         begun = time.monotonic()
-        assert not made(url=(url,), start_within_ms=300).start().state.known
+        assert not made(url=(url,), start_within_ms=300, request_ms=1_000).start().state.known
         assert time.monotonic() - begun < 10
 
 
@@ -302,6 +302,7 @@ os.waitpid(child, 0)
 """
 
 
+@pytest.mark.slow
 def test_a_forked_child_keeps_retrying_an_unreachable_registry(server: FakeSchemaRegistry) -> None:
     registered(server)
     server.fault = (503, b"")

@@ -59,6 +59,7 @@ def test_a_server_keeps_its_port_unless_it_is_taken(tmp_path, monkeypatch, capsy
     assert capsys.readouterr().out.count(f"Port {port} is taken") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "contracts", "problem", "file", "fix"),
     [
@@ -80,6 +81,7 @@ def test_the_fix_of_a_broken_source_is_noticed(tmp_path, module, contracts, prob
     assert (sources.report.problem, sources.changed()) == ("", [])
 
 
+@pytest.mark.slow
 def test_up_imports_nothing_of_the_demo():
     code = "import sys, amends.local.up; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()

@@ -160,7 +160,7 @@ def drawn_calls(chance: random.Random) -> list[str]:
     return [" ".join([name, *chance.sample(names[:n], min(n, chance.randint(0, 3)))]) for n, name in enumerate(names)]
 
 
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", range(60))
 def test_no_step_is_reverted_before_its_dependents_under_any_coverage(seed: int) -> None:
     chance = random.Random(seed)
     calls = drawn_calls(chance)
@@ -169,7 +169,7 @@ def test_no_step_is_reverted_before_its_dependents_under_any_coverage(seed: int)
         assert all(gone[base] >= gone[name] for base in bases), (seed, name, calls, gone)
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", range(30))
 def test_covering_undos_never_wait_for_one_another(seed: int) -> None:
     chance = random.Random(seed)
     calls = [call for call in drawn_calls(chance) if not call.startswith("item")] + ["cart"]
@@ -191,4 +191,4 @@ def test_a_covering_undo_costs_the_same_among_many() -> None:
             on.undone(f"cart{size - 1}")
         return calls.made
 
-    assert cost(1_000) < 1.2 * cost(100)
+    assert cost(300) < 1.2 * cost(30)

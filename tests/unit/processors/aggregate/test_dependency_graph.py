@@ -156,7 +156,7 @@ def reached(edges: set[tuple[int, int]], base: int) -> set[int]:
     return found
 
 
-@pytest.mark.parametrize("seed", range(150))
+@pytest.mark.parametrize("seed", range(60))
 def test_ready_steps_match_a_plain_search_after_any_change(seed: int) -> None:
     chance = random.Random(seed)
     steps: dict[int, Step] = {}

@@ -1001,6 +1001,7 @@ def test_no_undo_is_commanded_before_its_dependents_are_closed_or_left_to_an_ope
     assert over == set(bases), seed
 
 
+@pytest.mark.slow
 @pytest.mark.failure_case("C42")
 @pytest.mark.parametrize("shape", ["chain", "apart", "hub"])
 def test_planning_an_event_costs_the_same_among_two_thousand_steps(shape: str) -> None:

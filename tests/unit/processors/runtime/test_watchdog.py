@@ -74,7 +74,7 @@ def test_the_watchdogs_thread_ends_the_process_that_stalls() -> None:
     times = iter(range(0, 1_000_000, 40))
     watchdog = WatchdogThread(100, lambda: Progress(1, lag=1), lambda: next(times), end=end)
     watchdog.start()
-    assert done.wait(5)
+    assert done.wait(60)
     watchdog.stop()
     assert len(ended) == 1
 
@@ -88,6 +88,7 @@ watchdog.WatchdogThread({stall_ms}, watchdog.Progress, lambda: time.monotonic_ns
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hang", "stall_ms", "frozen_max_s", "exit_code"),
     [

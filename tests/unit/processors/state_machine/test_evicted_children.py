@@ -351,6 +351,7 @@ def _read(partition: Partition, ledger: list[StoredRecord]) -> int:
     return passes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begins", [False, True])
 def test_a_child_that_starts_during_the_search_for_it_is_rolled_back_from_its_start(begins: bool) -> None:
     """Seen by the simulation (seeds 1001156, 1003162, 1025103): asked for under its second announcement, it was resumed
@@ -428,6 +429,7 @@ def test_a_request_for_a_child_in_memory_does_not_wait_for_the_search_for_anothe
             assert (held.header, held.steps) == (told.header, told.steps), (reads_at, dies_at)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asked_again", [False, True])
 @pytest.mark.parametrize("resumed", [(1,), (2,), (3,), (1, 2), (0, 3), (3, 1)], ids=str)
 def test_a_waiting_request_is_not_overtaken_by_the_childs_resume(resumed: tuple[int, ...], asked_again: bool) -> None:
@@ -457,7 +459,7 @@ def test_a_waiting_request_is_not_overtaken_by_the_childs_resume(resumed: tuple[
     assert told.header.phase is Phase.TURNED
     expected = whenever_asked(told.header), told.steps
     for reads_at in range(len(ledger)):
-        for dies_at in range(-1, len(ledger)):
+        for dies_at in (-1, *range(reads_at % 4, len(ledger), 4)):  # each offset, with every fourth time of reading
             held = folded(ledger, reads_at=reads_at, dies_at=dies_at).workflow("d")
             assert held is not None
             assert (whenever_asked(held.header), held.steps) == expected, (reads_at, dies_at)

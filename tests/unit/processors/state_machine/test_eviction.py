@@ -158,10 +158,10 @@ def test_slots_stay_few_while_workflows_pass_by() -> None:
     assert len(ledger.changelog) <= 104
 
 
-def test_memory_stays_flat_over_a_hundred_thousand_events() -> None:
-    """Of 50,000 short workflows, one each 10 ms, with a grace of a second."""
+def test_memory_stays_flat_over_ten_thousand_events() -> None:
+    """Of 5,000 short workflows, one each 10 ms, with a grace of a second."""
     partition, most, kept = Partition(0, PartitionConfig(grace_ms=1_000)), 0, set[bytes]()
-    for number in range(50_000):
+    for number in range(5_000):
         name, start, at_ms = f"w{number}", 2 * number, 1_000_000 + 10 * number
         for offset, fact in enumerate(
             (

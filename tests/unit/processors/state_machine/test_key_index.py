@@ -95,6 +95,7 @@ def test_evicted_parents_and_children_that_are_rolled_back_in_turn_cost_one_scan
     assert len(read) < OTHERS + 2 * FAMILIES * 2 * BLOCK_RECORDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_indexed", [False, True])
 def test_a_replay_finds_a_rollback_that_happened_long_after_the_run(is_indexed):
     made = EvictedTrees()
@@ -108,6 +109,7 @@ def test_a_replay_finds_a_rollback_that_happened_long_after_the_run(is_indexed):
     assert (made.undone, made.held("parent-0")) == ([], None)
 
 
+@pytest.mark.slow
 def test_a_heartbeat_timeout_is_judged_by_the_real_idle_gaps_and_not_by_skipped_blocks():
     made = EvictedTrees()
     start = made.start("dead", lease_ms=1_000)

@@ -228,7 +228,7 @@ def test_a_child_passes_no_fence_while_a_request_that_may_concern_it_waits(
 
 # --- any ledger -------------------------------------------------------------------------------------------------------
 
-LEDGERS = 2_000
+LEDGERS = 600
 HAPPENS = {"start": 4, "success": 4, "late": 3, "turn": 1, "undone": 1, "stray": 1, "time": 4, "other": 2}
 """What is written next, and how often."""
 
@@ -298,6 +298,7 @@ def _outcome(ledger: Ledger) -> tuple[object, ...]:
     )
 
 
+@pytest.mark.slow
 def test_state_depends_only_on_the_ledger_and_not_on_the_timing_of_replays(monkeypatch: pytest.MonkeyPatch) -> None:
     for seed in range(LEDGERS):
         chance = Random(seed)

@@ -167,6 +167,7 @@ def count_calls(steps, scenario):
     return calls.made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", ["calls", "calls after a savepoint rollback", "chained undos", "parallel undos"])
 def test_the_cost_of_an_event_does_not_grow_with_the_workflow(scenario):
     short, medium, long = (count_calls(steps, scenario) for steps in (10, 100, 1_000))

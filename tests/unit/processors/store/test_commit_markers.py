@@ -274,6 +274,7 @@ folding = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(folding)
 def test_a_replayed_workflow_is_never_restored_partly_or_from_another_owners_progress(
     done: list[tuple[str, int]],

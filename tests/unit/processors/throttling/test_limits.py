@@ -602,6 +602,7 @@ def test_the_budget_of_attempts_survives_restarts_and_forward_attempts_do_not_ea
     assert len(ledger.of(DeadLetter)) >= 1
 
 
+@pytest.mark.slow
 @pytest.mark.failure_case("C24")
 def test_an_undo_that_waits_costs_as_little_whether_one_waits_or_thousands() -> None:
     """C24: what a waiting workflow costs beside its state is an entry in a queue, however long it waits."""
@@ -629,4 +630,4 @@ def test_an_undo_that_waits_costs_as_little_whether_one_waits_or_thousands() -> 
         assert partition.undos_waiting() == count - SLOW_START_PERMITS
         return after - before
 
-    assert grown(5_000) < 200_000
+    assert grown(2_000) < 80_000

@@ -555,6 +555,7 @@ def test_a_heartbeat_names_the_attempt_and_carries_no_payload(ledger: MemoryLedg
     assert scope.heartbeats.due(opened_at_ms + 301, 0) == []
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this platform")
 def test_a_forked_child_does_not_act_for_its_parents_workflow_and_can_run_its_own() -> None:
     script = """

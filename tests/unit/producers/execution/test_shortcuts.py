@@ -53,6 +53,7 @@ async def test_an_ended_scope_is_freed_without_a_garbage_collection(seat):
         gc.enable()
 
 
+@pytest.mark.slow
 def test_a_heartbeat_thread_without_scopes_serves_the_next_one():
     beaten = threading.Event()
     with memory_runtime() as memory:

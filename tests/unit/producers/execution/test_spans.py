@@ -98,6 +98,7 @@ def test_spans_can_be_switched_off(monkeypatch, spans):
     assert spans() == ()
 
 
+@pytest.mark.slow
 def test_an_agent_without_a_provider_does_not_import_opentelemetry():
     program = """
 import sys

@@ -2,6 +2,8 @@
 
 import time
 
+import pytest
+
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.producers.execution import kafka_ledger
@@ -58,6 +60,7 @@ class BusyCluster:
         return [on(topic)] if topic == holder else []
 
 
+@pytest.mark.slow
 def test_a_lookup_finds_a_status_that_moves_on_while_it_reads(monkeypatch):
     monkeypatch.setattr(kafka_ledger, "RecentReader", BusyCluster)
     monkeypatch.setattr("amends.kafka.admin.status_shards.readable_shards", lambda settings: 8)

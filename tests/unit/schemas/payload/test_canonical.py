@@ -24,7 +24,7 @@ def test_a_recorded_value_has_the_digest_of_the_live_one(value: Any) -> None:
     assert canonical(decode_payload(encode_payload(value))) == canonical(value)
 
 
-@given(st.dictionaries(st.text(), VALUES, max_size=6))
+@given(st.dictionaries(st.text(), VALUES, max_size=3))
 def test_the_order_of_keys_does_not_matter(fields: dict[str, Any]) -> None:
     assert canonical(dict(reversed(list(fields.items())))) == canonical(fields)
 

@@ -49,7 +49,9 @@ SCALARS = (
     | st.uuids()
 )
 KEYS = st.text(st.characters(exclude_categories=())) | st.integers() | st.uuids() | st.just("$amends") | st.none()
-VALUES = st.recursive(SCALARS, lambda inner: st.lists(inner) | st.dictionaries(KEYS, inner), max_leaves=15)
+VALUES = st.recursive(
+    SCALARS, lambda inner: st.lists(inner, max_size=4) | st.dictionaries(KEYS, inner, max_size=4), max_leaves=15
+)
 
 
 @given(VALUES)

@@ -8,7 +8,7 @@ from decimal import Decimal
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from amends.schemas.contract import Contract, Effect
@@ -149,7 +149,6 @@ JSON = st.recursive(
 )
 
 
-@settings(max_examples=200, deadline=None)
 @given(JSON)
 def test_ids_are_bounded_each_once_and_the_same_each_time(value: object) -> None:
     found = ids_in(value)

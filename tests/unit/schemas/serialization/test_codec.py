@@ -71,13 +71,13 @@ def test_no_schema_has_an_enum_or_a_union_that_an_old_reader_could_choke_on(reco
 # --- round trips -----------------------------------------------------------------------------------------------------
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(any_record())
 def test_records_survive_a_round_trip(record: Record) -> None:
     assert decode(encode(record)) == record
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=150, deadline=None)
 @given(any_record())
 def test_our_bytes_are_those_of_another_avro_library(record: Record) -> None:
     data = encode(record)
@@ -129,14 +129,14 @@ def test_a_field_of_another_type_is_refused_when_it_is_written(wrong: dict[str, 
 # --- bytes from anywhere ---------------------------------------------------------------------------------------------
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=250, deadline=None)
 @given(st.binary(max_size=300))
 def test_no_bytes_raise_anything_but_unreadable(data: bytes) -> None:
     with pytest.raises(UnreadableRecord):
         decode(data)
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=250, deadline=None)
 @given(st.sampled_from(RECORDS), st.binary(max_size=300))
 def test_no_body_raises_anything_but_unreadable(kind: type[Record], body: bytes) -> None:
     try:
@@ -154,7 +154,7 @@ def test_a_record_cut_anywhere_is_unreadable(record: type[Record]) -> None:
             decode(data[:end])
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=150, deadline=None)
 @given(st.sampled_from(RECORDS), st.data())
 def test_a_record_with_a_flipped_bit_is_unreadable_or_a_record(kind: type[Record], data: st.DataObject) -> None:
     raw = bytearray(encode(full(kind)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 from typing import Any
 
 import pytest
@@ -47,6 +48,7 @@ def fields_of(schema: Any) -> set[tuple[str, str]]:
     return {(name, field) for name, fields in downgrade._records_of(schema) for field in fields}
 
 
+@functools.cache
 def since(version: str) -> set[tuple[str, str]]:
     """Return the fields, by record, that came after a release, without those of records that came whole."""
     then = {pair for schema in released(version).values() for pair in fields_of(schema)}
@@ -69,14 +71,19 @@ def test_every_field_added_since_a_release_is_classified_as_required_or_droppabl
     assert named <= since(released_versions()[0]), "fields that are in no need of it, or are no fields"
 
 
+@functools.cache
+def oldest_fingerprint(name: str) -> bytes:
+    return fingerprint_of(released(OLDEST)[name])
+
+
 @given(any_record())
 def test_a_downgraded_record_has_the_releases_fingerprint_and_the_same_values(record: Record) -> None:
-    name, schemas = type(record).__name__, released(OLDEST)
+    name = type(record).__name__
     try:
         data = downgrader(OLDEST)(encode(record))
     except NewerThanRelease:
         return
-    assert data[2:10] == fingerprint_of(schemas[name])
+    assert data[2:10] == oldest_fingerprint(name)
     found = decode(data)
     lost = {field for holder, field in since(OLDEST) if holder == name}
     if getattr(record, "origin", Origin.OWN) is not Origin.OWN:  # its undo arguments are replaced by a reason

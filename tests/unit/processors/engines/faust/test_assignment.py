@@ -234,7 +234,7 @@ async def test_a_repair_pass_is_aborted_when_its_partition_is_released(member: M
     sweeping = asyncio.create_task(member.sweeps.sweep(keeper, 0))
     await turns()
     await member.holding.give_up(keep=False)
-    await asyncio.wait_for(sweeping, 10)
+    await asyncio.wait_for(sweeping, 60)
     assert list(member.holding) == []
 
 
@@ -272,7 +272,7 @@ async def test_recovery_does_not_wait_for_a_repair_pass(member: Member, monkeypa
     sweeping = asyncio.create_task(member.asking.late_records(0, 0, StateVersion(0, 0), lambda _: True))
     await turns()
     try:
-        assert await asyncio.wait_for(member.asking.take(frozenset(), frozenset()), 10) == []
+        assert await asyncio.wait_for(member.asking.take(frozenset(), frozenset()), 60) == []
         assert not sweeping.done()
     finally:
         is_over.set()

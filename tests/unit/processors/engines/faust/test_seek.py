@@ -77,6 +77,9 @@ class LedgerConsumer(Consumer):
         else:
             self._read_offset.pop(LEDGER_TP, None)
 
+    async def sleep(self, n: float) -> None:
+        await asyncio.sleep(min(n, 0.01))  # Faust sleeps for a second whenever it finds the partition paused
+
     def assignment(self) -> set[TP]:
         return {LEDGER_TP}
 

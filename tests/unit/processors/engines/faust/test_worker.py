@@ -5,6 +5,10 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 STARTED_WHEN_THE_BROKER_HAD_GONE = """
 from amends.kafka.settings import KafkaSettings
 from amends.processors.engines.faust.worker import make_app
