@@ -43,6 +43,22 @@ OWN = [
     "topics",
     "workflows",
 ]
+IMPORT_ADAPTERS = """
+import importlib, json, sys
+errors = {}
+for name in sys.argv[1:]:
+    try:
+        importlib.import_module(f"amends.integrations.{name}")
+    except ImportError as error:
+        errors[name] = str(error)
+print(json.dumps(errors))
+"""
+PRINT_HELP = """
+import sys
+from amends.console.cli.app import run
+for command in sys.argv[1:]:
+    assert run([command, "--help"]) == 0, command
+"""
 
 
 def run(command: list[str], folder: Path, *, status: int | None = 0) -> str:
@@ -79,11 +95,15 @@ def _files() -> list[str]:
 
 
 def environment(folder: Path, wheel: Path, extras: str) -> Path:
-    """Return the bin folder of a new environment with the wheel in it."""
+    """Return the bin folder of a new environment with the wheel in it.
+
+    pip installs the smallest environment, as most users would. uv installs those with extras, because it is faster.
+    """
     venv.create(folder, with_pip=False)
-    pip = [sys.executable, "-m", "pip", "--python", str(folder / "bin" / "python"), "--disable-pip-version-check"]
-    options = ["--quiet", "--no-compile", "--constraint", str(ROOT / "constraints.txt")]
-    run([*pip, "install", *options, f"amends{extras} @ {wheel.as_uri()}"], folder)
+    python = ["--python", str(folder / "bin" / "python")]
+    install = ["uv", "pip", "install", *python] if extras else ["pip", *python, "install", "--no-compile"]
+    options = ["--quiet", "--constraint", str(ROOT / "constraints.txt")]
+    run([sys.executable, "-m", *install, *options, f"amends{extras} @ {wheel.as_uri()}"], folder)
     return folder / "bin"
 
 
@@ -152,12 +172,17 @@ def test_interception_the_middleware_and_the_gate_need_no_extra(base: Path, tmp_
     run([str(base / "python"), "-c", program], tmp_path)
 
 
+@pytest.fixture(scope="module")
+def import_errors(base: Path) -> dict[str, str]:
+    """The error with which each adapter's import fails in the base installation."""
+    return json.loads(run([str(base / "python"), "-c", IMPORT_ADAPTERS, *ADAPTERS], base))
+
+
 @pytest.mark.parametrize("name", ADAPTERS)
-def test_an_adapter_without_its_library_says_what_to_install(base: Path, name: str, tmp_path: Path) -> None:
+def test_an_adapter_without_its_library_says_what_to_install(import_errors: dict[str, str], name: str) -> None:
     extra = name.replace("_", "-")
     assert extra in PROJECT["optional-dependencies"]
-    output = run([str(base / "python"), "-c", f"import amends.integrations.{name}"], tmp_path, status=1)
-    assert output.endswith(f".whl[{extra}]'\n"), output
+    assert import_errors[name].endswith(f".whl[{extra}]'")
 
 
 @pytest.mark.parametrize("name", READY_MADE)
@@ -196,9 +221,11 @@ def test_every_command_of_the_full_installation_prints_its_help(whole: Path, tmp
     output = run([str(whole / "amends"), "--help"], tmp_path)
     assert "requires amends[" not in output, output
     assert "Failed to load" not in output, output
-    for command in {*OWN, *COMMANDS}:
+    commands = sorted({*OWN, *COMMANDS})
+    helps = run([str(whole / "python"), "-c", PRINT_HELP, *commands], tmp_path)
+    for command in commands:
         assert command in output
-        assert "Usage: amends" in run([str(whole / "amends"), command, "--help"], tmp_path)
+        assert f"Usage: amends {command} " in helps
 
 
 def test_the_version_is_that_of_the_distribution(whole: Path, tmp_path: Path) -> None:
@@ -206,4 +233,4 @@ def test_the_version_is_that_of_the_distribution(whole: Path, tmp_path: Path) ->
 
 
 def test_dependencies_of_the_whole_installation_agree(whole: Path, tmp_path: Path) -> None:
-    run([sys.executable, "-m", "pip", "--python", str(whole / "python"), "check"], tmp_path)
+    run([sys.executable, "-m", "uv", "pip", "check", "--python", str(whole / "python")], tmp_path)

@@ -1,4 +1,4 @@
-"""Import rules: packages respect their layers, and pure modules use no clock, randomness or I/O."""
+"""Import rules: pure modules use no clock, randomness or I/O, and agents need no extra. `make check` checks layers."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 
 import grimp
 import pytest
-from tests.architecture.source_roots import IMPURE, PARTS, PURE, ROOT, portion
+from tests.architecture.source_roots import IMPURE, PARTS, PURE, portion
 
 BASE = ("schemas", "tools", "kafka", "producers")
 EXTRAS = (
@@ -40,12 +40,6 @@ def test_pure_modules_import_no_clock_randomness_or_socket(graph: grimp.ImportGr
 
 def test_every_module_listed_as_pure_exists(graph: grimp.ImportGraph) -> None:
     assert [name for name in PURE if name not in graph.modules] == []
-
-
-def test_the_contracts_of_import_linter_hold() -> None:
-    command = [sys.executable, "-c", "from importlinter.cli import lint_imports_command as c; c()", "--no-cache"]
-    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert run.returncode == 0, run.stdout + run.stderr
 
 
 def test_the_packages_that_agents_import_need_no_extra() -> None:

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import ast
+import re
 from pathlib import Path
 
 from tests.architecture.source_roots import ROOT
 
 # The tests that this module imports are its subject: it runs them against broken code and requires them to fail.
 MUTATION_TESTS = ROOT / "tests" / "simulation" / "test_mutations.py"
+# A file in which "test_" only starts the names of functions needs no parsing.
+MAY_NAME_A_TEST_MODULE = re.compile(r"test_(?<!def test_)(?<!\wtest_)")
 
 
 def imported_test_modules(path: Path) -> list[str]:
+    text = path.read_text("utf-8")
+    if not MAY_NAME_A_TEST_MODULE.search(text):
+        return []
     names: list[str] = []
-    for node in ast.walk(ast.parse(path.read_text("utf-8"))):
+    for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Import):
             names += [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
