@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import ast
 import base64
+import functools
 import importlib
 import itertools
+import json
 import os
 import re
 import shlex
 import subprocess
 import sys
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -57,24 +59,35 @@ def test_code_in_the_documents_compiles_and_its_amends_imports_exist(text: str) 
                 assert hasattr(module, alias.name), f"{node.module} has no {alias.name}"
 
 
-def run_block(text: str, folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
-    program = folder / "document.py"
-    program.write_text(text, "utf-8")
+RunBlock = Callable[..., tuple[int, str]]
+
+
+@pytest.fixture(scope="module")
+def run_block(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunBlock]:
+    """A function that runs a block in a process of its own, and returns its exit status and its output."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AMENDS_")}
-    command = [sys.executable, "-W", "error", str(ROOT / "tests" / "docs" / "run_block.py"), str(program), *options]
-    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False, timeout=60)
+    command = [sys.executable, "-W", "error", str(ROOT / "tests" / "docs" / "run_block.py")]
+    with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as runner:
+
+        def run(text: str, *options: str) -> tuple[int, str]:
+            program = tmp_path_factory.mktemp("block") / "document.py"
+            program.write_text(text, "utf-8")
+            print(json.dumps([str(program), *options]), file=runner.stdin, flush=True)
+            return int(runner.stdout.readline()), program.with_name("output").read_text("utf-8")
+
+        yield run
 
 
 @pytest.mark.parametrize("text", blocks("python run"))
-def test_code_in_the_documents_that_says_it_runs_does(text: str, tmp_path: Path) -> None:
-    run = run_block(text, tmp_path)
-    assert run.returncode == 0, run.stdout + run.stderr
+def test_code_in_the_documents_that_says_it_runs_does(text: str, run_block: RunBlock) -> None:
+    status, output = run_block(text)
+    assert status == 0, output
 
 
 @pytest.mark.parametrize("text", blocks("python"))
-def test_other_code_in_the_documents_runs_on_a_ledger_in_memory(text: str, tmp_path: Path) -> None:
-    run = run_block(text, tmp_path, "--in-memory")
-    assert run.returncode == 0, run.stdout + run.stderr
+def test_other_code_in_the_documents_runs_on_a_ledger_in_memory(text: str, run_block: RunBlock) -> None:
+    status, output = run_block(text, "--in-memory")
+    assert status == 0, output
 
 
 @pytest.mark.parametrize(
@@ -89,8 +102,10 @@ def test_other_code_in_the_documents_runs_on_a_ledger_in_memory(text: str, tmp_p
         ),
     ],
 )
-def test_a_wrong_block_is_noticed(text: str, error: str, tmp_path: Path) -> None:
-    assert error in run_block(text, tmp_path, "--in-memory").stderr
+def test_a_wrong_block_is_noticed(text: str, error: str, run_block: RunBlock) -> None:
+    status, output = run_block(text, "--in-memory")
+    assert status == 1
+    assert error in output
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
@@ -174,9 +189,13 @@ def test_the_faust_engine_accepts_the_client_options_in_the_documents(
     assert (build_faust_credentials(options) is None) == ("security.protocol" not in options)
 
 
+@pytest.fixture(scope="module")
+def known() -> dict[str, str]:
+    return plugins.commands()
+
+
 @pytest.mark.parametrize("words", told_commands())
-def test_commands_in_the_documents_exist_with_their_options(words: list[str]) -> None:
-    known = plugins.commands()
+def test_commands_in_the_documents_exist_with_their_options(words: list[str], known: dict[str, str]) -> None:
     name = words.pop(0)
     assert name in known, f"there is no command {name}"
     command = plugins.load_command(name, known[name])
@@ -190,11 +209,13 @@ def test_commands_in_the_documents_exist_with_their_options(words: list[str]) ->
             assert word.split("=")[0] in options, f"amends {name} has no option {word}"
 
 
+@functools.cache
 def prose(path: Path) -> str:
     """Return a page without its fenced blocks."""
     return FENCE.sub("", path.read_text("utf-8"))
 
 
+@functools.cache
 def anchors(path: Path) -> set[str]:
     """Return the anchors that GitHub generates for a page's headings."""
     found: set[str] = set()
@@ -205,6 +226,7 @@ def anchors(path: Path) -> set[str]:
     return found
 
 
+@functools.cache
 def defined_functions(path: Path) -> set[str]:
     tree = ast.parse(path.read_text("utf-8"))
     return {node.name for node in tree.body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
