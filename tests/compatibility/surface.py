@@ -9,6 +9,7 @@ Record each release once, when it is made. `test_surface.py` compares the curren
 from __future__ import annotations
 
 import argparse
+import functools
 import json
 import re
 import sys
@@ -17,7 +18,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.compatibility.isolation import isolated, without_kafka_clients
+from tests.compatibility.isolation import isolated, replaced, stop_collecting_garbage, without_kafka_clients
 from tests.compatibility.modules import ROOT, collect_documented_modules, collect_importable_modules
 
 SNAPSHOTS = ROOT / "tests" / "data" / "surface"
@@ -47,8 +48,11 @@ def collect() -> dict[str, Any]:
             web_console,
         )
 
+        from amends.console.cli import plugins
+
         objects = python_api.public_objects(name for release in releases for name in release["names"])
-        with without_kafka_clients():
+        # Each lookup of a command would read the entry points of every installed package.
+        with without_kafka_clients(), replaced(plugins.commands, functools.cache(plugins.commands)):
             return {
                 "documented_modules": documented,
                 "modules": modules,
@@ -97,4 +101,5 @@ def main(arguments: Sequence[str] | None = None, snapshots: Path = SNAPSHOTS) ->
 
 
 if __name__ == "__main__":
+    stop_collecting_garbage()
     main()
