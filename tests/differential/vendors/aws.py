@@ -40,6 +40,7 @@ class Aws:
         self._moto = stack.enter_context(moto_server.running_moto(self._honour_tokens))
         self._session = boto3.Session("testing", "not-a-real-secret-key", region_name=REGION)
         kept = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+        kept["MOTO_EC2_LOAD_DEFAULT_AMIS"] = "false"  # moto would build a thousand unused images for each program
         stack.enter_context(patch.dict(os.environ, kept | moto_server.aws_environment(self._moto.url), clear=True))
         stack.enter_context(patch("botocore.retries.standard.ExponentialBackoff.delay_amount", return_value=0))
         for delay in ("DELAY_S", "REMOVAL_DELAY_S"):  # moto's listings never lag
