@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import pytest
+from tests.simulation.tiers import tiered
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.compensators.core.compare_and_restore import compare_with_images
@@ -198,7 +199,7 @@ def _played(schedule: Schedule) -> Play:
 
 
 @pytest.mark.failure_case("C29")
-@pytest.mark.parametrize("known", ["after-image", "writes", "nothing"])
+@pytest.mark.parametrize("known", tiered(["after-image", "writes", "nothing"], in_make_test=1))
 def test_no_schedule_loses_another_writers_value_or_hangs(known: str) -> None:
     played = 0
     for schedule in schedules():

@@ -69,7 +69,7 @@ class Agent:
 
 @pytest.mark.failure_case("C1")
 @pytest.mark.parametrize("kind", [Idempotency.NEITHER, Idempotency.KEY])
-@pytest.mark.parametrize("fence", ["echo", STRICT])
+@pytest.mark.parametrize("fence", ["echo", pytest.param(STRICT, marks=pytest.mark.slow)])
 def test_in_every_order_two_processes_make_an_equal_call_once(kind: Idempotency, fence: str) -> None:
     made = []
     for chosen in combinations(range(2 * STEPS), STEPS):
@@ -99,7 +99,9 @@ def _named(asked: Call, tool_call_id: str) -> Call:
     return replace(asked, tool_call_id=tool_call_id)
 
 
-@pytest.mark.parametrize("knows", [True, False], ids=["who knows of the other", "who does not"])
+@pytest.mark.parametrize(
+    "knows", [pytest.param(True, marks=pytest.mark.slow), False], ids=["who knows of the other", "who does not"]
+)
 @pytest.mark.parametrize("kind", [Idempotency.NEITHER, Idempotency.KEY])
 def test_in_every_order_two_processes_that_wait_for_one_approval_have_one_effect(
     kind: Idempotency, *, knows: bool

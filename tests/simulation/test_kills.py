@@ -5,19 +5,22 @@ from __future__ import annotations
 import pytest
 from tests.simulation.exhaustive import ROLES, double_kills, orders, play_with, points_of, single_kills
 from tests.simulation.external_services import KINDS
+from tests.simulation.tiers import tiered
 
 SHARES = 150
+ORDERS_IN_CI = 4
+"""The first four orders have every kind of service. The others move the kinds to the other positions."""
 
 
 @pytest.mark.failure_case("C4")
-@pytest.mark.parametrize("kinds", list(orders()))
+@pytest.mark.parametrize("kinds", tiered(orders(), in_make_test=1, in_ci=ORDERS_IN_CI))
 def test_a_kill_between_any_two_effects_breaks_no_promise(kinds: tuple[int, ...]) -> None:
     for faults in single_kills(kinds):
         verdict = play_with(kinds, faults)
         assert verdict.broken == [], f"{kinds} with {faults}"
 
 
-@pytest.mark.parametrize("kinds", list(orders())[::4])
+@pytest.mark.parametrize("kinds", tiered(list(orders())[::4], in_make_test=0, in_ci=1))
 def test_a_kill_at_any_point_of_a_rollback_to_a_savepoint_breaks_no_promise(kinds: tuple[int, ...]) -> None:
     """Whoever is killed on the way back to a savepoint, or after it: a resumed agent goes on in the epoch it finds."""
     for faults in single_kills(kinds, goes_back=True):
@@ -25,13 +28,17 @@ def test_a_kill_at_any_point_of_a_rollback_to_a_savepoint_breaks_no_promise(kind
         assert verdict.broken == [], f"{kinds} with {faults}"
 
 
-@pytest.mark.parametrize("number", range(len(KINDS)))
+@pytest.mark.parametrize("number", tiered(range(len(KINDS)), in_make_test=0, in_ci=ORDERS_IN_CI))
 def test_two_kills_break_no_promise_either(number: int) -> None:
     """Every pair of points would be too many: each order of remotes takes its share of them."""
     kinds = list(orders())[number]
     for faults in double_kills(kinds, share=number, shares=SHARES):
         verdict = play_with(kinds, faults)
         assert verdict.broken == [], f"{kinds} with {faults}"
+
+
+def test_the_orders_that_ci_runs_have_every_kind_of_service() -> None:
+    assert {kind for kinds in list(orders())[:ORDERS_IN_CI] for kind in kinds} == set(range(len(KINDS)))
 
 
 def test_every_role_has_points_to_be_killed_at() -> None:

@@ -46,6 +46,8 @@ from tests.unit.producers.flows import test_fencing
 from amends.producers.testing import memory_runtime
 from amends.schemas.facts import UndoStatus
 
+pytestmark = pytest.mark.slow
+
 SEARCH_MAX = 2_000
 
 

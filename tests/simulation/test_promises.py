@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 from tests.simulation.run import ALL_LAYERS_FROM, play
+from tests.simulation.tiers import tiered
 
 from amends.processors.store import workflow_store
 
@@ -177,12 +178,15 @@ MENDED = {
 
 
 @pytest.mark.failure_case("C40")
-@pytest.mark.parametrize("first", range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS, BATCH))
+@pytest.mark.parametrize(
+    "first", tiered(range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS, BATCH), in_make_test=2, in_ci=8)
+)
 def test_every_promise_is_kept_whatever_happens(first: int) -> None:
     for seed in range(first, first + BATCH):
         assert play(seed).broken == [], f"python -m tests.simulation {seed}"
 
 
+@pytest.mark.slow
 def test_undos_with_edited_arguments_keep_every_promise() -> None:
     for seed in range(50):
         found = play(seed, family="hammered", layers=frozenset({"editing"}))
@@ -246,6 +250,7 @@ def test_regression_seeds_with_layers_keep_every_promise(story: tuple[int, str, 
     assert play(seed, family=family, layers=frozenset(layers.split(","))).broken == [], FORCED[story]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", ["drawn", "hammered"])
 def test_every_failure_policy_keeps_every_promise(family: str) -> None:
     for seed in range(100, 125):
@@ -253,6 +258,7 @@ def test_every_failure_policy_keeps_every_promise(family: str) -> None:
         assert found.broken == [], f"seed {seed}, {family}, policies and savepoints"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layer", ["covering", "taking back"])
 def test_a_step_reverted_by_something_other_than_its_own_undo_is_undone_once(layer: str) -> None:
     for seed in range(100, 125):
@@ -260,6 +266,7 @@ def test_a_step_reverted_by_something_other_than_its_own_undo_is_undone_once(lay
         assert found.broken == [], f"seed {seed}, hammered, {layer}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", ["drawn", "hammered"])
 def test_open_workflows_survive_ledger_retention(family: str) -> None:
     for seed in range(25):
@@ -267,6 +274,7 @@ def test_open_workflows_survive_ledger_retention(family: str) -> None:
         assert found.broken == [], f"seed {seed}, {family}, retention"
 
 
+@pytest.mark.slow
 def test_closed_workflows_that_are_stored_as_bytes_keep_every_promise(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -275,6 +283,7 @@ def test_closed_workflows_that_are_stored_as_bytes_keep_every_promise(
         assert play(seed).broken == [], f"seed {seed}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beside", ["", "forgetting,families,folding anew", "retention,savepoints,abandoning"])
 def test_stored_workflows_and_status_shards_keep_every_promise(beside: str) -> None:
     for seed in range(25):
@@ -282,12 +291,13 @@ def test_stored_workflows_and_status_shards_keep_every_promise(beside: str) -> N
         assert found.broken == [], f"python -m tests.simulation {seed} --layers 'stored,shards,{beside}'"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", MENDED)
 def test_regression_seeds_keep_every_promise(seed: int) -> None:
     assert play(seed).broken == [], f"python -m tests.simulation {seed}: {MENDED[seed]}"
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS // 5, BATCH))
+@pytest.mark.parametrize("first", tiered(range(0, SEEDS // 5, BATCH), in_make_test=0, in_ci=2))
 def test_promises_that_do_not_depend_on_assumption_a1_hold_without_it(first: int) -> None:
     """Sleepers wake with a call in hand: undone twice is only what rests on `verify`, and nothing hangs."""
     for seed in range(first, first + BATCH):
@@ -302,6 +312,7 @@ def test_the_seed_determines_the_timeline() -> None:
     assert play(7, tell=True).story == play(7, tell=True).story
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beside", ["", "savepoints,odd tools,policies,plans", "covering,taking back,forgetting"])
 def test_abandoned_calls_are_undone_alone_or_reported(beside: str) -> None:
     for seed in range(50):

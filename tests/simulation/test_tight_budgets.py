@@ -16,6 +16,7 @@ RUNS = 60
 BREAKER = BreakerConfig(failures=1, pause_ms=1_500, pause_cap_ms=6_000, incident_ms=3_000)
 
 
+@pytest.mark.slow
 def test_tight_budgets_hold_undos_up_and_break_no_promise(monkeypatch: pytest.MonkeyPatch) -> None:
     held_back, admit = 0, Admission.admit
 
