@@ -16,6 +16,7 @@ CLUSTER = "1.30.0"
 """The Kubernetes version that helm assumes, which otherwise depends on its build."""
 
 Object = dict[str, Any]
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # libyaml's is ten times as fast
 
 
 @dataclass(frozen=True)
@@ -38,7 +39,7 @@ class Helm:
         """Return what the chart is rendered to. Asserts that it can be."""
         done = self.run("template", RELEASE, str(CHART), "--namespace", "there", values=values)
         assert done.returncode == 0, done.stderr
-        return Objects([found for found in yaml.safe_load_all(done.stdout) if found])
+        return Objects.parse(done.stdout)
 
     def refusal(self, values: Mapping[str, Any]) -> str:
         """Return why the chart can't be rendered. Asserts that it can't."""
@@ -52,6 +53,10 @@ class Objects:
     """Kubernetes objects."""
 
     all: list[Object]
+
+    @classmethod
+    def parse(cls, text: str) -> Objects:
+        return cls([found for found in yaml.load_all(text, _LOADER) if found])
 
     def of(self, *kinds: str) -> list[Object]:
         return [found for found in self.all if found["kind"] in kinds]

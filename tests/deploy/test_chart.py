@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import functools
 import json
 import re
 import shutil
@@ -142,12 +143,18 @@ def test_helm_lint_passes(helm: Helm) -> None:
         assert done.returncode == 0, done.stdout + done.stderr
 
 
+@functools.cache
+def validate(text: str) -> None:
+    """Validate an object that is given as JSON, once: most objects are the same in several cases."""
+    for version in KUBERNETES:
+        kubernetes_validate.validate(json.loads(text), version, strict=True)
+
+
 def test_every_object_is_valid_for_kubernetes(case: Objects) -> None:
     for found in case.all:
         if found["apiVersion"].startswith("monitoring.coreos.com"):  # Kubernetes' own schemas have no such kind
             continue
-        for version in KUBERNETES:
-            kubernetes_validate.validate(found, version, strict=True)
+        validate(json.dumps(found))
 
 
 def test_no_two_objects_share_a_name(case: Objects) -> None:

@@ -5,7 +5,6 @@ import json
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-import yaml
 from tests.deploy.rendered import CHART, RELEASE, Objects, environment
 from tests.support.http_server import served
 
@@ -52,7 +51,7 @@ def cluster(directory, installed=None):
 def render(helm, *options, **values):
     done = helm.run("template", RELEASE, str(CHART), "--namespace", "there", *options, values=VALUES | values)
     assert done.returncode == 0, done.stderr
-    return Objects([found for found in yaml.safe_load_all(done.stdout) if found])
+    return Objects.parse(done.stdout)
 
 
 def counts(made):
