@@ -15,8 +15,9 @@ def test_pyright_strict_sees_types_untouched() -> None:
     assert found.returncode == 0, found.stdout + found.stderr
 
 
-def test_mypy_strict_sees_types_untouched(tmp_path: Path) -> None:
+def test_mypy_strict_sees_types_untouched() -> None:
+    """mypy runs in the repository's root, so it reuses the cache of `make check`."""
     root = FOLDER.parent.parent
-    command = [sys.executable, "-m", "mypy", "--cache-dir", str(tmp_path), str(FOLDER / "api.py")]
+    command = [sys.executable, "-m", "mypy", str(FOLDER / "api.py")]
     found = subprocess.run(command, capture_output=True, text=True, check=False, cwd=root)
     assert found.returncode == 0, found.stdout + found.stderr
