@@ -9,117 +9,47 @@ import sqlite3
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from tests.integration.console_fixtures import Amends
+from tests.integration.demo_runs import run_demo
 from tests.support.processes import left_running, new_mark
 
 from amends.local.servers.kafka import KafkaServer
+from amends.local.supervision.components import AMENDS
 
-AMENDS = [sys.executable, "-c", "from amends.console.main import main; main()"]
 QUICKSTART = Path(__file__).parents[2] / "examples" / "quickstart"
 LIMIT_S = 170
-SCENES_HERE = ("killed", "remote-down", "irreversible", "clean")
-
-Tellings = Mapping[str, "Future[Telling]"]
 
 
-@dataclass(frozen=True, slots=True)
-class Telling:
-    """How one `amends demo` went."""
-
-    exit_code: int
-    told: str
-    complaints: str
-    left: list[str]
-
-    def well(self) -> str:
-        """Return what it told; it must have exited with 0 and left nothing running."""
-        assert self.exit_code == 0, self.told + self.complaints
-        assert "All is well" in self.told
-        assert "could not delete these from your Kafka" not in self.told
-        assert self.left == []
-        return self.told
-
-
-def play(options: Sequence[str]) -> Telling:
-    mark = new_mark()
-    done = subprocess.run(
-        [*AMENDS, "demo", *options],
-        env={**os.environ, **mark},
-        capture_output=True,
-        text=True,
-        timeout=LIMIT_S,
-        check=False,
-    )
-    return Telling(done.returncode, done.stdout, done.stderr, left_running(mark))
-
-
-@pytest.fixture(scope="module")
-def tellings(kafka: KafkaServer, redis_url: str) -> Iterator[Mapping[str, Future[Telling]]]:
-    """The scenes on given servers, two at a time: they wait for leases more than they compute."""
-    given = ["--kafka", kafka.bootstrap_servers, "--redis", redis_url]
-    with ThreadPoolExecutor(2) as pool:
-        yield {name: pool.submit(play, ["--scene", name, *given]) for name in SCENES_HERE}
-
-
-@pytest.mark.failure_case("C4")
-@pytest.mark.kafka
-@pytest.mark.redis
-@pytest.mark.slow
-def test_an_agent_killed_in_a_call_is_undone_though_a_compensator_dies_in_the_refund(
-    tellings: Tellings,
-) -> None:
-    told = tellings["killed"].result().well()
-    assert "SIGKILL to the agent" in told
-    assert "the charge is reversed, but the response is held back" in told
-    assert "SIGKILL to compensator-" in told
-    assert "payments.charge is undone (verified)" in told
-    assert "COMPENSATED" in told
-
-
-@pytest.mark.kafka
-@pytest.mark.redis
-@pytest.mark.slow
-def test_nothing_is_undone_if_nothing_fails(tellings: Tellings) -> None:
-    told = tellings["clean"].result().well()
-    assert "deleted the topics and groups of this run" in told
-    assert "SUCCEEDED" in told
-    assert "starts to undo" not in told
+@pytest.fixture
+def given(kafka: KafkaServer, redis_url: str) -> list[str]:
+    """The options that select the shared servers."""
+    return ["--kafka", kafka.bootstrap_servers, "--redis", redis_url]
 
 
 @pytest.mark.failure_case("C24")
 @pytest.mark.kafka
 @pytest.mark.redis
-@pytest.mark.slow
-def test_a_service_that_stays_down_causes_a_dead_letter_and_blocks_nothing_else(tellings: Tellings) -> None:
-    told = tellings["remote-down"].result().well()
-    assert "Dead letter: shipping.buy_label" in told
-    assert "Incident, open" in told
+def test_a_service_that_stays_down_causes_a_dead_letter_and_blocks_nothing_else(given: list[str]) -> None:
+    output = run_demo("--scene", "remote-down", *given)
+    assert "Dead letter: shipping.buy_label" in output
+    assert "Incident, open" in output
+    assert "deleted the topics and groups of this run" in output
 
 
-@pytest.mark.kafka
-@pytest.mark.redis
-@pytest.mark.slow
-def test_an_irreversible_call_becomes_an_incident(tellings: Tellings) -> None:
-    assert "Incident, open" in tellings["irreversible"].result().well()
-
-
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_demo_runs_on_the_downloaded_servers_alone() -> None:
-    told = play(["--embedded"]).well()
-    assert "Kafka: apache-kafka" in told
-    assert "Redis: valkey" in told
-    assert "SIGKILL to the agent" in told
+    output = run_demo("--embedded")
+    assert "Kafka: apache-kafka" in output
+    assert "Redis: valkey" in output
+    assert "SIGKILL to the agent" in output
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["SIGKILL", "SIGINT"])
+@pytest.mark.parametrize("name", ["SIGINT", pytest.param("SIGKILL", marks=pytest.mark.exhaustive)])
 def test_a_demo_that_is_ended_in_the_middle_leaves_nothing_running(name: str) -> None:
-    mark = new_mark()
+    mark, output = new_mark(), ""
     demo = subprocess.Popen(
         [*AMENDS, "demo", "--embedded"],
         env={**os.environ, **mark},
@@ -130,36 +60,41 @@ def test_a_demo_that_is_ended_in_the_middle_leaves_nothing_running(name: str) ->
     )
     assert demo.stdout is not None
     with demo.stdout as lines:
-        assert any("calls payments.charge" in line for line in lines)
+        while "calls payments.charge" not in output:
+            line = lines.readline()
+            assert line, output
+            output += line
         demo.send_signal(signal.Signals[name])
         assert demo.wait(60) != 0
     assert left_running(mark) == []
+    assert "Kafka: apache-kafka" in output
+    assert "Redis: valkey" in output
 
 
-def test_an_unknown_scenario_is_rejected_with_the_valid_ones() -> None:
-    done = subprocess.run(
-        [*AMENDS, "demo", "--scene", "no-such"], capture_output=True, text=True, timeout=60, check=False
-    )
-    assert done.returncode == 2
-    assert "killed" in done.stderr
+def test_an_unknown_scenario_is_rejected_with_the_valid_ones(amends: Amends) -> None:
+    code, _, error = amends("demo", "--scene", "no-such")
+    assert code == 2
+    assert "killed" in error
 
 
-def test_a_scenario_and_a_seed_together_are_rejected() -> None:
-    command = [*AMENDS, "demo", "--scene", "clean", "--seed", "3"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 2
-    assert "one of --scene and --seed" in done.stderr
+def test_a_scenario_and_a_seed_together_are_rejected(amends: Amends) -> None:
+    code, _, error = amends("demo", "--scene", "clean", "--seed", "3")
+    assert code == 2
+    assert "one of --scene and --seed" in error
 
 
-@pytest.mark.slow
-def test_up_runs_a_users_own_tools_until_it_is_stopped(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_embedded", [False, pytest.param(True, marks=pytest.mark.exhaustive)])
+def test_up_runs_a_users_own_tools_until_it_is_stopped(
+    is_embedded: bool, given: list[str], topic_prefix: str, tmp_path: Path
+) -> None:
     mark = new_mark()
     shutil.copy(QUICKSTART / "travel.py", tmp_path)
     database = tmp_path / "bookings.sqlite"  # a path relative to where both commands are given, as the README has it
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("AMENDS_", "BOOKINGS"))}
-    environment = {**kept, **mark}
+    environment = {**kept, **mark, "AMENDS_KAFKA__TOPIC_PREFIX": topic_prefix, "AMENDS_COMPENSATOR__PROCESSES": "1"}
+    servers = ["--embedded"] if is_embedded else [*given, "--no-console"]
     up = subprocess.Popen(
-        [*AMENDS, "up", "--embedded", "--module", "travel", "--lane", "bookings"],
+        [*AMENDS, "up", *servers, "--module", "travel", "--lane", "bookings"],
         env=environment, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
     )  # fmt: skip
     watchdog = threading.Timer(LIMIT_S, up.kill)

@@ -24,7 +24,6 @@ def trip(*options, before="pass"):
 
 @pytest.mark.kafka
 @pytest.mark.redis
-@pytest.mark.slow
 def test_the_flight_and_the_hotel_are_cancelled_when_no_car_is_left(kafka, redis_url):
     done = trip("--kafka", kafka.bootstrap_servers, "--redis", redis_url)
     told = done.stdout
@@ -43,7 +42,7 @@ def test_without_langchain_the_extra_is_named():
     assert install_command("langchain") in done.stderr
 
 
-def test_the_trip_cannot_be_attached():
-    done = trip("--attach")
-    assert done.returncode == 2
-    assert "starts its own compensator" in done.stderr
+def test_the_trip_cannot_be_attached(amends):
+    code, _, error = amends("demo", "--scene", "trip", "--attach")
+    assert code == 2
+    assert "starts its own compensator" in error

@@ -18,7 +18,6 @@ pytestmark = pytest.mark.skipif(
 )
 
 
-@pytest.mark.slow
 def test_an_agents_writes_in_a_third_party_benchmark_are_restored(tmp_path: Path) -> None:
     figures = tmp_path / "figures.json"
     command = [sys.executable, "-m", "bench.tau2", "--cases", str(CASES), "--lease", "6s", "--json", str(figures)]
