@@ -47,7 +47,7 @@ class CompensatorRig:
 
     def settings(self, **more: object) -> CompensatorSettings:
         given = {"modules": (MODULE,), "redis_url": self.redis_url, "registry_prefix": self.kafka.topic_prefix}
-        return CompensatorSettings.model_validate({**given, "health_port": 0, **more})
+        return CompensatorSettings.model_validate({**given, "health_port": 0, "processes": 1, **more})
 
     @contextlib.asynccontextmanager
     async def worker(self, **more: object) -> AsyncIterator[Worker]:
@@ -72,6 +72,7 @@ class CompensatorRig:
             "AMENDS_KAFKA__LANES": LANE,
             "AMENDS_KAFKA__PARTITIONS": str(self.kafka.partitions),
             "AMENDS_KAFKA__REPLICATION_FACTOR": "1",
+            "AMENDS_COMPENSATOR__PROCESSES": "1",
             "AMENDS_COMPENSATOR__REDIS_URL": self.redis_url,
             "AMENDS_COMPENSATOR__REGISTRY_PREFIX": self.kafka.topic_prefix,
         }
@@ -157,7 +158,7 @@ def compensator_rig(kafka: KafkaServer, topic_prefix: str, redis_url: str, folde
 
 
 def with_topics_of(kafka: KafkaServer, topic_prefix: str) -> KafkaSettings:
-    settings = settings_of(kafka, topic_prefix).model_copy(update={"lanes": (LANE,)})
+    settings = settings_of(kafka, topic_prefix, partitions=2).model_copy(update={"lanes": (LANE,)})
     create_topics(settings)
     eventually(lambda: not check_topics(settings))
     return settings

@@ -36,6 +36,7 @@ class ManualProcessor:
 
     settings: KafkaSettings
     publisher: Publisher
+    reader: PartitionReader
     partition: Partition = field(init=False)
     now_ms: int = 0
 
@@ -45,10 +46,9 @@ class ManualProcessor:
         )
 
     def read(self, topic: str, start: int = 0) -> list[Record]:
-        with PartitionReader(self.settings) as reader:
-            tp = TopicPartition(topic, 0)
-            ends = reader.ends(topic, [0])
-            return [record for batch in reader.read({tp: start}, ends) for record in batch] if ends[tp] else []
+        tp = TopicPartition(topic, 0)
+        ends = self.reader.ends(topic, [0])
+        return [record for batch in self.reader.read({tp: start}, ends) for record in batch] if ends[tp] else []
 
     def turn(self, wait_ms: int = 0) -> None:
         """Fold what is new and write what follows; then let `wait_ms` pass, and fold the Timeouts due by then."""
@@ -92,8 +92,8 @@ def processor(kafka: KafkaServer, topic_prefix: str, monkeypatch: pytest.MonkeyP
     create_topics(settings)
     for name in ("topic_prefix", "partitions", "replication_factor", "bootstrap_servers"):
         monkeypatch.setenv(f"AMENDS_KAFKA__{name.upper()}", str(getattr(settings, name)))
-    with Publisher(settings) as publisher:
-        yield ManualProcessor(settings, publisher)
+    with Publisher(settings) as publisher, PartitionReader(settings) as reader:
+        yield ManualProcessor(settings, publisher, reader)
 
 
 @pytest.fixture

@@ -1,12 +1,19 @@
-"""Builds the environment of a processor process, and reads the topics that it writes."""
+"""Runs a processor in a thread or builds the environment of its process, and reads the topics that it writes."""
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
+from amends.kafka.admin.status_shards import WritableShards
 from amends.kafka.consume.base import HEAD
 from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.settings import KafkaSettings
+from amends.processors.engines.transactional.engine import TransactionalEngine
+from amends.processors.service.run import state_machine_factory
+from amends.processors.settings import ProcessorSettings
 from amends.schemas.serialization.codec import Record, decode
 
 
@@ -20,6 +27,20 @@ def environment(kafka: KafkaSettings) -> dict[str, str]:
         "AMENDS_PROCESSOR__APPLICATION_ID": kafka.topic_prefix,
         "AMENDS_PROCESSOR__CHECKPOINT_MS": "5000",
     }
+
+
+@contextlib.contextmanager
+def processor_thread(kafka: KafkaSettings) -> Iterator[None]:
+    """Run the default engine without the cost of starting an interpreter."""
+    settings = ProcessorSettings(application_id=kafka.topic_prefix)
+    engine = TransactionalEngine(kafka, settings, state_machine_factory(kafka, settings, WritableShards(kafka)))
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(engine.run)
+        try:
+            yield
+        finally:
+            engine.stop()
+            running.result()
 
 
 def read(kafka: KafkaSettings, topic: str) -> list[Record]:

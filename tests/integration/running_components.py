@@ -85,6 +85,7 @@ def compensator(
     settings: KafkaSettings, redis_url: str, log: Path, module: str = MODULE, **told: str
 ) -> Iterator[None]:
     variables = {
+        "AMENDS_COMPENSATOR__PROCESSES": "1",
         **told,
         "AMENDS_COMPENSATOR__REDIS_URL": redis_url,
         "AMENDS_COMPENSATOR__REGISTRY_PREFIX": settings.topic_prefix,

@@ -13,6 +13,7 @@ from tests.support.kafka_helpers import ROOT, with_topics
 
 from amends.compensators.service.dead_letter import headers_for
 from amends.console.cli.exit_codes import NOT_FOUND, OK
+from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.produce.publisher import Publisher
 from amends.schemas.commands import DeadLetter
 from amends.schemas.facts import Failure, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
@@ -34,8 +35,8 @@ def real(kafka, topic_prefix, amends, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     for name in ("DeadLetter", "Incident"):
         Path(f"{name}.avsc").write_text(amends("schemas", "show", name)[1])
-    with Publisher(settings) as publisher:
-        yield ManualProcessor(settings, publisher)
+    with Publisher(settings) as publisher, PartitionReader(settings) as reader:
+        yield ManualProcessor(settings, publisher, reader)
 
 
 def waiting(processor):

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from tests.integration.console_fixtures import Amends
-from tests.integration.processor_helpers import environment, read
+from tests.integration.processor_helpers import processor_thread, read
 from tests.support.kafka_helpers import eventually
 
 from amends.console.cli.app import run
@@ -84,15 +84,9 @@ def settings(kafka: KafkaServer, topic_prefix: str, monkeypatch: pytest.MonkeyPa
 
 
 @pytest.fixture
-def processor(settings: KafkaSettings, tmp_path: Path) -> Iterator[None]:
-    with (tmp_path / "processor").open("wb") as log:
-        command = [str(Path(sys.executable).with_name("amends")), "processor"]
-        process = subprocess.Popen(command, env=environment(settings), stdout=log, stderr=log)
-        try:
-            yield
-        finally:
-            process.kill()
-            process.wait()
+def processor(settings: KafkaSettings) -> Iterator[None]:
+    with processor_thread(settings):
+        yield
 
 
 @pytest.fixture

@@ -28,6 +28,7 @@ from amends.local.servers.kafka import KafkaServer
 from amends.local.servers.readiness import answers
 from amends.local.supervision.child_process import free_port
 from amends.processors.engines.faust.worker import EXIT_LATE, STOP_S
+from amends.processors.runtime import engine_switch
 from amends.processors.runtime.engine_switch import TwoEnginesError
 from amends.processors.runtime.interfaces import BEFORE_CHECKPOINT, OtherEngineError
 from amends.processors.service.startup_checks import TopicsRefusedError, check_start
@@ -50,7 +51,6 @@ AMENDS = [str(BIN / "amends"), "processor"]
 FAUST_APP = [str(BIN / "faust"), "-A", "amends.processors.faust_app"]
 WITH_WEB = [*FAUST_APP, "worker", "-l", "info"]
 WORKER = [*WITH_WEB, "--without-web"]
-EITHER_FIRST = [(FAUST, TRANSACTIONS), (TRANSACTIONS, FAUST)]
 
 
 @pytest.fixture
@@ -134,7 +134,9 @@ def status_of(host: str, port: int, path: str) -> int:
         connection.close()
 
 
-@pytest.mark.parametrize("command", [AMENDS, WORKER], ids=["amends processor", "faust worker"])
+@pytest.mark.parametrize(
+    "command", [AMENDS, pytest.param(WORKER, marks=pytest.mark.exhaustive)], ids=["amends processor", "faust worker"]
+)
 def test_a_worker_applies_events_reports_health_and_stops_on_sigterm_after_a_last_checkpoint(
     command: list[str], settings: KafkaSettings, tmp_path: Path
 ) -> None:
@@ -160,7 +162,10 @@ def test_a_worker_started_as_any_faust_app_has_its_web_server_on_loopback_and_sh
         assert status_of("127.0.0.1", port, "/table/amends-state/") == 404
 
 
-@pytest.mark.parametrize(("command", "told"), [("agents", "amends.fold"), ("tables", "amends-state")])
+@pytest.mark.parametrize(
+    ("command", "told"),
+    [("agents", "amends.fold"), pytest.param("tables", "amends-state", marks=pytest.mark.exhaustive)],
+)
 def test_fausts_own_commands_answer_without_a_broker(command: str, told: str) -> None:
     nowhere = environment(KafkaSettings(bootstrap_servers=f"127.0.0.1:{free_port()}"))
     done = subprocess.run([*FAUST_APP, command], env=nowhere, capture_output=True, text=True, timeout=60, check=False)
@@ -211,34 +216,24 @@ def test_an_option_that_it_cannot_express_is_refused(command: list[str], setting
     assert "Traceback" not in done.stderr
 
 
-@pytest.mark.parametrize(("first", "second"), EITHER_FIRST)
-def test_two_engines_on_one_application_id_are_rejected_with_a_message(
+@pytest.mark.parametrize(("first", "second"), [(FAUST, TRANSACTIONS), (TRANSACTIONS, FAUST)])
+def test_a_second_engine_on_one_application_id_is_rejected_at_its_start_or_else_by_the_broker(
     world: KafkaWorld, first: str, second: str
 ) -> None:
     create_topics(world.kafka, first)
-    world.engine = first
+    world.engine, group = first, world.kafka.topic_prefix
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(20))
     create_topics(world.kafka, second)
-    code, words = refused(world.kafka, AMENDS, second)
-    assert code == 78, words
-    assert f"group {world.kafka.topic_prefix} has 1 member(s) of another engine" in words
-    assert "AMENDS_PROCESSOR__ENGINE" in words
+    with pytest.raises(TwoEnginesError, match=rf"group {group} has 1 member\(s\) of another engine") as refusal:
+        check_start(world.kafka, refold=False, engine=second, application_id=group)
+    assert refusal.value.exit_code == 78
+    assert "AMENDS_PROCESSOR__ENGINE" in str(refusal.value)
     world.await_folded(ledger.write(20))
     assert world.state() == ledger.expected
 
-
-@pytest.mark.parametrize(("first", "second"), EITHER_FIRST)
-def test_a_member_of_another_engine_that_joins_at_the_same_time_is_rejected_by_the_broker(
-    world: KafkaWorld, first: str, second: str
-) -> None:
-    """Both looked before either was there; the contract's process doesn't look at all."""
-    create_topics(world.kafka, first)
-    world.engine = first
-    ledger = ExpectedState(world)
-    world.start("a")
-    world.await_folded(ledger.write(20))
+    # Two that start at the same time both pass that check. The contract's process skips it.
     world.engine = second
     world.start("b")
     words = world.why_it_ended("b")
@@ -295,8 +290,9 @@ def test_a_refold_starts_before_the_groups_offset_and_drops_state_that_is_not_in
 ) -> None:
     """No fact comes to say that the group stands too far on; and more than one batch is to be read again."""
     ledger = ExpectedState(world)
+    written = ledger.write(2_400)
     world.start("a")
-    world.await_folded(ledger.write(2_400))
+    world.await_folded(written)
     world.stop("a")
     known = world.state()
     topic, mark = world.kafka.topics.changelog(FAUST), VersionStamp(StateVersion(0, 10_000), 1)
@@ -360,16 +356,21 @@ def test_a_changelog_that_another_program_wrote_to_is_refused_with_what_to_do(se
 
 
 @pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
-def test_a_ledger_has_one_application_id_and_an_application_id_one_ledger(world: KafkaWorld, engine: str) -> None:
+def test_a_ledger_has_one_application_id_and_an_application_id_one_ledger(
+    world: KafkaWorld, engine: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     world.engine, ours = engine, world.kafka.topic_prefix
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(20))
     other = KafkaSettings(**(world.kafka.model_dump(exclude_unset=True) | {"topic_prefix": f"{ours}-staging"}))
     create_topics(other, engine)
-    second = [(world.kafka, f"{ours}-second")] if engine == FAUST else []  # the other's: see test_processor.py
-    for kafka, application_id in (*second, (other, ours)):
-        code, words = refused(kafka, AMENDS, engine, AMENDS_PROCESSOR__APPLICATION_ID=application_id)
+    monkeypatch.setattr(engine_switch, "SESSION_OVER_S", 3)  # the member is alive, so no wait would see it expire
+    with pytest.raises(engine_switch.ApplicationIdError, match="AMENDS_PROCESSOR__APPLICATION_ID") as refusal:
+        check_start(other, refold=False, engine=engine, application_id=ours)
+    assert refusal.value.exit_code == 78
+    if engine == FAUST:
+        code, words = refused(world.kafka, AMENDS, engine, AMENDS_PROCESSOR__APPLICATION_ID=f"{ours}-second")
         assert (code, "AMENDS_PROCESSOR__APPLICATION_ID" in words) == (78, True), words
     world.await_folded(ledger.write(20))
     assert world.state() == ledger.expected

@@ -13,8 +13,6 @@ from tests.integration.stub_processor import Answerer
 from amends.kafka.admin.topics import create_topics
 from amends.kafka.settings import KafkaSettings
 
-pytestmark = pytest.mark.parametrize("library", ["gevent", "eventlet"])
-
 
 def run_agent(library, when, **settings):
     done = subprocess.run(
@@ -32,7 +30,15 @@ def run_agent(library, when, **settings):
 
 
 @pytest.mark.kafka
-@pytest.mark.parametrize("when", ["early", "late"])
+@pytest.mark.parametrize(
+    ("library", "when"),
+    [
+        ("gevent", "late"),
+        ("eventlet", "early"),
+        pytest.param("eventlet", "late", marks=pytest.mark.exhaustive),
+        pytest.param("gevent", "early", marks=pytest.mark.exhaustive),
+    ],
+)
 def test_concurrent_workflows_run_and_resume(library, when, kafka, topic_prefix):
     servers = kafka.bootstrap_servers
     settings = KafkaSettings(bootstrap_servers=servers, topic_prefix=topic_prefix, partitions=2, replication_factor=1)
@@ -45,6 +51,7 @@ def test_concurrent_workflows_run_and_resume(library, when, kafka, topic_prefix)
     assert output == {"outcomes": ["Succeeded"] * 3, "world": [f"charge {name} 1" for name in "abc"]}
 
 
+@pytest.mark.parametrize("library", ["gevent", pytest.param("eventlet", marks=pytest.mark.exhaustive)])
 def test_observe_mode_runs_every_call_while_kafka_is_down(library):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

@@ -19,7 +19,7 @@ SLOW_START_MS = 20_000
 """A session within which a process comes back on a machine that has much else to do."""
 
 
-@pytest.fixture(params=[TRANSACTIONS, FAUST])
+@pytest.fixture
 def world(
     request: pytest.FixtureRequest, kafka: KafkaServer, topic_prefix: str, tmp_path: Path
 ) -> Iterator[KafkaWorld]:
@@ -28,6 +28,7 @@ def world(
     made.close()
 
 
+@pytest.mark.parametrize("world", [TRANSACTIONS, FAUST], indirect=True)
 def test_of_two_processes_with_one_instance_id_the_older_exits_with_a_message(
     world: KafkaWorld,
 ) -> None:
@@ -46,6 +47,7 @@ def test_of_two_processes_with_one_instance_id_the_older_exits_with_a_message(
     assert world.state() == ledger.expected
 
 
+@pytest.mark.parametrize("world", [TRANSACTIONS, pytest.param(FAUST, marks=pytest.mark.exhaustive)], indirect=True)
 def test_a_process_restarted_under_its_instance_id_regains_its_partitions_without_a_rebalance(
     world: KafkaWorld,
 ) -> None:

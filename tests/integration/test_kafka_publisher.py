@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from collections.abc import Iterator
 import pytest
 from tests.support.kafka_helpers import ROOT, eventually, settings_of, with_topics
 
-from amends.kafka import HEAD, Ack, MaybeWritten, NotWritten, PartitionReader, Publisher, create_topics
+from amends.kafka import HEAD, Ack, KafkaSettings, MaybeWritten, NotWritten, PartitionReader, Publisher, create_topics
 from amends.kafka.monitoring.broker_check import MetadataPing
 from amends.local.servers.kafka import KafkaServer, start_kafka
 
@@ -36,12 +37,20 @@ publisher.close()
 """
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def broker() -> Iterator[KafkaServer]:
-    """A broker that is a child process, never a container."""
+    """A broker that is a child process, never a container. Each test leaves it running."""
     server = start_kafka()
     yield server
     server.stop()
+
+
+@pytest.fixture
+def closed_port() -> Iterator[int]:
+    """A port that refuses connections, as that of a killed broker does."""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        yield closed.getsockname()[1]
 
 
 def warm_up(settings):
@@ -94,12 +103,9 @@ def write_while_frozen(broker: KafkaServer, prefix: str) -> list[bytes | None]:
         return [r.value for batch in reader.read(dict.fromkeys(ends, HEAD), ends) for r in batch]
 
 
-def test_a_broker_that_is_gone_leaves_nothing_in_doubt_and_nothing_unanswered(
-    broker: KafkaServer, topic_prefix: str
-) -> None:
-    settings = with_topics(broker, topic_prefix)
+def test_a_broker_that_is_gone_leaves_nothing_in_doubt_and_nothing_unanswered(closed_port: int) -> None:
+    settings = KafkaSettings(bootstrap_servers=f"127.0.0.1:{closed_port}")
     topic = settings.topics.ledger
-    broker.kill()
     answers: list[object] = []
     with Publisher(settings, deadline_ms=1_000) as publisher:
         for _ in range(20):
@@ -116,17 +122,22 @@ def test_a_publisher_goes_on_when_the_broker_is_back(broker: KafkaServer, topic_
     # This broker comes back without memory: it does not know the client's producer id any more.
     settings = with_topics(broker, topic_prefix)
     warm_up(settings)
+    ping = MetadataPing(settings)
+    assert ping()
     with Publisher(settings, deadline_ms=3_000) as publisher:
         publisher.publish_sync(settings.topics.ledger, key=b"k", value=b"before")
         broker.kill()
         shutil.rmtree(broker.folder / "data")
+        was_answered = ping()
         broker.restart()
+        assert not was_answered
         create_topics(settings)
         answers: list[object] = []
         while not any(isinstance(answer, Ack) for answer in answers):
             publisher.send(settings.topics.ledger, key=b"k", value=b"after", on_done=answers.append)
             publisher.flush()
             assert len(answers) < 9, answers
+    eventually(ping)
 
 
 def test_records_beyond_the_queue_limit_are_rejected_or_wait(kafka: KafkaServer, topic_prefix: str) -> None:
@@ -161,15 +172,3 @@ def test_a_write_to_a_missing_topic_is_a_definite_failure(kafka: KafkaServer, to
     settings = settings_of(kafka, topic_prefix)
     with Publisher(settings, deadline_ms=6_000) as publisher, pytest.raises(NotWritten):
         publisher.publish_sync(settings.topics.ledger, key=b"k", value=b"")
-
-
-@pytest.mark.kafka
-def test_the_metadata_ping_fails_during_an_outage_and_succeeds_after_it(
-    own_kafka: KafkaServer, topic_prefix: str
-) -> None:
-    asks = MetadataPing(with_topics(own_kafka, topic_prefix))
-    assert asks()
-    own_kafka.kill()
-    assert not asks()
-    own_kafka.restart()
-    eventually(lambda: asks() or None)

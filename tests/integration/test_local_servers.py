@@ -191,7 +191,7 @@ def test_damaged_data_is_refused_and_left_as_it_is(killed_data, tmp_path, patter
     assert read_files(folder) == before
 
 
-@pytest.mark.parametrize("start", [start_kafka, start_redis])
+@pytest.mark.parametrize("start", [pytest.param(start_kafka, marks=pytest.mark.exhaustive), start_redis])
 def test_a_second_server_is_kept_out_of_a_folder_that_is_in_use(start, tmp_path, request):
     first = start(data_dir=tmp_path)
     request.addfinalizer(first.stop)
@@ -210,7 +210,6 @@ def test_a_taken_port_is_refused_before_anything_is_written(start, tmp_path):
 
 
 @pytest.mark.kafka
-@pytest.mark.slow
 def test_kafka_starts_although_another_process_has_taken_its_controller_port(tmp_path, monkeypatch, request):
     with socket.create_server(("127.0.0.1", 0)) as other:
         ports = [free_port(), other.getsockname()[1]]
@@ -222,7 +221,6 @@ def test_kafka_starts_although_another_process_has_taken_its_controller_port(tmp
 
 
 @pytest.mark.kafka
-@pytest.mark.slow
 def test_two_processes_that_fetch_the_jars_at_once_both_get_them_whole(tmp_path: Path) -> None:
     program = (
         "from amends.local.servers import kafka_jars as jars; "

@@ -24,7 +24,7 @@ from amends.kafka import KafkaSettings, PartitionReader, Publisher, Record, crea
 from amends.kafka.consume.base import HEAD
 from amends.kafka.schema_registry.client import SchemaRegistryClient
 from amends.kafka.schema_registry.settings import SchemaRegistrySettings
-from amends.kafka.schema_registry.subjects import schema_json
+from amends.kafka.schema_registry.subjects import register, schema_json
 from amends.local.servers.kafka import KafkaServer
 from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import AMENDS, ManagedProcess, ManagedProcesses
@@ -125,6 +125,10 @@ class Deployment:
             if r.value is not None and name.encode() in (b"", r.key)
         }
 
+    def register_schemas(self) -> None:
+        with SchemaRegistryClient(SchemaRegistrySettings(url=(self.registry.url,))) as client:
+            assert not [subject for subject in register(client) if subject.problems]
+
     def strangers(self, name: str, schema: dict[str, Any]) -> tuple[int, bytes]:
         """Register another program's schema; return its id and the STARTED of a workflow, written with it."""
         with SchemaRegistryClient(SchemaRegistrySettings(url=(self.registry.url,))) as client:
@@ -157,6 +161,10 @@ def deployment(kafka: KafkaServer, redis_url: str, topic_prefix: str, tmp_path: 
         **variables_of(settings, redis_url),
         "AMENDS_COMPENSATOR__REGISTRY_PREFIX": topic_prefix,
         "AMENDS_PROCESSOR__APPLICATION_ID": topic_prefix,
+        "AMENDS_COMPENSATOR__PROCESSES": "1",
+        # With an instance id, a restarted component need not wait for the session of a killed one to end.
+        "AMENDS_COMPENSATOR__INSTANCE_ID": "only",
+        "AMENDS_PROCESSOR__INSTANCE_ID": "only",
         "AMENDS_SCHEMA_REGISTRY__AGAIN_MS": "200",
     }
     parts = ManagedProcesses(environment, tmp_path, where=ROOT)
@@ -168,7 +176,7 @@ def deployment(kafka: KafkaServer, redis_url: str, topic_prefix: str, tmp_path: 
 @pytest.mark.parametrize("engine", [TRANSACTIONS, pytest.param(FAUST, marks=pytest.mark.exhaustive)])
 def test_the_expiry_s_empty_records_disturb_no_undo_in_either_framing(deployment: Deployment, engine: str) -> None:
     topics, environment = deployment.kafka.topics, {"AMENDS_PROCESSOR__ENGINE": engine}
-    assert deployment.command("schemas", "register", **deployment.url).returncode == 0
+    deployment.register_schemas()
     deployment.processor(**environment)
     deployment.agent("waiting", **deployment.url)
     for registry in (deployment.url, {}):  # they lie between the call and its undo, where the compensator reads
@@ -223,11 +231,11 @@ def test_both_framings_share_a_topic_and_a_registry_outage_stops_nothing(
     assert {row["workflow_id"] for row in json.loads(shown.stdout)} == set(names), shown.stderr
 
 
-@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+@pytest.mark.parametrize("engine", [TRANSACTIONS, pytest.param(FAUST, marks=pytest.mark.exhaustive)])
 def test_third_party_records_are_read_and_an_unknown_schema_id_is_dead_lettered_byte_for_byte(
     deployment: Deployment, engine: str
 ) -> None:
-    assert deployment.command("schemas", "register", **deployment.url).returncode == 0
+    deployment.register_schemas()
     deployment.processor(AMENDS_SCHEMA_REGISTRY__UNKNOWN_WITHIN_MS="500", AMENDS_PROCESSOR__ENGINE=engine)
     known, value = deployment.strangers("stranger", with_a_mood())
     nobodys = frame(4711) + value[5:]
@@ -249,7 +257,7 @@ def test_third_party_records_are_read_and_an_unknown_schema_id_is_dead_lettered_
 
 
 def test_a_processor_that_never_reached_the_registry_exits_and_loses_nothing(deployment: Deployment) -> None:
-    assert deployment.command("schemas", "register", **deployment.url).returncode == 0
+    deployment.register_schemas()
     _, value = deployment.strangers("stranger", with_a_mood())
     deployment.write("stranger", value)
     deployment.registry.fault = (503, b"away")

@@ -85,7 +85,7 @@ def start(kafka, topic_prefix, tmp_path, monkeypatch):
     Path("amends.toml").write_text(
         f'[kafka]\nbootstrap_servers = "{kafka.bootstrap_servers}"\ntopic_prefix = "{topic_prefix}"\n'
         f'partitions = 2\nreplication_factor = 1\n[processor]\napplication_id = "{topic_prefix}"\n'
-        "[console]\nport = 0\n[notifier]\ngroup_wait_ms = 0\n"
+        "[compensator]\nprocesses = 1\n[console]\nport = 0\n[notifier]\ngroup_wait_ms = 0\n"
     )
     replicas = []
 
@@ -109,7 +109,6 @@ def refunds() -> list[str]:
     return sorted(Path("refunds").read_text().split()) if Path("refunds").exists() else []
 
 
-@pytest.mark.slow
 def test_two_replicas_undo_once_through_crashes_and_a_drain(start, kafka, topic_prefix, monkeypatch):
     with_topics(kafka, topic_prefix, partitions=2)
     with pager.serving() as slack:
@@ -159,8 +158,8 @@ def test_missing_topics_are_reported_with_the_command_that_creates_them(start, k
 def test_redis_is_used_only_if_it_is_configured(start, kafka, topic_prefix):
     with_topics(kafka, topic_prefix, partitions=2)
     assert prepare(["shop"], [], None)[0].environment["AMENDS_COMPENSATOR__REDIS_URL"] == ""
-    with open("amends.toml", "a") as file:
-        file.write('[compensator]\nredis_url = "unix:///nowhere"\n')
+    file = Path("amends.toml")
+    file.write_text(file.read_text().replace("[compensator]", '[compensator]\nredis_url = "unix:///nowhere"'))
     assert "AMENDS_COMPENSATOR__REDIS_URL" not in prepare(["shop"], [], None)[0].environment
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka.admin import NewPartitions
-from tests.integration.processor_helpers import environment, read
+from tests.integration.processor_helpers import environment, processor_thread, read
 from tests.support.kafka_helpers import eventually, settings_of
 from tests.upgrades.history import release
 from tests.upgrades.previous import path_of
@@ -153,20 +153,20 @@ def test_both_agents_of_a_workflow_learn_of_a_rollback_after_a_failover(settings
 
 
 @pytest.mark.usefixtures("only_shards")
-def test_a_write_wakes_a_reader_that_rests_on_a_shared_shard(settings, processor, agent, monkeypatch):
+def test_a_write_wakes_a_reader_that_rests_on_a_shared_shard(settings, stack, agent, monkeypatch):
     monkeypatch.setattr(status_reader, "REST_AFTER_S", 0.5)
     monkeypatch.setattr(status_reader, "REST_S", 3_600.0)
     create_topics(settings)
-    processor()
+    stack.enter_context(processor_thread(settings))
     idle, busy, names = agent(3), agent(3), itertools.count()
     with workflow("w", runtime=idle) as wf:
         eventually(lambda: succeed(f"f{next(names)}", busy) or idle.ledger._status_reader._is_resting)
     assert wf.outcome == Succeeded()
 
 
-def test_a_process_that_only_follows_receives_every_status(settings, processor, agent):
+def test_a_process_that_only_follows_receives_every_status(settings, stack, agent):
     create_topics(settings)
-    processor()
+    stack.enter_context(processor_thread(settings))
     runner, heard = agent(3), []
     succeed("warm-up", runner)
     agent(6).ledger.follow("w", lambda status: heard.append(status.phase))
@@ -217,7 +217,7 @@ def test_a_lookup_works_after_the_topic_is_deleted(settings, agent):
 
 
 @pytest.mark.parametrize("is_idle", [True, False])
-def test_an_agent_works_after_the_topic_is_deleted(settings, processor, agent, monkeypatch, is_idle):
+def test_an_agent_works_after_the_topic_is_deleted(settings, stack, agent, monkeypatch, is_idle):
     create_topics(settings)
     runtime = agent(3)
     runtime.ledger.follow("w", lambda status: None)()
@@ -226,11 +226,10 @@ def test_an_agent_works_after_the_topic_is_deleted(settings, processor, agent, m
             patch.setattr(status_reader, "QUIET_AFTER_S", 0.0)
             eventually(lambda: not runtime.ledger._status_reader._next)
     delete_status_topic(settings)
-    processor()
+    stack.enter_context(processor_thread(settings))
     succeed("w", runtime)
 
 
-@pytest.mark.slow
 def test_agents_work_beside_a_processor_of_the_last_release(settings, processor, agent, caplog, tmp_path):
     create_topics(settings.model_copy(update={"records_of": "0.3.0"}))  # earlier releases refuse a tuned changelog
     processor(release("0.2.0", tmp_path))
@@ -245,7 +244,6 @@ def test_agents_work_beside_a_processor_of_the_last_release(settings, processor,
     assert used_shards(settings) == set()
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("only_shards")
 def test_an_agent_of_the_last_release_finishes_a_routed_workflow(settings, processor, agent, tmp_path):
     create_topics(settings)
@@ -257,7 +255,6 @@ def test_an_agent_of_the_last_release_finishes_a_routed_workflow(settings, proce
         eventually(lambda: phase_of(wf) is Phase.SUCCEEDED)
 
 
-@pytest.mark.slow
 def test_an_open_workflow_learns_of_a_rollback_after_the_topic_is_deleted(settings, processor, agent):
     create_topics(settings)
     processor()

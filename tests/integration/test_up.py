@@ -18,6 +18,7 @@ from tests.support.kafka_helpers import eventually
 
 from amends.common.config.dev_server import DevServer
 from amends.kafka.admin.cleanup import delete_topics
+from amends.kafka.admin.groups import describe_group
 from amends.kafka.settings import KafkaSettings
 from amends.local.servers import KafkaServer, start_redis
 from amends.local.servers.readiness import answers
@@ -62,6 +63,7 @@ class Project:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("AMENDS_")}
+        self.env["AMENDS_COMPENSATOR__PROCESSES"] = "1"
         self.started: list[subprocess.Popen[bytes]] = []
         folder.mkdir()
         self.write("shop.py", TOOLS.replace("LANE", "shop"))
@@ -183,7 +185,7 @@ def shared(project: Project, kafka: KafkaServer, redis_url: str) -> Iterator[tup
 
 
 @pytest.mark.parametrize("engine", ["transactions", pytest.param("faust", marks=pytest.mark.exhaustive)])
-def test_a_killed_up_resumes_its_ledger_unless_others_have_served_it(
+def test_a_killed_up_resumes_its_ledger_but_leaves_it_to_another_processor_that_joins(
     project: Project, shared: tuple[str, ...], engine: str, request: pytest.FixtureRequest
 ) -> None:
     project.env["AMENDS_PROCESSOR__ENGINE"] = engine
@@ -193,33 +195,23 @@ def test_a_killed_up_resumes_its_ledger_unless_others_have_served_it(
     project.wait_for("rollback  ours")
     project.stop(signal.SIGKILL)
     assert project.up(*shared) == exports
-    project.stop(signal.SIGKILL)
 
     team = ManagedProcesses(exports | {"AMENDS_PROCESSOR__ENGINE": engine}, project.folder)
     request.addfinalizer(team.stop)
     team.amends("processor", "processor")
-    eventually(
-        lambda: "on purpose" in project.run(sys.executable, "shop.py", uuid.uuid4().hex, **exports).stderr, DEADLINE_S
-    )
-    team.stop()
-    assert "has been served by another processor" in project.refusal(*shared)
-
-
-def test_up_stops_when_another_processor_joins_its_ledger(
-    project: Project, shared: tuple[str, ...], request: pytest.FixtureRequest
-) -> None:
-    exports = project.up(*shared)
-    team = ManagedProcesses(exports, project.folder)
-    request.addfinalizer(team.stop)
-    team.amends("processor", "processor")
+    kafka = KafkaSettings(bootstrap_servers=exports["AMENDS_KAFKA__BOOTSTRAP_SERVERS"])
+    group, up = exports["AMENDS_PROCESSOR__APPLICATION_ID"], project.started[-1]
+    eventually(lambda: describe_group(kafka, group).members == 2 or up.poll() is not None, DEADLINE_S)
 
     def has_stopped() -> bool:
         project.run(sys.executable, "shop.py", uuid.uuid4().hex, **exports)
-        return project.started[-1].poll() is not None
+        return up.poll() is not None
 
     eventually(has_stopped, DEADLINE_S)
-    assert project.started[-1].returncode == 2
+    assert up.returncode == 2
     assert "is now also served by another processor" in project.read()
+    team.stop()
+    assert "has been served by another processor" in project.refusal(*shared)
 
 
 def test_the_refusal_of_an_unknown_ledger_gives_a_command_that_finishes_its_undos(
@@ -236,7 +228,9 @@ def test_the_refusal_of_an_unknown_ledger_gives_a_command_that_finishes_its_undo
     assert "was not created by this directory's" in refusal
     variables = dict(re.findall(r"(AMENDS_\w+)=(\S+)", refusal))
     assert variables["AMENDS_PROCESSOR__APPLICATION_ID"] == exports["AMENDS_PROCESSOR__APPLICATION_ID"]
-    services = ManagedProcesses(variables | {"AMENDS_CONSOLE__PORT": "0"}, project.folder)
+    services = ManagedProcesses(
+        variables | {"AMENDS_CONSOLE__PORT": "0", "AMENDS_COMPENSATOR__PROCESSES": "1"}, project.folder
+    )
     request.addfinalizer(services.stop)
     services.amends("serve", *refusal.rpartition(" amends ")[2].split(), "shop", f"--health-port={free_port()}")
     eventually((project.folder / "pending.undone").exists, DEADLINE_S)

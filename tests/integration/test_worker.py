@@ -272,7 +272,8 @@ async def test_partitions_that_move_while_undos_run_lose_none_and_repeat_none(ri
 @pytest.mark.failure_case("C26")
 async def test_an_attempt_whose_worker_was_killed_is_not_run_again(rig: CompensatorRig, tmp_path: Path) -> None:
     command = rig.undo("w1", seconds=20)
-    first = rig.process(tmp_path / "first.log")
+    # With the same instance id, the second worker need not wait for the first one's session to end.
+    first = rig.process(tmp_path / "first.log", AMENDS_COMPENSATOR__INSTANCE_ID="only")
     try:
         rig.command(command)
         await rig.until(lambda: "begin w1" in lines_of(rig.world))
@@ -282,7 +283,7 @@ async def test_an_attempt_whose_worker_was_killed_is_not_run_again(rig: Compensa
         keys = [key async for key in client.scan_iter(f"{rig.kafka.topic_prefix}:*")]
         await client.delete(*keys)
         await client.aclose()
-        async with rig.worker():
+        async with rig.worker(instance_id="only"):
             await rig.until_committed(1)
         assert lines_of(rig.world) == ["begin w1"]
         assert rig.undo_statuses("w1") == ["STARTED", "STARTED"], "the second lost the read back and said no more"
