@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import json
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -29,6 +29,7 @@ from tests.support.failover import (
 from tests.support.kafka_helpers import eventually
 from tests.support.signing import Keys
 
+from amends.compensators.service.known_ledger import LaneCheck
 from amends.compensators.service.worker import Worker
 from amends.compensators.settings import CompensatorSettings
 from amends.console.actions.kafka_ledger import KafkaLedger
@@ -49,6 +50,7 @@ from amends.processors.settings import ProcessorSettings
 from amends.producers import ProducerSettings, look_up, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
+from amends.schemas.serialization.codec import decode, encode
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from amends.tools.errors import LedgerUnavailable
 
@@ -167,6 +169,16 @@ def test_state_and_commands_are_not_applied_to_a_ledger_that_was_created_again(
         dead_letters = target.model_copy(update={"topic_prefix": f"dlq.{target.topic_prefix}"})
         eventually(lambda: read_records(dead_letters, "undo.files"), 60)
     assert lines_of(source.world).count("begin refunded") == 1
+
+
+def test_a_command_for_another_ledger_is_refused_again_when_the_client_delivers_it_again(source: Source) -> None:
+    own, target = read_records(source.settings, "undo.files")[0], source.copy(source.ledger)
+    foreign = Record("", 0, 0, 0, b"other", encode(replace(decode(own.value), workflow_id="other")), own.headers)
+    append_records(target, "undo.files", [foreign, own])
+    commands = read_records(target, "undo.files")
+    check = LaneCheck(target, commands[0].topic)
+    check.note_assigned([0])
+    assert [list(check.find_foreign(commands)) for _ in range(2)] == [[(0, 0)]] * 2
 
 
 def test_a_copy_with_equal_offsets_finishes_the_open_work(

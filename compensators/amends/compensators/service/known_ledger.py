@@ -29,7 +29,8 @@ class LaneCheck:
     def find_foreign(self, records: Sequence[Record]) -> dict[tuple[int, int], str]:
         """Return why commands were planned for another ledger, by their partition and offset.
 
-        Such commands precede the others, so a partition's backlog is compared only until one command matches.
+        Such commands precede the others, so a partition's backlog is compared only until one command matches. Those
+        before it stay subject to the check, because the client can deliver them again.
 
         Raises:
             LedgerReplaced: The ledger is a copy with other offsets.
@@ -37,7 +38,7 @@ class LaneCheck:
         """
         if not self._unchecked and not any(map(self._is_backlog, records)):
             return {}
-        foreign, confirmed = {}, set[int]()
+        foreign, confirmed = {}, dict[int, int]()
         with open_offset_check(self._kafka) as check:
             if self._unchecked:
                 check.require_own_offsets(self._unchecked)
@@ -48,10 +49,10 @@ class LaneCheck:
                 references = [] if record.partition in confirmed else find_output_references([record])
                 try:
                     if check.require_references(record.partition, references, "this command"):
-                        confirmed.add(record.partition)
+                        confirmed[record.partition] = record.offset
                 except LedgerReplaced as replaced:
                     foreign[record.partition, record.offset] = str(replaced)
-        self._backlog_ends |= dict.fromkeys(confirmed, 0)
+        self._backlog_ends |= confirmed
         return foreign
 
     def _is_backlog(self, record: Record) -> bool:
