@@ -16,6 +16,8 @@ def install_lazy_exports(package: str, names_by_module: Mapping[str, Sequence[st
     modules = {name: module for module, names in names_by_module.items() for name in names}
 
     def find(name: str) -> object:
+        if name not in modules and any(f"{each}.".startswith(f"{package}.{name}.") for each in names_by_module):
+            return import_module(f"{package}.{name}")  # an eager import would have made this module an attribute
         if name not in modules:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
         namespace[name] = getattr(import_module(modules[name]), name)

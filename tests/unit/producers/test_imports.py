@@ -79,3 +79,8 @@ print(set(package.__all__) - set(dir(package)), hasattr(package, "Misspelt"))
 from {package} import *
 """
     assert run(program) == "set() False\n"
+
+
+def test_the_modules_of_lazy_exports_are_attributes_of_their_package():
+    program = "import amends.tools; print(amends.tools.registry.__name__, amends.tools.contracts.__name__)"
+    assert run(program) == "amends.tools.registry amends.tools.contracts\n"

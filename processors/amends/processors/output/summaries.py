@@ -181,10 +181,11 @@ def _describe_check(workflow: Workflow) -> str:
 
 def fate(workflow: Workflow, step: Step) -> str:
     """Return a short description of what happened to a step."""
-    marked = step.number in workflow.marked
-    undo, what = step.undo, ABSENT if marked else call_status(step)
+    undo, marked = step.undo, step.number in workflow.marked
     if step.number in workflow.outstanding:
         what = outstanding_status(step, workflow.contract_of(step))
+    else:
+        what = ABSENT if marked else call_status(step)
     if step.origin is Origin.EXISTED:
         return "found its effect already there: nothing to undo"
     if what is ABSENT and step.effect is Effect.NONE and call_status(step) is not ABSENT:

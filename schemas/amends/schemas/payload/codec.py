@@ -218,7 +218,8 @@ def canonical(value: object, *, exact_text: bool = False) -> bytes:
     Keys are sorted, numbers are compared by value (100, 100.0 and `Decimal("100")` are equal), and datetimes are in
     UTC. Strings are normalized to NFC unless `exact_text` is set.
     """
-    if is_plain(value, float_end=0) and (data := _dump_ascii(value)):  # without floats, there is nothing to normalize
+    # No float is below a limit of 0, and plain ASCII data without floats has nothing to normalize.
+    if is_plain(value, float_end=0) and (data := _dump_ascii(value)):
         return data
     form = canonical_value(value if is_plain(value) else to_json_value(value), str if exact_text else nfc)
     return _dump_ascii(form) or json.dumps(form, separators=(",", ":"), sort_keys=True).encode()

@@ -73,7 +73,7 @@ def _ask(kafka: KafkaSettings, within_s: float) -> dict[int, str | None]:
     """Return each partition's fingerprint: "" if its processor verifies nothing, and None without an answer."""
     topics = kafka.topics
     if kafka.is_beside_0_3:
-        raise KafkaFault("AMENDS_KAFKA__RECORDS_OF is set")
+        raise KafkaFault("AMENDS_KAFKA__RECORDS_OF names 0.3.0 or older")
     if not readable_shards(kafka):
         raise KafkaFault(f"topic {topics.status} is not in use, or this client lacks the Read ACL on it")
     if (registry := open_schema_registry(learns=False)) is not None and (problem := registry.try_learn()):

@@ -67,7 +67,7 @@ from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 
 logger = logging.getLogger(__name__)
 
-_UPGRADING = "AMENDS_KAFKA__RECORDS_OF is set"
+_UPGRADING = "AMENDS_KAFKA__RECORDS_OF names 0.3.0 or older"
 _WITHOUT_NEWS = WITHOUT_EFFECT | {StepStatus.REQUESTED, StepStatus.HEARTBEAT}  # they cannot reveal an effect
 
 
