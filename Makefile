@@ -9,7 +9,7 @@ STAMP  := $(VENV)/.installed
 # Without cached bytecode, each of the many processes that the demo and the tests start would compile amends again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service up clean install
+.PHONY: demo test test-slow test-frameworks .frameworks .engines lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service up clean install
 
 demo: $(PRODUCT)
 ifneq ($(findstring trip,$(ARGS)),)
@@ -18,17 +18,17 @@ endif
 	$(BIN)/amends demo $(ARGS)
 
 # Tests run in a new random order each time. ORDER=<number> gives the same order again.
-SHUFFLE := $(if $(ORDER),--randomly-seed=$(ORDER))
+BY_FILE := --dist loadfile --no-loadscope-reorder $(if $(ORDER),--randomly-seed=$(ORDER))
 # Servers named in the environment (see tests/README.md) are used by one process only.
 GIVEN_SERVERS := $(AMENDS_TEST_KAFKA)$(AMENDS_TEST_REDIS)$(AMENDS_TEST_SERVERS)
 test: $(STAMP)
-	$(BIN)/python -m pytest $(or $(ARGS),-q --suite everyday -n 2 --dist loadfile $(SHUFFLE))
+	$(BIN)/python -m pytest $(or $(ARGS),-q --suite everyday -n 2 $(BY_FILE))
 
 # Tests with servers wait for much of their time, so more files run at once than there are cores.
-AT_ONCE ?= $(if $(GIVEN_SERVERS),0,3)
+AT_ONCE ?= $(if $(GIVEN_SERVERS),0,4)
 # MARKS="not exhaustive" leaves out the cases that repeat another for a further version or variant.
 test-slow: $(STAMP)
-	$(BIN)/python -m pytest -q --suite slow -m "$(MARKS)" -n $(AT_ONCE) --dist loadfile $(SHUFFLE) $(ARGS)
+	$(BIN)/python -m pytest -q --suite slow -m "$(MARKS)" -n $(AT_ONCE) $(BY_FILE) $(ARGS)
 
 # Runs the suite of `protect` for each agent framework in its own environment, and the durable engines' tests on their
 # real servers, all at pinned versions. A skipped test is a failure. ARGS="crewai temporal" selects some, and
@@ -36,16 +36,16 @@ test-slow: $(STAMP)
 NAMED_FRAMEWORKS := $(filter $(basename $(notdir $(wildcard tests/frameworks/drivers/*.py))),$(ARGS))
 ENGINES := temporal restate dbos
 NAMED_ENGINES := $(filter $(ENGINES),$(ARGS))
-# The engines' tests mostly wait for leases and timers, so all three run at once, each with its own servers.
+# The engines' tests mostly wait for leases and timers, so all three run beside the frameworks', on their own servers.
 ENGINES_AT_ONCE := $(if $(filter 0,$(AT_ONCE)),1,3)
 test-frameworks: $(STAMP)
-ifneq ($(NAMED_FRAMEWORKS)$(if $(NAMED_ENGINES),,all),)
-	$(BIN)/python -m tests.frameworks.environments $(filter-out $(ENGINES),$(ARGS)) $(if $(MARKS),$(if $(filter --,$(ARGS)),,--) -m "$(MARKS)")
-endif
-ifneq ($(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),)
+	@$(MAKE) --no-print-directory --keep-going --jobs $(ENGINES_AT_ONCE) \
+	  $(if $(NAMED_FRAMEWORKS)$(if $(NAMED_ENGINES),,all),.frameworks) $(if $(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),.engines)
+.frameworks:
+	$(BIN)/python -m tests.frameworks.environments $(filter-out $(ENGINES),$(ARGS)) $(if $(filter --,$(ARGS)),,--) -m "$(MARKS)"
+.engines:
 	echo $(or $(NAMED_ENGINES),$(ENGINES)) | tr ' ' '\n' | xargs -P $(ENGINES_AT_ONCE) -I NAME \
 	  $(BIN)/python -m tests.engines NAME $(filter-out --newest $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
-endif
 
 # Locks the frameworks' environments again, for the releases in constraints.txt.
 lock-frameworks: $(STAMP)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,7 @@ SEPARATE = (TESTS / "frameworks", TESTS / "engines")
 """What `make test-frameworks` runs, each with its own environment or server."""
 
 
+@cache
 def describe_everyday(path: Path) -> str | None:
     return next((title for place, title in EVERYDAY.items() if path.is_relative_to(place)), None)
 
@@ -37,12 +39,15 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return True if config.option.suite == "slow" and collection_path in SEPARATE else None
 
 
+@pytest.hookimpl(trylast=True)  # after the shuffle
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     def suite_of(item: pytest.Item) -> str:
         return "everyday" if describe_everyday(item.path) and not item.get_closest_marker("slow") else "slow"
 
     if config.option.suite:
         items[:] = [item for item in items if suite_of(item) == config.option.suite]
+        # Files without servers are short, so all workers stay busy until the end if those come last.
+        items.sort(key=lambda item: describe_everyday(item.path.parent) is not None)
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
