@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import cache
 from typing import Any
 
 import yaml
@@ -12,8 +13,12 @@ FILE = ROOT / "docker-compose.yml"
 _VARIABLE = re.compile(r"\$\{(?P<name>\w+):-(?P<default>[^}]*)\}")
 
 
+@cache
 def compose() -> dict[str, Any]:
-    """Return the file as compose reads it where no variable is set. A variable without a default is an error."""
+    """Return the file as compose reads it where no variable is set. A variable without a default is an error.
+
+    Callers share the result and must not change it.
+    """
     text = _VARIABLE.sub(lambda found: found["default"], FILE.read_text("utf-8"))
     assert "${" not in text, "a variable without a default: `docker compose up` would not do"
     read: dict[str, Any] = yaml.safe_load(text)
