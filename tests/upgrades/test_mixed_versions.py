@@ -3,7 +3,7 @@
 from functools import partial
 
 import pytest
-from tests.upgrades.history import release, turn_of
+from tests.upgrades.history import release, turns_of
 from tests.upgrades.turns import IMAGE, new_world, take_turn
 
 from amends.schemas.facts import Decision, Party, Resolution, UndoEvent, UndoStatus
@@ -17,7 +17,8 @@ FIRST, BOTH = [("charge", 5)], [("charge", 5), ("charge", 7)]
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    return turn_of(release("0.2.0", tmp_path_factory.mktemp("releases")))
+    with turns_of(release("0.2.0", tmp_path_factory.mktemp("releases"))) as turn:
+        yield turn
 
 
 @pytest.fixture(scope="module", params=["0.3.0", "0.4.0"])
@@ -27,7 +28,8 @@ def version(request):
 
 @pytest.fixture(scope="module")
 def last(version, tmp_path_factory):
-    return turn_of(release(version, tmp_path_factory.mktemp("releases")))
+    with turns_of(release(version, tmp_path_factory.mktemp("releases"))) as turn:
+        yield turn
 
 
 def new(world, *steps, records_of="0.3.0"):
@@ -157,8 +159,7 @@ def test_a_rollback_that_a_release_began_is_finished_in_the_new_format(last):
 
 
 def test_0_3_0_rejects_state_that_was_ever_written_without_records_of(tmp_path):
-    last = turn_of(release("0.3.0", tmp_path))
     begun = new(new_world(), ("agent", FIRST, "kill"), records_of=None)
     later = new(begun, ("agent", BOTH, "kill"))
-    with pytest.raises(AssertionError, match="layout 3"):
+    with turns_of(release("0.3.0", tmp_path)) as last, pytest.raises(AssertionError, match="layout 3"):
         last({**later, "ledger": []})

@@ -6,7 +6,7 @@ import sys
 import pytest
 from tests.postgres.databases import Database, column
 from tests.support.console_databases import new_postgres_database
-from tests.upgrades.history import release, turn_of
+from tests.upgrades.history import release, turns_of
 from tests.upgrades.previous import path_of
 from tests.upgrades.turns import new_world, take_turn
 
@@ -36,15 +36,26 @@ def checkout(request, tmp_path_factory):
     return release(request.param, tmp_path_factory.mktemp("releases"))
 
 
+@pytest.fixture(scope="module")
+def install_script(checkout):
+    command = [sys.executable, "-S", "-c", INSTALL]
+    return subprocess.check_output(command, env={"PYTHONPATH": path_of(checkout)}, text=True)
+
+
+@pytest.fixture(scope="module")
+def turn(checkout):
+    with turns_of(checkout) as turn:
+        yield turn
+
+
 @pytest.fixture(params=[False, True], ids=["as installed", "installed again"])
-def logged(request, checkout):
+def logged(request, install_script, turn):
     """Return a database, its contents before the release's agent wrote to it and was killed, and a rollback."""
-    script = [sys.executable, "-S", "-c", INSTALL]
     with Database(*new_postgres_database()) as database:
         database.run(TABLES)
-        database.run(subprocess.check_output(script, env={"PYTHONPATH": path_of(checkout)}, text=True))
+        database.run(install_script)
         before = database.contents()
-        world = turn_of(checkout)(new_world(), ("sql_agent", database.url, TRANSACTIONS))
+        world = turn(new_world(), ("sql_agent", database.url, TRANSACTIONS))
         assert all(rows != before[table] for table, rows in database.contents().items())
         if request.param:
             database.install()

@@ -26,7 +26,6 @@ ROLLBACK_ARGUMENTS = {"0.1.0": (REFOLD,), "0.2.0": (), "0.3.0": (), "0.4.0": ()}
 
 @pytest.mark.kafka
 @pytest.mark.redis
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "version",
     [*(pytest.param(each, marks=pytest.mark.exhaustive) for each in released_versions()[:-1]), released_versions()[-1]],

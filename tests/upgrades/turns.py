@@ -1,10 +1,13 @@
 """Lets one release at a time run an in-memory pipeline, from the ledger and the checkpoint that the last one left.
 
-As a script, it takes a turn with the release on the path. It uses only names that all releases from 0.2.0 share.
+As a script, it takes turns with the release on the path. It uses only names that all releases from 0.2.0 share.
 """
 
 import ast
+import os
+import signal
 import sys
+import traceback
 from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import replace
@@ -152,5 +155,21 @@ def take_turn(world, steps, records_of=None):
         return turn.left
 
 
+def serve():
+    """Answer each line of input with a world or an error. Each turn is a fork, so turns share only the imports."""
+    answers, sys.stdout = sys.stdout, sys.stderr
+    for line in sys.stdin:
+        if os.fork() == 0:
+            signal.alarm(120)
+            try:
+                answer = take_turn(*ast.literal_eval(line)), None
+            except BaseException:
+                answer = None, traceback.format_exc()
+            print(repr(answer), file=answers, flush=True)
+            os._exit(0)
+        if status := os.wait()[1]:
+            sys.exit(f"the turn ended with the wait status {status}")
+
+
 if __name__ == "__main__":
-    print(repr(take_turn(*ast.literal_eval(sys.stdin.read()))))
+    serve()
