@@ -9,6 +9,7 @@ import threading
 import pytest
 from playwright.sync_api import sync_playwright
 from tests.console import shop as tools
+from tests.console.browser.chromium import FLAGS
 from tests.console.deployment import DEADLINE_S
 from tests.support.kafka_helpers import eventually
 from tests.support.oidc_provider import IGNORE_PROVIDER_WARNINGS, running_provider
@@ -58,10 +59,7 @@ def deployment_env(model, tmp_path_factory):
 def page(deployment):
     if not (chromium := shutil.which("chromium")):
         pytest.skip("chromium is not on the PATH")
-    flags = [
-        "--disable-background-networking",
-        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1",
-    ]
+    flags = [*FLAGS, "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"]
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=chromium, args=flags) as browser:
         page = browser.new_page(base_url=deployment.url)
         page.set_default_timeout(25_000)

@@ -6,9 +6,8 @@ import shutil
 
 import pytest
 from playwright.sync_api import expect, sync_playwright
+from tests.console.browser.chromium import FLAGS
 from tests.console.browser.user import DEADLINE_MS, PROXY_LOGIN, login_headers
-
-FLAGS = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-gpu"]
 
 
 @pytest.fixture(scope="module")

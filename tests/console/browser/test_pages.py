@@ -157,9 +157,9 @@ def test_without_kafka_the_last_state_is_shown_with_its_age(deployment, visit, t
             expect(page.locator("#heading")).to_contain_text(order)
 
 
-@pytest.mark.parametrize(
-    ("path", "status"),
-    [
+def test_a_wrong_address_gets_an_error_page(visit):
+    page = visit("/runbook")
+    for path, status in [
         ("/incidents/nothing", 404),
         ("/workflows/show?id=nothing", 404),
         ("/workflows/show?id=a&run=99999999999999999999999", 400),
@@ -168,12 +168,9 @@ def test_without_kafka_the_last_state_is_shown_with_its_age(deployment, visit, t
         ("/workflows?after=%00", 400),
         ("/workflows?state=TURNED", 400),
         ("/?span=forever", 400),
-    ],
-)
-def test_a_wrong_address_gets_an_error_page(visit, path, status):
-    page = visit("/runbook")
-    assert page.goto(path).status == status
-    expect(page.get_by_role("link", name="Go to the overview")).to_be_visible()
+    ]:
+        assert (path, page.goto(path).status) == (path, status)
+        expect(page.get_by_role("link", name="Go to the overview"), path).to_be_visible()
 
 
 def test_unfolded_steps_and_typed_text_survive_live_updates(deployment, visit):
