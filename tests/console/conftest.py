@@ -38,6 +38,7 @@ def headless_deployment(kafka, redis_url, deployment_env, tmp_path_factory):
         "AMENDS_PROCESSOR__BREAKER_FAILURES": "0",  # one test's outage must not delay the undos of the next
         "AMENDS_COMPENSATOR__REDIS_URL": redis_url,
         "AMENDS_COMPENSATOR__REGISTRY_PREFIX": prefix,
+        "AMENDS_COMPENSATOR__PROCESSES": "1",
         **deployment_env,
     }
     settings = load_settings(KafkaSettings, "kafka", env)

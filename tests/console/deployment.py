@@ -146,7 +146,7 @@ class Deployment:
                 assert (process.poll() or 0) <= 0, (self.directory / f"{name}.log").read_text()  # it has crashed
             return set(ids) <= {incident.workflow_id for incident in self.open_incidents()}
 
-        eventually(are_open, DEADLINE_S)
+        eventually(lambda: are_open() or threading.Event().wait(0.1), DEADLINE_S)  # each look opens a Kafka client
 
         def is_shown(workflow_id: str) -> bool:
             response = self.http.get("/api/v1/incidents", params={"workflow": workflow_id})
@@ -177,11 +177,15 @@ class Deployment:
         return running_console(self.env | variables, directory)
 
 
-def doctor(made, *arguments, **variables):
+def doctor(made, *arguments, own_process=False, **variables):
     """Return the exit code, and the checks by "name" or "name:lane"."""
-    command = [AMENDS, "doctor", "--json", "--timeout", "2m", *arguments]
-    done = subprocess.run(command, env=made.env | variables, capture_output=True, text=True, check=False)
-    assert done.stdout, done.stderr
-    report = json.loads(done.stdout)
-    assert report["ok"] is (done.returncode == 0)
-    return done.returncode, {f"{c['check']}:{c['lane']}".rstrip(":"): c for c in report["checks"]}
+    command = ["doctor", "--json", "--timeout", "2m", *arguments]
+    if own_process:
+        done = subprocess.run([AMENDS, *command], env=made.env | variables, capture_output=True, text=True, check=False)
+        code, out, err = done.returncode, done.stdout, done.stderr
+    else:
+        code, out, err = made.cli(*command, **variables)
+    assert out, err
+    report = json.loads(out)
+    assert report["ok"] is (code == 0)
+    return code, {f"{c['check']}:{c['lane']}".rstrip(":"): c for c in report["checks"]}

@@ -45,7 +45,7 @@ def with_status(status, checks):
 
 
 def test_a_healthy_installation_undoes_the_canary_and_leaves_nothing_open(served):
-    code, checks = doctor(served, AMENDS_KAFKA__LANES=LANE)
+    code, checks = doctor(served, own_process=True, AMENDS_KAFKA__LANES=LANE)
 
     assert code == 0, checks
     assert {"kafka", "topics", "processors", f"compensators:{LANE}", f"canary:{LANE}"} <= with_status("ok", checks)
@@ -81,7 +81,7 @@ def test_without_a_processor_no_canary_is_written(served):
 
 
 def test_an_unreachable_kafka_is_one_failure(served, closed_port):
-    code, checks = doctor(served, "--kafka", f"127.0.0.1:{closed_port}")
+    code, checks = doctor(served, "--kafka", f"127.0.0.1:{closed_port}", own_process=True)
 
     assert (code, with_status("failed", checks)) == (4, {"kafka"})
     assert "connection refused" in checks["kafka"]["detail"]
@@ -112,7 +112,7 @@ def test_the_canary_fails_if_the_lanes_consumer_runs_no_undo(served):
         idle.subscribe([settings.topics.undo(LANE)])
         eventually(lambda: idle.poll(0.2) or idle.assignment(), DEADLINE_S)
         eventually(lambda: describe_group(settings, prefix, 30).topics, DEADLINE_S)
-        code, checks = doctor(served, "--timeout", "3s", **env)
+        code, checks = doctor(served, "--timeout", "3s", own_process=True, **env)
 
     assert (code, with_status("failed", checks)) == (4, {f"canary:{LANE}"})
 

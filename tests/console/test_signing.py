@@ -68,9 +68,10 @@ class Site(Deployment):
 
         def has_ignored():
             with contextlib.suppress(httpx.TransportError):
-                return f"unverified_decisions_total {count}.0" in httpx.get(url, trust_env=False).text
+                return f"unverified_decisions_total {count}.0" in http.get(url).text
 
-        eventually(has_ignored, DEADLINE_S)
+        with httpx.Client(trust_env=False) as http:  # a new client would load the CA certificates for each request
+            eventually(lambda: has_ignored() or time.sleep(0.1), DEADLINE_S)
 
     def reports(self):
         return [incident for incident in self.open_incidents() if incident.kind == UNVERIFIED_DECISION]
@@ -91,6 +92,7 @@ def site(kafka, redis_url, tmp_path, request):
         "AMENDS_PROCESSOR__HEALTH_PORT": str(free_port()),
         "AMENDS_COMPENSATOR__REDIS_URL": redis_url,
         "AMENDS_COMPENSATOR__REGISTRY_PREFIX": prefix,
+        "AMENDS_COMPENSATOR__PROCESSES": "1",
     }
     settings = load_settings(KafkaSettings, "kafka", env)
     create_topics(settings, engine)
@@ -351,7 +353,7 @@ def test_doctor_and_the_audit_trail_report_what_the_processors_really_verify(sit
             assert found["status"] in (status, "warning"), found  # a warning means that no processor has answered
             return found["status"] == status and text in found["detail"]
 
-        eventually(is_reported, DEADLINE_S)
+        eventually(lambda: is_reported() or time.sleep(0.5), DEADLINE_S)
 
     def outcomes(**variables):
         return {row["action"]: row["outcome"] for row in json.loads(site.cli("audit", "--json", **variables)[1])}

@@ -133,5 +133,8 @@ def test_the_commands_and_the_console_only_warn_without_the_audit_topics_acls(se
         done = subprocess.run([AMENDS, *command], env=env, capture_output=True, text=True, timeout=120, check=False)
         assert (done.returncode, missing in done.stderr) == (0, True), done.stderr
     assert check_topics(reader, TRANSACTIONS).status is Status.WARNING
-    with running_console(inherited | variables_of(console), tmp_path) as url:
-        eventually(lambda: missing in httpx.get(f"{url}/reports", trust_env=False, timeout=60).text, 60)
+    with (
+        running_console(inherited | variables_of(console), tmp_path) as url,
+        httpx.Client(base_url=url, trust_env=False, timeout=60) as http,
+    ):
+        eventually(lambda: missing in http.get("/reports").text or time.sleep(0.2), 60)
