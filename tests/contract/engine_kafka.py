@@ -203,4 +203,4 @@ def until(true: Callable[[], bool], words: Callable[[], str]) -> None:
     give_up_at = time.monotonic() + DEADLINE_S
     while not true():
         assert time.monotonic() < give_up_at, words()
-        time.sleep(0.05)
+        time.sleep(0.15)  # most conditions open a Kafka client

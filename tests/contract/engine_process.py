@@ -10,16 +10,19 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
 from tests.contract.tally import Tally
 
 from amends.kafka.settings import KafkaSettings
-from amends.processors.engines.faust.worker import ProcessorApp, make_app
 from amends.processors.engines.transactional.engine import TransactionalEngine
 from amends.processors.runtime.interfaces import EngineError
 from amends.processors.runtime.watchdog import Progress
 from amends.processors.settings import ProcessorSettings
 from amends.schemas.topics import FAUST
+
+if TYPE_CHECKING:
+    from amends.processors.engines.faust.worker import ProcessorApp
 
 
 def main() -> int:
@@ -39,6 +42,8 @@ def main() -> int:
         return Tally(partition, kafka.topics)
 
     if settings.engine == FAUST:
+        from amends.processors.engines.faust.worker import make_app  # the other engine need not pay for this import
+
         return run_faust(make_app(kafka, settings, fold, refold=given["refold"], faults=faults))
     engine = TransactionalEngine(kafka, settings, fold, refold=given["refold"], faults=faults)
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -15,14 +15,10 @@ from amends.processors.runtime.interfaces import AFTER_CHECKPOINT, BEFORE_CHECKP
 if TYPE_CHECKING:
     from pathlib import Path
 
+REAL_ENGINES = ["transactions", "faust"]
 
-@pytest.fixture(
-    params=[
-        "memory",
-        pytest.param("transactions", marks=pytest.mark.kafka),
-        pytest.param("faust", marks=pytest.mark.kafka),
-    ]
-)
+
+@pytest.fixture(params=["memory", *(pytest.param(name, marks=pytest.mark.kafka) for name in REAL_ENGINES)])
 def world(request: pytest.FixtureRequest, topic_prefix: str, tmp_path: Path) -> Iterator[World]:
     made: World
     if request.param == "memory":
@@ -36,27 +32,25 @@ def world(request: pytest.FixtureRequest, topic_prefix: str, tmp_path: Path) -> 
     made.close()
 
 
-def test_every_event_is_applied_once_and_in_order(world: World) -> None:
+only_in_memory_in_ci = pytest.mark.parametrize(
+    "world",
+    ["memory", *(pytest.param(name, marks=[pytest.mark.kafka, pytest.mark.exhaustive]) for name in REAL_ENGINES)],
+    indirect=True,
+)
+"""For a fault that another test also injects into the real engines."""
+
+
+def test_events_are_applied_once_and_in_order_also_across_a_clean_stop(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a")
     world.await_folded(ledger.write(200))
     assert world.state() == ledger.expected
-
-
-def test_output_records_follow_the_ledgers_order(world: World) -> None:
-    ledger = ExpectedState(world)
-    world.start("a")
-    world.await_folded(ledger.write(200))
+    output = world.emitted()
     for key in KEYS:
-        counts = [count.count for emitted, count in world.emitted() if emitted == key]
+        counts = [count.count for emitted, count in output if emitted == key]
         assert counts == sorted(counts)
         assert counts[-1] == ledger.expected[key].count
 
-
-def test_a_clean_stop_leaves_nothing_to_replay(world: World) -> None:
-    ledger = ExpectedState(world)
-    world.start("a")
-    world.await_folded(ledger.write(50))
     ledger.write(50)
     world.stop("a")
     world.start("b")
@@ -64,6 +58,7 @@ def test_a_clean_stop_leaves_nothing_to_replay(world: World) -> None:
     assert world.state() == ledger.expected
 
 
+@only_in_memory_in_ci
 def test_a_crash_between_output_and_checkpoint_repeats_the_output_and_skips_nothing(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a", fault="kill", at=BEFORE_CHECKPOINT)
@@ -77,6 +72,7 @@ def test_a_crash_between_output_and_checkpoint_repeats_the_output_and_skips_noth
     assert world.state() == ledger.expected
 
 
+@only_in_memory_in_ci
 def test_a_crash_right_after_a_checkpoint_applies_nothing_twice(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a", fault="kill", at=AFTER_CHECKPOINT)
@@ -109,6 +105,7 @@ def test_a_frozen_process_that_wakes_after_a_failover_is_fenced(world: World) ->
     world.start("a", fault="freeze", at=BEFORE_CHECKPOINT)
     ledger.write(20)
     world.await_fault("a")
+    assert world.emitted(), "all that a checkpoint covers is emitted before it"
     world.start("b")
     world.await_session("a")
     world.await_folded(ledger.write(20))
