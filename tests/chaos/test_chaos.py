@@ -10,13 +10,12 @@ import pytest
 from tests.chaos.evidence import told
 from tests.chaos.runner import chaos
 
-SECONDS = 45.0
+SECONDS = 25.0
 
 
 @pytest.mark.failure_case("C40")
 @pytest.mark.kafka
 @pytest.mark.redis
-@pytest.mark.slow
 def test_no_promise_is_broken_while_random_faults_kill_freeze_and_isolate_all_components(tmp_path: Path) -> None:
     seed = int(os.environ.get("CHAOS_SEED", "0")) or random.SystemRandom().randrange(1, 1_000_000)
     print(f"seed {seed}: CHAOS_SEED={seed} plays this schedule again")

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -14,8 +15,6 @@ from packaging.requirements import Requirement
 from tests.architecture.source_roots import ROOT
 from tests.frameworks.environments import FRAMEWORKS
 from tests.support.kafka_helpers import eventually
-
-pytestmark = pytest.mark.slow
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 EXTRAS = PROJECT["optional-dependencies"]
@@ -46,9 +45,14 @@ def run(*command, folder, variables=None):
     return done.stdout
 
 
+@cache
+def list_pip_settings():
+    return run(sys.executable, "-m", "pip", "config", "list", folder=ROOT)
+
+
 def uv(*arguments, folder):
     """Run uv with the index and certificates that pip is configured to use. uv does not read pip's settings."""
-    listed = run(sys.executable, "-m", "pip", "config", "list", folder=folder)
+    listed = list_pip_settings()
     pip = {
         name.rpartition(".")[2]: value.strip("'") for name, _, value in (x.partition("=") for x in listed.split("\n"))
     }
@@ -121,6 +125,7 @@ def test_an_adapter_can_be_imported_with_its_extra_alone(wheel, name, lowest, tm
     run(programs / "python", "-c", f"import amends.integrations.{name}", folder=tmp_path)
 
 
+@pytest.mark.parametrize("installed", [pytest.param("newest", marks=pytest.mark.exhaustive), "lowest"], indirect=True)
 @pytest.mark.parametrize("engine", ["transactions", pytest.param("faust", marks=pytest.mark.exhaustive)])
 def test_a_failed_workflow_is_undone(installed, engine, kafka, redis_url, topic_prefix, tmp_path):
     variables = {

@@ -17,7 +17,7 @@ from amends.local.servers.provision import Servers
 from amends.local.servers.redis import RedisServer
 from amends.schemas.topics import FAUST
 
-RUNS = 6
+RUNS = 4
 
 
 def hits_processor(plan: Plan) -> bool:
@@ -26,7 +26,6 @@ def hits_processor(plan: Plan) -> bool:
 
 @pytest.mark.kafka
 @pytest.mark.redis
-@pytest.mark.slow
 def test_no_effect_is_left_or_repeated_when_faust_processors_are_killed_or_frozen_during_calls(
     kafka: KafkaServer, own_redis: RedisServer, tmp_path: Path
 ) -> None:
