@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 
 from tests.support.kafka_helpers import eventually
 
+from amends.local.scenarios.topic_listener import TopicListener
 from amends.local.supervision.components import AMENDS, kill_tree
 from amends.producers.execution.kafka_ledger import kafka_runtime
 
@@ -18,6 +19,8 @@ class Deployment:
     def __init__(self, cluster, parts, folder, commands, shop_port):
         self.parts, self.folder, self.commands, self.shop_port = parts, folder, commands, shop_port
         self.runtime = kafka_runtime(cluster)
+        self._listener = TopicListener(cluster, lambda line: None)
+        self._listener.start()
         self.environment = parts.environment | {
             "MEMORY_FILE_PATH": str(folder / "memory.jsonl"),
             "AMENDS_PRODUCER__STANDING_WITHIN_MS": f"{DEADLINE_S}s",
@@ -29,7 +32,7 @@ class Deployment:
 
     def until(self, look):
         try:
-            eventually(look, DEADLINE_S)
+            eventually(look, DEADLINE_S, interval_s=0.05)
         except AssertionError as error:
             error.add_note("\n".join(part.log_tail() for part in self.parts.running))
             raise
@@ -41,10 +44,12 @@ class Deployment:
         return lambda phase: self.until(lambda: phase in seen)
 
     def incidents(self):
-        command = [*AMENDS, "incidents", "list", "--json"]
-        return subprocess.run(command, env=self.environment, capture_output=True, text=True).stdout
+        """Return the workflow ids, tool names and kinds of the open incidents."""
+        incidents = self._listener.ask(lambda seen: [each for each in seen.incidents.values() if not each.closed_at_ms])
+        return {text for each in incidents for text in (each.workflow_id, each.tool_name, each.kind)}
 
     def close(self):
+        self._listener.stop()
         self.runtime.close()
 
 

@@ -13,7 +13,7 @@ from amends.integrations.agents import Adapter, Answer, Protection, ToolCall
 from amends.producers import workflow
 from amends.tools import reversible
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.slow]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 
 SECRETS, SECRET = "AMENDS_SERVICES__SECRETS", "a secret that the agent and the proxy share"
 

@@ -10,7 +10,7 @@ from tests.mcp_proxy.deployment import DEADLINE_S, OUTCOME, WORKFLOW
 
 from amends.local.supervision.child_process import free_port
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.slow]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 
 CONTRACTS = """
 tools:

@@ -10,7 +10,7 @@ from tests.mcp_proxy.deployment import OUTCOME, WORKFLOW, stdio_client
 
 from amends.local.supervision.components import kill_tree
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.slow]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 
 
 @pytest.fixture

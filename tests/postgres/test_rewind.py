@@ -34,7 +34,7 @@ from amends.schemas.keys import partition_for
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from amends.tools.calling.exemption import exempt
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.slow]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 
 DEADLINE_S, GRACE_MS, WORKFLOWS = 180, 3_000, 5
 KINDS = ("tool", "http", "dynamodb", "s3", "postgres")
@@ -137,7 +137,7 @@ def await_eviction(store, runtime, ids):
                 pass
         return store.catch_up(timeout_s=DEADLINE_S) and not any(map(store.status, itertools.chain(*ids.values())))
 
-    eventually(is_evicted, DEADLINE_S)
+    eventually(is_evicted, DEADLINE_S, interval_s=0.5)
 
 
 def start_beside_other_workflows(rewinds, store, database, runtime):
@@ -178,7 +178,7 @@ def rewind_all(rewinds, scenes, others):
         rewinds.advance()
         return all(rewinds.get(each).is_idle for each in started)
 
-    eventually(are_idle, DEADLINE_S)
+    eventually(are_idle, DEADLINE_S, interval_s=0.2)
 
 
 @pytest.fixture(scope="module", params=[TRANSACTIONS, pytest.param(FAUST, marks=pytest.mark.exhaustive)])

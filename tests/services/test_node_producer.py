@@ -96,7 +96,7 @@ class Deployment:
             return [decode(r.value).phase for r in self.records(self.cluster.topics.workflows, id)][-1:] == [phase]
 
         try:
-            eventually(has_reached, DEADLINE_S)
+            eventually(has_reached, DEADLINE_S, interval_s=0.25)
         except AssertionError as error:
             error.add_note("\n".join(part.log_tail() for part in self.parts.running))
             raise
@@ -189,7 +189,9 @@ def test_heartbeats_keep_a_workflow_running_and_a_duplicate_does_not_disturb_it(
     code = 'await run(async (workflow) => { await order(workflow, "lamp"); await proceed(); }, { leaseMs: 4000 })'
     with deployment.paused_script(code, "busy") as process:
         assert deployment.main("fail", "busy").stderr == "AlreadyExists: busy already exists and is RUNNING\n"
-        eventually(lambda: len(deployment.records(deployment.cluster.topics.ledger, "busy")) > 11, DEADLINE_S)
+        eventually(
+            lambda: len(deployment.records(deployment.cluster.topics.ledger, "busy")) > 11, DEADLINE_S, interval_s=0.5
+        )
         _, errors = process.communicate(timeout=DEADLINE_S)
     assert process.returncode == 0, errors
     assert deployment.counts("busy") == [KEPT]

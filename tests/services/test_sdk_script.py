@@ -35,7 +35,12 @@ def world(kafka, topic_prefix, tmp_path):
     cluster = settings_of(kafka, topic_prefix, partitions=1).model_copy(update={"lanes": ("stripe", "aws")})
     create_topics(cluster)
     eventually(lambda: not check_topics(cluster))
-    with localstripe_server() as port, Front(forwarding_to(port)) as front, running_moto() as moto:
+    with (
+        localstripe_server() as port,
+        Front(forwarding_to(port)) as front,
+        running_moto() as moto,
+        httpx.Client() as client,
+    ):
         variables = {
             **environment(cluster, ""),
             **aws_environment(moto.url),
@@ -50,7 +55,7 @@ def world(kafka, topic_prefix, tmp_path):
         try:
             parts.amends("processor", "processor")
             parts.amends("compensator", "compensator", "stripe", "aws", "--processes", "1")
-            yield SimpleNamespace(front=front, moto=moto, variables=variables, parts=parts)
+            yield SimpleNamespace(front=front, moto=moto, client=client, variables=variables, parts=parts)
         finally:
             parts.stop()
 
@@ -68,12 +73,15 @@ def test_a_failed_or_killed_script_is_undone_only_if_it_is_protected(world, tmp_
 
     def look(order):
         """Return how much of each charge is refunded, and whether there is a receipt."""
-        charges = httpx.get(f"{world.front.url}/v1/charges?customer={customer}", auth=("sk_test_1", "")).json()["data"]
-        receipts = httpx.get(f"{world.moto.url}/receipts").text
+        url = f"{world.front.url}/v1/charges?customer={customer}"
+        charges = world.client.get(url, auth=("sk_test_1", "")).json()["data"]
+        receipts = world.client.get(f"{world.moto.url}/receipts").text
         return [each["amount_refunded"] for each in charges if each["description"] == order], f"{order}.txt" in receipts
 
     def await_undone(order):
-        eventually(lambda: look(order) == ([1250], False) or world.parts.dead(world.parts.running), DEADLINE_S)
+        eventually(
+            lambda: look(order) == ([1250], False) or world.parts.dead(world.parts.running), DEADLINE_S, interval_s=0.5
+        )
         assert look(order) == ([1250], False), [part.log_tail() for part in world.parts.running]
 
     customer = run("prepare.py")

@@ -32,14 +32,14 @@ def with_topics(server: KafkaServer, topic_prefix: str, *, partitions: int = 4) 
     return settings
 
 
-def eventually(look: Callable[[], Found | None], deadline_s: float = DEADLINE_S) -> Found:
+def eventually(look: Callable[[], Found | None], deadline_s: float = DEADLINE_S, *, interval_s: float = 0.01) -> Found:
     """Return what `look` finds; it is asked until it finds something, and the test fails at the deadline."""
     give_up_at = time.monotonic() + deadline_s
     while time.monotonic() < give_up_at:
         found = look()
         if found:
             return found
-        time.sleep(0.01)
+        time.sleep(interval_s)
     raise AssertionError("it did not happen before the deadline")
 
 

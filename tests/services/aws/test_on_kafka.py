@@ -45,7 +45,7 @@ def test_a_compensator_undoes_calls_to_three_services(kafka, topic_prefix, tmp_p
             ec2.create_volume(AvailabilityZone="eu-north-1a", Size=1)
             assert all(now != earlier for now, earlier in zip(look(), before, strict=True))
             raise TimeoutError
-        eventually(lambda: look() == before or parts.dead(parts.running), DEADLINE_S)
+        eventually(lambda: look() == before or parts.dead(parts.running), DEADLINE_S, interval_s=0.5)
         assert look() == before, [part.log_tail() for part in parts.running]
     finally:
         parts.stop()

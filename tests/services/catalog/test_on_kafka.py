@@ -48,7 +48,7 @@ def test_a_compensator_needs_only_the_names_and_connections(kafka, topic_prefix,
             slack.message()
             shop.front.lose = "answer"
             shop.api.payment_intents.create(payment)
-        eventually(lambda: look() == before or parts.dead(parts.running), DEADLINE_S)
+        eventually(lambda: look() == before or parts.dead(parts.running), DEADLINE_S, interval_s=0.5)
         assert look() == before, [part.log_tail() for part in parts.running]
         assert (len(hub.mock.issues), [each["amount"] for each in shop.all("refunds")]) == (1, [1250])
     finally:
