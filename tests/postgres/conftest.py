@@ -35,7 +35,7 @@ def patient_commits():
 def _create(server, template, monkeypatch):
     name = f"shop{next(_numbers)}"
     with Database(server, "postgres") as admin:
-        admin.run(f"create database {name} template {template}")
+        admin.run(f"create database {name} template {template} strategy file_copy")  # cheaper than through the WAL
         monkeypatch.setenv("AMENDS_POSTGRES__URL", server.url(name))
         with Database(server, name) as database:
             yield database

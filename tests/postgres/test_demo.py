@@ -35,7 +35,6 @@ def demo(*options, before="pass", scene="sql"):
 
 @pytest.mark.kafka
 @pytest.mark.redis
-@pytest.mark.slow
 def test_the_agents_writes_are_undone_and_the_other_writers_are_kept(kafka, redis_url):
     done = demo("--kafka", kafka.bootstrap_servers, "--redis", redis_url)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -51,7 +50,6 @@ def test_the_agents_writes_are_undone_and_the_other_writers_are_kept(kafka, redi
 
 @pytest.mark.kafka
 @pytest.mark.redis
-@pytest.mark.slow
 @pytest.mark.exhaustive  # a browser test runs the same scenario with an operator
 def test_without_a_terminal_the_demo_rewinds_the_bad_release_itself(kafka, redis_url):
     done = demo("--kafka", kafka.bootstrap_servers, "--redis", redis_url, scene="rewind")

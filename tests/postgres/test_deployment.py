@@ -22,7 +22,7 @@ from amends.local.scenarios.topic_listener import TopicListener
 from amends.local.supervision.components import AMENDS, ManagedProcesses, environment
 from amends.schemas.commands import Phase
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.slow]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 
 DEADLINE_S = 180
 PASSWORD, WRONG_PASSWORD, STRIPE_KEY = "right-4f1c9e", "wrong-b83a70", "sk_test_1"

@@ -5,13 +5,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 from tests.support.processes import left_running, new_mark
 
 RUN = Path(__file__).parents[2] / "examples" / "chat_service" / "run.py"
 
 
-@pytest.mark.slow
 def test_an_answered_question_and_an_approval_complete_one_trip_and_a_refusal_undoes_the_other(kafka, redis_url):
     mark = new_mark()
     command = [sys.executable, RUN, "--kafka", kafka.bootstrap_servers, "--redis", redis_url]

@@ -20,7 +20,6 @@ from amends.tools.errors import OutsideWorkflow
 MODULE = "tests.support.forking_services"
 
 
-@pytest.mark.slow
 def test_a_retry_after_a_kill_repeats_no_effect_and_is_undone_once(
     kafka, redis_url, topic_prefix, tmp_path, monkeypatch
 ):

@@ -13,13 +13,12 @@ DONE = ["warehouse reserved stock-4711", "bank charged charge-4711", "carrier bo
 UNDONE = ["carrier cancelled pickup-4711", "bank refunded charge-4711", "warehouse released stock-4711"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "victim", ["billing", *(pytest.param(name, marks=pytest.mark.exhaustive) for name in ("orders", "shipping"))]
 )
 def test_the_effects_of_all_three_services_are_undone_once(victim, request):
-    servers = []  # the default run starts its own
-    if victim != "billing":
+    servers = []  # without these options, the example starts its own
+    if victim != "shipping":
         kafka, redis_url = request.getfixturevalue("kafka"), request.getfixturevalue("redis_url")
         servers = ["--kafka", kafka.bootstrap_servers, "--redis", redis_url]
     mark = new_mark()

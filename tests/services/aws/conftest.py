@@ -1,11 +1,13 @@
 """One moto server for all AWS tests. Every client, also those of the handlers, is configured to reach only it."""
 
+import functools
 import os
 import uuid
 
 import boto3
 import botocore.config
 import pytest
+from moto.core import responses
 from tests.support.moto_server import aws_environment, running_moto
 
 from amends.integrations import intercept
@@ -15,7 +17,9 @@ from amends.tools.calling.exemption import exempt
 
 @pytest.fixture(scope="session")
 def shared_moto():
-    with running_moto() as moto:
+    with pytest.MonkeyPatch.context() as patch, running_moto() as moto:
+        # moto inspects all the methods of a service for each request.
+        patch.setattr(responses, "method_names_from_class", functools.cache(responses.method_names_from_class))
         yield moto
 
 
@@ -32,6 +36,7 @@ def moto(shared_moto, monkeypatch):
         monkeypatch.setenv(name, value)
     monkeypatch.setattr("botocore.endpoint.time", type("NoBackoff", (), {"sleep": staticmethod(lambda _: None)}))
     monkeypatch.setattr("amends.integrations.catalog.aws.visibility.REMOVAL_DELAY_S", 0)  # moto's listings never lag
+    monkeypatch.setenv("MOTO_EC2_LOAD_DEFAULT_AMIS", "false")  # each region would create hundreds of images
     shared_moto.requests.clear()
     yield shared_moto
     unused, shared_moto.faults[:] = list(shared_moto.faults), []

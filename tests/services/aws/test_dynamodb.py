@@ -44,6 +44,14 @@ def table(connect, name):
     return made
 
 
+@pytest.fixture
+def short_delay(sandbox):
+    """Shorten the visibility delay, during which an undo that finds the before-image reads the item again and again."""
+    writes = ("put_item", "update_item", "batch_write_item", "transact_write_items")
+    with intercept(contracts=["aws", {"tools": {f"aws.dynamodb.{each}": {"settles_in": "10s"} for each in writes}}]):
+        yield
+
+
 def items(table):
     return sorted(table.scan()["Items"], key=lambda item: (item["id"], item["n"]))
 
@@ -477,6 +485,7 @@ def test_a_counter_that_a_hidden_retry_changed_twice_goes_to_an_operator(sandbox
 
 
 @pytest.mark.parametrize(("names", "incidents"), [(["second"], []), (["first", "second"], ["changed_since"])])
+@pytest.mark.usefixtures("short_delay")
 def test_a_value_that_someone_put_back_is_not_taken_for_an_earlier_calls(sandbox, table, names, incidents):
     run_elsewhere(table, "SET #name = :x", x="original")
     put_back = ["original", *names][-2]
@@ -508,6 +517,7 @@ WRITERS = {
 
 
 @pytest.mark.parametrize("how", WRITERS)
+@pytest.mark.usefixtures("short_delay")
 def test_a_new_item_is_kept_if_someone_has_reverted_the_second_write(sandbox, table, how):
     with sandbox.failing_workflow():
         WRITERS[how](table, 1)

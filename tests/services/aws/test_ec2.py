@@ -5,6 +5,8 @@ import time
 
 import pytest
 from botocore.exceptions import ConnectionClosedError
+from moto.core import DEFAULT_ACCOUNT_ID
+from moto.ec2.models import ec2_backends
 from tests.support.aws_checks import elsewhere, force, incident_kinds
 from tests.support.moto_server import LOSE_REQUEST, LOSE_RESPONSE
 from werkzeug.wrappers import Response
@@ -18,6 +20,12 @@ LAUNCH = {"ImageId": "ami-12345678", "MinCount": 2, "MaxCount": 2}
 PORTS = itertools.count(1000)
 
 pytestmark = pytest.mark.filterwarnings("ignore:Could not find AMI")
+
+
+@pytest.fixture(autouse=True)
+def _empty_region(moto):
+    """Remove what earlier tests have left, which every listing of the region would have to include."""
+    ec2_backends[DEFAULT_ACCOUNT_ID][REGION].reset()
 
 
 @pytest.fixture

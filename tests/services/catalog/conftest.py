@@ -1,5 +1,6 @@
 import contextlib
 import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -14,6 +15,18 @@ from tests.services.catalog.vendors import VENDORS, Shop
 from amends.integrations import intercept
 from amends.local.servers.readiness import answers
 from amends.testing import Sandbox
+
+
+@pytest.fixture(autouse=True)
+def _no_stripe_certificates(monkeypatch):
+    """Skip the authorities that each Stripe client loads when it is created. These tests send only plain HTTP."""
+    load = ssl.SSLContext.load_verify_locations
+
+    def load_unless_stripes(context, cafile=None, capath=None, cadata=None):
+        if cafile != stripe.ca_bundle_path:
+            load(context, cafile, capath, cadata)
+
+    monkeypatch.setattr(ssl.SSLContext, "load_verify_locations", load_unless_stripes)
 
 
 @pytest.fixture(scope="session")

@@ -26,9 +26,15 @@ def moto(emulator, monkeypatch):
     assert not unused, "a fault never happened"
 
 
+@pytest.fixture(scope="session")
+def session():
+    """A shared session, because each one loads the services' models again."""
+    return boto3.Session("testing", "not-a-real-secret-key", region_name="us-east-1")
+
+
 @pytest.fixture
-def s3(moto):
-    with closing(boto3.Session().client("s3")) as client:
+def s3(moto, session):
+    with closing(session.client("s3")) as client:
         yield client
 
 

@@ -4,7 +4,6 @@ import io
 import json
 from contextlib import closing, nullcontext
 
-import boto3
 import httpx
 import minio
 import pytest
@@ -27,8 +26,8 @@ POLICIES = pytest.mark.parametrize(("policy", "incidents"), [("record", 1), ("al
 
 
 @pytest.fixture
-def sqs(moto):
-    with closing(boto3.Session().client("sqs")) as client:
+def sqs(moto, session):
+    with closing(session.client("sqs")) as client:
         yield client
 
 
@@ -60,8 +59,8 @@ def test_aws_is_left_alone_if_no_contract_is_for_aws(sqs, bucket):
     assert steps(sandbox) == []
 
 
-def test_reads_computations_credentials_and_declared_reads_pass(sqs, bucket):
-    session, queue = boto3.Session(), sqs.create_queue(QueueName=bucket)["QueueUrl"]
+def test_reads_computations_credentials_and_declared_reads_pass(session, sqs, bucket):
+    queue = sqs.create_queue(QueueName=bucket)["QueueUrl"]
     harmless = contract("aws.sqs.purge_queue", effect="read_only")
     with closing(session.client("kms")) as kms, closing(session.client("sts")) as sts:
         key = kms.create_key()["KeyMetadata"]["KeyId"]
