@@ -9,7 +9,7 @@ STAMP  := $(VENV)/.installed
 # Without cached bytecode, each of the many processes that the demo and the tests start would compile amends again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-slow test-frameworks .frameworks .engines lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service up clean install
+.PHONY: demo test test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service up clean install
 
 demo: $(PRODUCT)
 ifneq ($(findstring trip,$(ARGS)),)
@@ -36,16 +36,16 @@ test-slow: $(STAMP)
 NAMED_FRAMEWORKS := $(filter $(basename $(notdir $(wildcard tests/frameworks/drivers/*.py))),$(ARGS))
 ENGINES := temporal restate dbos
 NAMED_ENGINES := $(filter $(ENGINES),$(ARGS))
-# The engines' tests mostly wait for leases and timers, so all three run beside the frameworks', on their own servers.
+# The engines' tests mostly wait for leases and timers, so all three run at once, each with its own servers.
 ENGINES_AT_ONCE := $(if $(filter 0,$(AT_ONCE)),1,3)
 test-frameworks: $(STAMP)
-	@$(MAKE) --no-print-directory --keep-going --jobs $(ENGINES_AT_ONCE) \
-	  $(if $(NAMED_FRAMEWORKS)$(if $(NAMED_ENGINES),,all),.frameworks) $(if $(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),.engines)
-.frameworks:
+ifneq ($(NAMED_FRAMEWORKS)$(if $(NAMED_ENGINES),,all),)
 	$(BIN)/python -m tests.frameworks.environments $(filter-out $(ENGINES),$(ARGS)) $(if $(filter --,$(ARGS)),,--) -m "$(MARKS)"
-.engines:
+endif
+ifneq ($(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),)
 	echo $(or $(NAMED_ENGINES),$(ENGINES)) | tr ' ' '\n' | xargs -P $(ENGINES_AT_ONCE) -I NAME \
 	  $(BIN)/python -m tests.engines NAME $(filter-out --newest $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
+endif
 
 # Locks the frameworks' environments again, for the releases in constraints.txt.
 lock-frameworks: $(STAMP)
