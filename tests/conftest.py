@@ -29,6 +29,7 @@ from tests.containers.servers import start_kafka_container, start_redis_containe
 from tests.support.pipeline import MemoryPipeline, memory_pipeline
 
 from amends.local.servers.kafka import KafkaServer, start_kafka
+from amends.local.servers.kafka_jars import USUAL, BrokerSetup
 from amends.local.servers.redis import RedisServer, start_redis
 from amends.producers.execution.condition import SharedCondition
 
@@ -41,6 +42,9 @@ GIVEN_REDIS = os.environ.pop("AMENDS_TEST_REDIS", None)
 SERVERS = os.environ.pop("AMENDS_TEST_SERVERS", "any")
 if SERVERS not in {"any", "containers", "programs"}:
     raise ValueError(f"AMENDS_TEST_SERVERS is {SERVERS!r}; there are any, containers, programs")
+
+# With the usual session of three seconds, a broker that stalls on a busy machine loses all of its partitions for a time.
+NEVER_RESTARTED = BrokerSetup(settings={"broker.session.timeout.ms": "600000"})
 
 NO_KAFKA = "no Apache Kafka: "
 NO_REDIS = "no Redis server: "
@@ -60,7 +64,7 @@ def pytest_collection_finish() -> None:
 @pytest.fixture(scope="session")
 def kafka() -> Iterator[KafkaServer]:
     """Apache Kafka, shared by the session."""
-    yield from _apache_kafka(GIVEN_KAFKA)
+    yield from _apache_kafka(GIVEN_KAFKA, NEVER_RESTARTED)
 
 
 @pytest.fixture
@@ -114,9 +118,9 @@ def work_while_agents_wait(pipeline: MemoryPipeline, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(SharedCondition, "wait", wait)
 
 
-def _apache_kafka(given: str | None) -> Iterator[KafkaServer]:
+def _apache_kafka(given: str | None, setup: BrokerSetup = USUAL) -> Iterator[KafkaServer]:
     in_container = given is None and _in_container("kafka", NO_KAFKA)
-    server = start_kafka_container() if in_container else start_kafka(given)
+    server = start_kafka_container() if in_container else start_kafka(given, setup=setup)
     yield server
     server.stop()
 

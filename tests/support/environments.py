@@ -39,7 +39,7 @@ class Environment:
         cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
         folder = cache / "amends" / "environments" / (f"{self.name}-newest" if newest else self.name)
         python = folder / "bin" / "python"
-        if newest or not python.exists():
+        if newest or python.resolve() != Path(sys.executable).resolve():
             _uv("venv", "--clear", "--python", sys.executable, folder)
         # The lock is a constraint, so that a dependency that it lacks is noticed below and not at some import.
         locked = [] if newest else ["--exact", f"--constraints={self.lock}", "--build-constraints=constraints.txt"]
