@@ -32,7 +32,7 @@ def official_servers():
     return folder / "node_modules" / "@modelcontextprotocol"
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def deployment(official_servers, kafka, redis_url, tmp_path_factory):
     folder = tmp_path_factory.mktemp("mcp")
     (folder / "files").mkdir()

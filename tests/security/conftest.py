@@ -1,4 +1,4 @@
-"""Fixtures for one secured broker per session, with topics and ACLs per test."""
+"""Fixtures for one secured broker per module, with topics and ACLs per test. An idle broker costs more than a new one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def nothing_heard_stays() -> Iterator[None]:
     auth_failure_tracker.forget()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredBroker]:
     """An Apache Kafka of our own: nobody gives us one with these listeners."""
     folder = tmp_path_factory.mktemp("secured")

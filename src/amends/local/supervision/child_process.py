@@ -143,22 +143,37 @@ def keep_folder(folder: Path) -> None:
 
 
 _ports_given: deque[int] = deque(maxlen=(PORT_LAST - PORT_FIRST) // 2)
+_reservations: deque[int] = deque()  # file descriptors
+_RESERVATIONS_MAX = 32
 _ports_lock = threading.Lock()
 
 
 def free_port() -> int:
     """Return an unused port on 127.0.0.1 that is not among the last 6,000 returned.
 
-    A recently returned port may look free because its server has not bound it yet or is restarting. Another process can
-    still take the port first. Raises OSError if no port is found.
+    A recently returned port may look free because its server has not bound it yet or is restarting. Other amends
+    processes avoid the last 32, but another program can still take the port first. Raises OSError if no port is found.
     """
     with _ports_lock:
         for _ in range(200):
             port = random.SystemRandom().randrange(PORT_FIRST, PORT_LAST)  # processes may share the global seed
-            if port not in _ports_given and can_be_bound(port):
+            if port not in _ports_given and can_be_bound(port) and _reserve(port):
                 _ports_given.append(port)
                 return port
     raise OSError(f"no free port on 127.0.0.1 between {PORT_FIRST} and {PORT_LAST}")
+
+
+def _reserve(port: int) -> bool:
+    """Hold the UDP port of this number, as a lock that ends with the process and does not hinder a TCP server."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as lock:
+        try:
+            lock.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+        _reservations.append(lock.detach())
+    if len(_reservations) > _RESERVATIONS_MAX:
+        os.close(_reservations.popleft())
+    return True
 
 
 def can_be_bound(port: int) -> bool:
