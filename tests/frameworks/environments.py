@@ -53,16 +53,8 @@ EXCLUDED = {"langchain": ("langchain-google-genai",)}
 OWNERS = {"test_deepagents": "langchain", "test_environments": PLAIN_LOOP, "test_real_approvals": PLAIN_LOOP}
 EXTRAS = "processors,compensators,overlay,console"
 COMMON = ["coverage", "psutil", "pytest", "pytest-timeout"]
-SUITE = [
-    "-c",
-    "tests/frameworks/pytest.ini",
-    "--timeout=300",
-    "-q",
-    "-p",
-    "no:cacheprovider",
-    "-p",
-    "no:langsmith_plugin",
-]
+# The plain loop runs in the development environment, whose pytest-asyncio would warn of these settings.
+SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "-q", "-pno:cacheprovider", "-pno:asyncio"]
 TELEMETRY_OFF = {
     "ANONYMIZED_TELEMETRY": "false",
     "CREWAI_DISABLE_TELEMETRY": "true",
