@@ -151,7 +151,6 @@ def test_a_task_lasts_many_turns_and_the_next_one_is_separate(chat, backend, wor
     assert (world.booked(), world.cancelled()) == (["flight Rome", "hotel Rome", "taxi Roma"], ["flight Oslo"])
 
 
-@pytest.mark.core
 def test_an_equal_call_in_a_later_turn_is_answered_from_the_record(chat, world):
     chat.ask()
     chat.say(flight(), taxi(), "Booked.")
@@ -345,7 +344,6 @@ def test_blocking_runs_keep_and_continue_a_task(chat, needs, backend, world):
 @pytest.mark.parametrize(
     ("rule", "kind"), [(lambda ending: 1 / 0, ZeroDivisionError), (lambda ending: ending.unrecovered, TypeError)]
 )
-@pytest.mark.core
 def test_a_broken_rule_raises_and_loses_nothing(new_chat, backend, world, rule, kind):
     chat = new_chat(keep_open=rule)
     with pytest.raises(kind) as raised:

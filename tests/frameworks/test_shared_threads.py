@@ -274,7 +274,6 @@ def test_a_repeated_workflow_id_is_blamed_on_its_function(driver, backend, world
     assert (world.requests(), world.booked(), backend.incidents()) == (["flight Rome"], ["flight Rome"], [])
 
 
-@pytest.mark.core
 def test_a_repeated_workflow_id_still_serves_reads_and_deliberate_replays(driver, needs, backend, world):
     needs("threads")
     turns = flight(), "Booked.", call("search", city="Rome"), "Sunny.", flight(), "Booked before."
@@ -287,7 +286,6 @@ def test_a_repeated_workflow_id_still_serves_reads_and_deliberate_replays(driver
     assert world.requests() == ["flight Rome"]
 
 
-@pytest.mark.core
 def test_the_repeated_id_of_a_failed_task_is_blamed_on_its_function(driver, backend, world):
     trip = Trip(driver, car("Full"), "Sorry.", hotel(), "Booked.", workflow_id=lambda thread, task: "trip")
     with pytest.raises(RolledBack, match="book_car failed"):
