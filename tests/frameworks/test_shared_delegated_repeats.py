@@ -2,13 +2,11 @@
 
 import asyncio
 
-import pytest
 from tests.frameworks import travel
 from tests.frameworks.driver import Blueprint, Script
 from tests.frameworks.trips import Trip, call, car, hotel
 
 
-@pytest.mark.core
 def test_a_second_sub_agent_gets_the_results_of_the_first(driver, needs, backend, world):
     needs("sub_agents")
     scripts = [Script(car("Avis"), hotel(), "Booked.") for _ in range(2)]

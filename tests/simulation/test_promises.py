@@ -178,9 +178,7 @@ MENDED = {
 
 
 @pytest.mark.failure_case("C40")
-@pytest.mark.parametrize(
-    "first", tiered(range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS, BATCH), in_make_test=2, in_ci=8)
-)
+@pytest.mark.parametrize("first", tiered(range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS, BATCH), in_make_test=2))
 def test_every_promise_is_kept_whatever_happens(first: int) -> None:
     for seed in range(first, first + BATCH):
         assert play(seed).broken == [], f"python -m tests.simulation {seed}"
@@ -297,7 +295,7 @@ def test_regression_seeds_keep_every_promise(seed: int) -> None:
     assert play(seed).broken == [], f"python -m tests.simulation {seed}: {MENDED[seed]}"
 
 
-@pytest.mark.parametrize("first", tiered(range(0, SEEDS // 5, BATCH), in_make_test=0, in_ci=2))
+@pytest.mark.parametrize("first", tiered(range(0, SEEDS // 5, BATCH), in_make_test=0))
 def test_promises_that_do_not_depend_on_assumption_a1_hold_without_it(first: int) -> None:
     """Sleepers wake with a call in hand: undone twice is only what rests on `verify`, and nothing hangs."""
     for seed in range(first, first + BATCH):
