@@ -20,7 +20,7 @@ from amends.local.dev_server.supervisor import ComponentFailedError, Supervisor
 from amends.local.dev_server.terminal import StopSignals, say
 from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import PREFIX, ManagedProcesses
-from amends.local.supervision.console import console_port
+from amends.local.supervision.console import USUAL_PORT, console_port
 from amends.schemas.text import shell_word
 
 SERVERS = ("AMENDS_KAFKA__", "AMENDS_COMPENSATOR__REDIS_", "AMENDS_CONFIG_FILE", "AMENDS_CONSOLE__URL")
@@ -45,7 +45,7 @@ def run(
     passed, ignored = split_settings_variables(os.environ)
     with suppress(KeyboardInterrupt), ExitStack() as stack:
         project = stack.enter_context(open_project(Path.cwd(), fresh=fresh))
-        offered = console_port(port) if console else None
+        chosen = console_port(port) if console and port else None  # a taken port is refused before anything starts
         if ignored:
             say(f"Ignored, because `amends up` configures the servers itself: {', '.join(ignored)}")
         if names_installation(os.environ):
@@ -73,7 +73,7 @@ def run(
         supervisor = Supervisor(installation, processes, sources, lanes, feed, signals)
         stack.callback(_stop, supervisor, installation)
         try:
-            supervisor.start((port or keep_port(project, "the console", offered)) if console else None)
+            supervisor.start((chosen or keep_port(project, "the console", USUAL_PORT)) if console else None)
             with project.ready():
                 say(_ready_message(installation, supervisor.running))
                 supervisor.watch()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import contextlib
 import os
 import random
 import signal
@@ -20,6 +21,7 @@ from amends.local.supervision import reaper
 
 # These ports are below Linux's ephemeral range (32768 and up), so a restarted server finds its port still free.
 PORT_FIRST, PORT_LAST = 20_000, 32_000
+CLAIMS_MAX = 32
 
 
 class _ReaperPipe:
@@ -143,37 +145,39 @@ def keep_folder(folder: Path) -> None:
 
 
 _ports_given: deque[int] = deque(maxlen=(PORT_LAST - PORT_FIRST) // 2)
-_reservations: deque[int] = deque()  # file descriptors
-_RESERVATIONS_MAX = 32
-_ports_lock = threading.Lock()
+_claims: dict[int, int] = {}  # a file descriptor for each port, oldest first
+_ports_lock = threading.RLock()
 
 
 def free_port() -> int:
     """Return an unused port on 127.0.0.1 that is not among the last 6,000 returned.
 
-    A recently returned port may look free because its server has not bound it yet or is restarting. Other amends
-    processes avoid the last 32, but another program can still take the port first. Raises OSError if no port is found.
+    A recently returned port may look free because its server has not bound it yet or is restarting. A program other
+    than amends can still take the port first. Raises OSError if no port is found.
     """
     with _ports_lock:
         for _ in range(200):
             port = random.SystemRandom().randrange(PORT_FIRST, PORT_LAST)  # processes may share the global seed
-            if port not in _ports_given and can_be_bound(port) and _reserve(port):
+            if port not in _ports_given and claim_port(port):
                 _ports_given.append(port)
                 return port
     raise OSError(f"no free port on 127.0.0.1 between {PORT_FIRST} and {PORT_LAST}")
 
 
-def _reserve(port: int) -> bool:
-    """Hold the UDP port of this number, as a lock that ends with the process and does not hinder a TCP server."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as lock:
-        try:
-            lock.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-        _reservations.append(lock.detach())
-    if len(_reservations) > _RESERVATIONS_MAX:
-        os.close(_reservations.popleft())
-    return True
+def claim_port(port: int) -> bool:
+    """Return whether a port is free, and if so keep other amends processes from choosing it while its server starts.
+
+    The lock is the UDP port of the same number, which ends with the process and does not hinder a TCP server. Only the
+    last `CLAIMS_MAX` claims are kept.
+    """
+    with _ports_lock, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as lock:
+        if port not in _claims and can_be_bound(port):
+            with contextlib.suppress(OSError):
+                lock.bind(("127.0.0.1", port))
+                _claims[port] = lock.detach()
+        if len(_claims) > CLAIMS_MAX:
+            os.close(_claims.pop(next(iter(_claims))))
+        return port in _claims and can_be_bound(port)
 
 
 def can_be_bound(port: int) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from amends.local.errors import ServerUnavailable
-from amends.local.supervision.child_process import can_be_bound, free_port
+from amends.local.supervision.child_process import can_be_bound, claim_port, free_port
 from amends.local.supervision.components import ManagedProcess, ManagedProcesses
 
 USUAL_PORT = 8470
@@ -14,7 +14,7 @@ USUAL_PORT = 8470
 def console_port(wanted: int | None) -> int:
     """Return `wanted`, or else the usual port if it is free, or else any free port. Raises ServerUnavailable."""
     if wanted is None:
-        return USUAL_PORT if can_be_bound(USUAL_PORT) else free_port()
+        return USUAL_PORT if claim_port(USUAL_PORT) else free_port()
     if not can_be_bound(wanted):
         raise ServerUnavailable(f"the console cannot listen on port {wanted}: choose another with --console-port")
     return wanted

@@ -8,7 +8,9 @@ import sys
 
 import pytest
 
-from amends.local.supervision import child_process
+from amends.local.dev_server.installation import keep_port
+from amends.local.dev_server.project import Project
+from amends.local.supervision import child_process, console
 from amends.local.supervision.child_process import free_port
 
 
@@ -18,7 +20,7 @@ def test_a_port_that_is_not_bound_yet_is_not_given_to_another() -> None:
     assert len(set(ports)) == len(ports)
 
 
-def test_a_port_that_another_process_was_given_is_avoided_until_that_process_ends(monkeypatch) -> None:
+def test_a_port_that_another_process_was_given_is_avoided_until_that_process_ends(monkeypatch, tmp_path) -> None:
     program = f"from {free_port.__module__} import free_port; print(free_port(), flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
         theirs = int(other.stdout.readline())
@@ -27,5 +29,12 @@ def test_a_port_that_another_process_was_given_is_avoided_until_that_process_end
         monkeypatch.setattr(child_process, "_ports_given", [])
         with pytest.raises(OSError, match="no free port"):
             free_port()
+        monkeypatch.undo()
+        monkeypatch.setattr(console, "USUAL_PORT", theirs)
+        assert console.console_port(None) != theirs
+        assert console.console_port(theirs) == theirs, "a parent may choose the port for its child"
+        project = Project(tmp_path, fresh=False)
+        assert keep_port(project, "the console", theirs) != theirs
         other.communicate(b"\n")
-    socket.create_server(("127.0.0.1", free_port())).close()
+    assert console.console_port(None) == theirs
+    socket.create_server(("127.0.0.1", theirs)).close()
