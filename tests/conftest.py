@@ -43,7 +43,7 @@ SERVERS = os.environ.pop("AMENDS_TEST_SERVERS", "any")
 if SERVERS not in {"any", "containers", "programs"}:
     raise ValueError(f"AMENDS_TEST_SERVERS is {SERVERS!r}; there are any, containers, programs")
 
-# With the usual session of three seconds, a broker that stalls on a busy machine loses all of its partitions for a time.
+# With the usual session of three seconds, a broker that stalls on a busy machine loses its partitions for a time.
 NEVER_RESTARTED = BrokerSetup(settings={"broker.session.timeout.ms": "600000"})
 
 NO_KAFKA = "no Apache Kafka: "

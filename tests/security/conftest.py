@@ -1,4 +1,4 @@
-"""Fixtures for one secured broker per module, with topics and ACLs per test. An idle broker costs more than a new one."""
+"""Fixtures for one secured broker per module, with topics and ACLs per test."""
 
 from __future__ import annotations
 
