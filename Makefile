@@ -120,8 +120,9 @@ up: $(PRODUCT)
 
 install: $(STAMP)
 
+# An existing environment keeps its Python, because `venv` would mix that with another's standard library.
 $(PRODUCT): pyproject.toml constraints.txt
-	$(PYTHON) -m venv $(VENV)
+	test -x $(BIN)/pip -a -x $(BIN)/python || $(PYTHON) -m venv --clear $(VENV)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade "pip>=25.1"
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable ".[local]"
 	touch $(PRODUCT)
