@@ -27,6 +27,7 @@ from hypothesis import HealthCheck
 from hypothesis import settings as hypothesis_settings
 from tests.containers.servers import start_kafka_container, start_redis_container, why_no_container
 from tests.support.pipeline import MemoryPipeline, memory_pipeline
+from tests.support.shared_broker import NEVER_RESTARTED
 
 from amends.local.servers.kafka import KafkaServer, start_kafka
 from amends.local.servers.kafka_jars import USUAL, BrokerSetup
@@ -42,9 +43,6 @@ GIVEN_REDIS = os.environ.pop("AMENDS_TEST_REDIS", None)
 SERVERS = os.environ.pop("AMENDS_TEST_SERVERS", "any")
 if SERVERS not in {"any", "containers", "programs"}:
     raise ValueError(f"AMENDS_TEST_SERVERS is {SERVERS!r}; there are any, containers, programs")
-
-# With the usual session of three seconds, a broker that stalls on a busy machine loses its partitions for a time.
-NEVER_RESTARTED = BrokerSetup(settings={"broker.session.timeout.ms": "600000"})
 
 NO_KAFKA = "no Apache Kafka: "
 NO_REDIS = "no Redis server: "

@@ -20,6 +20,7 @@ from xml.etree import ElementTree
 
 from tests.frameworks.driver import CORE_DRIVERS
 from tests.support.environments import CHECKOUT, Environment, UnlockedError, read_pins
+from tests.support.shared_broker import NEVER_RESTARTED
 
 from amends.local.servers.kafka import start_kafka
 from amends.local.servers.redis import start_redis
@@ -115,7 +116,7 @@ def missing_cases(name, report):
 def shared_servers():
     """Starts one broker and one Redis for all suites, and yields the variables that name them."""
     with ExitStack() as stack:
-        kafka = start_kafka(os.environ.get("AMENDS_TEST_KAFKA"))
+        kafka = start_kafka(os.environ.get("AMENDS_TEST_KAFKA"), setup=NEVER_RESTARTED)
         stack.callback(kafka.stop)
         redis = start_redis(os.environ.get("AMENDS_TEST_REDIS"))
         stack.callback(redis.stop)
