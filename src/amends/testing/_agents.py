@@ -152,7 +152,7 @@ class SandboxRuntime(HostedRuntime):
 
         self.sources.of_tool = noting  # type: ignore[method-assign]
 
-    def on_entered(self, workflow: HostedWorkflow) -> None:
+    def on_opening(self, workflow: HostedWorkflow) -> None:
         self.leases_ms[workflow.config.workflow_id] = workflow.config.lease_ms
         self._open[workflow] = workflow.wrap_waits(lambda inner: _TimedCondition(inner, self._clock))
 

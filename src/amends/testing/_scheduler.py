@@ -64,12 +64,16 @@ class Scheduler:
                 if due_ms > began_ms + SETTLES_WITHIN_MS:
                     names = ", ".join(repr(status.workflow_id) for status in unsettled)
                     raise TimeoutError(f"{names} would not settle within a week; use advance() to go further")
-                self._skip_towards(due_ms)
+                # Another thread's rollback may have finished in the meantime, and then needs no time.
+                if self._compensator.wait_until_idle(0) and self._unsettled() == unsettled:
+                    self._skip_towards(due_ms)
                 self._work()
 
     def _unsettled(self) -> list[WorkflowEcho]:
         running = self._runtime.running_ids()
-        return [status for status in self._processor.statuses().values() if self._is_unsettled(status, running)]
+        statuses = self._processor.statuses().values()
+        running |= self._runtime.running_ids()  # another thread may have entered or left a block in between
+        return [status for status in statuses if self._is_unsettled(status, running)]
 
     def _is_unsettled(self, status: WorkflowEcho, running: set[str]) -> bool:
         name = status.workflow_id
@@ -114,9 +118,10 @@ class Scheduler:
         return min((each for each in due if each is not None), default=None)
 
     def _skip_towards(self, until_ms: int) -> None:
-        due_ms = self._next_due_ms()
+        self._runtime.tick()  # an owner answers a run that has asked for its workflow before that run's wait ends
         if not self._compensator.wait_until_idle(0):  # another thread's agent has just caused a command
             return
+        due_ms = self._next_due_ms()
         if (longest_ms := self._longest_skip_ms()) is not None:
             until_ms = min(until_ms, self._clock.wall_ms() + longest_ms)
         self._clock.skip_to(until_ms if due_ms is None else min(until_ms, max(due_ms, self._clock.wall_ms() + 1)))

@@ -59,6 +59,8 @@ class Runtime:
         )
         self.beside_older_agents = False
         self.is_upgrading = False
+        self.can_acquire = True  # no processor of 0.4.0 or older reads the ledger (`schemas.rules.ownership`)
+        self.on_scope: Callable[[Scope], None] | None = None  # is shown each scope before it is opened
         self.retention_ms: int | None = None  # of the ledger; None if it keeps everything
         self.signed_approvals = False
         self._lane_watch: LaneWatch | None = None

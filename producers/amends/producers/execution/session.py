@@ -229,6 +229,8 @@ class Session:
         scope = Scope(opening, runtime)
         self.live = _Live(scope, runtime, observe)
         scope.span = self.span
+        if runtime.on_scope is not None:
+            runtime.on_scope(scope)
         if outer is not None:
             outer.adopt(scope)
         self._secrets_around = secrets_here()

@@ -30,13 +30,13 @@ class HostedWorkflow(WorkflowHandle):
 
     @property
     def is_alive(self) -> bool:
-        """Whether the agent is still in the block, so that heartbeats are sent."""
-        return self._scope.heartbeats.alive
+        """Whether the agent is entering the block or is still in it."""
+        return not self._scope.is_closed
 
     @property
     def is_idle(self) -> bool:
         """Whether the block has ended and has no background work left."""
-        return self._scope.idle()
+        return self._scope.is_closed and self._scope.idle()
 
     def wrap_waits(self, wrap: Callable[[SharedCondition], C]) -> C:
         """Replace the condition on which the workflow waits for the processor and the ledger. Return the new one."""
@@ -60,10 +60,11 @@ class HostedRuntime(Runtime, ABC):
     ) -> None:
         super().__init__(settings, ledger)
         self.undo_connections = undo_connections
+        self.on_scope = lambda scope: self.on_opening(HostedWorkflow(scope))
 
     @abstractmethod
-    def on_entered(self, workflow: HostedWorkflow) -> None:
-        """Note that a workflow has been opened. Its heartbeats start afterwards."""
+    def on_opening(self, workflow: HostedWorkflow) -> None:
+        """Note that a workflow's block is about to write its STARTED event."""
 
     def on_call(self, contract: Contract) -> None:
         """Note that a tool or a recorder step is about to be called under this contract."""
@@ -78,7 +79,6 @@ class HostedRuntime(Runtime, ABC):
 
     def entered(self, scope: Scope) -> None:
         scope.around_tool, scope.on_call = self._around_tool, self.on_call
-        self.on_entered(HostedWorkflow(scope))
         super().entered(scope)
 
     def left(self, scope: Scope) -> None:

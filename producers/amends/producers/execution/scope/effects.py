@@ -83,6 +83,7 @@ os.register_at_fork(after_in_child=_after_fork_in_child)
 class Scope:
     """The state of one `with workflow(...)` block. Any number of threads and tasks may use it concurrently."""
 
+    is_closed = False  # the block has ended, or could not be entered
     span: Span | None = None  # the workflow's span, if the process has a tracer provider
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`
     on_call: Callable[[Contract], None] | None = None  # set by a runtime that checks lanes
@@ -301,7 +302,7 @@ class Scope:
         if self._parent is not None and self.events.call_log.undo_can_hit_repeat:
             self._parent.events.call_log.undo_can_hit_repeat = True
             self._parent.events.call_log.has_shared_key |= self.events.call_log.has_shared_key
-        self.heartbeats.alive = False
+        self.heartbeats.alive, self.is_closed = False, True
 
     def forget(self) -> None:
         """Unsubscribe from status records and detach from the parent. Called once the scope is idle."""
