@@ -29,7 +29,7 @@ def can_continue(ending: Ending) -> bool:
 
     A question alone is not enough: after "Booked. Anything else?", a user who leaves would lose the finished trip.
     """
-    is_unfinished = bool(ending.unrecovered or ending.missing)
+    is_unfinished = bool(ending.missing) or any(not call.from_earlier_turn for call in ending.unrecovered)
     return (is_unfinished and ending.text.endswith("?")) or isinstance(ending.error, OpenAIError)
 
 
@@ -85,7 +85,7 @@ def take_turn(task: Task, chat: Chat, text: str | None = None) -> None:
         watch_approvals(task.run.workflow_id, lambda _: resume(chat))
         return
     except RolledBack as rollback:
-        undone = "Your bookings have been cancelled." if rollback.report.complete else "We will cancel your bookings."
+        undone = "Your bookings have been cancelled." if rollback.report.is_undone else "We will cancel your bookings."
         chat.reply = {"status": "rolled back", "text": undone}
     except Exception:
         chat.reply = {"status": "error", "text": "Something went wrong. Please try again."}

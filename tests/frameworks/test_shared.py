@@ -91,10 +91,10 @@ def test_failures_of_reads_and_optional_tools_do_not_count(driver, outcome):
     assert outcome() == (["flight Rome"], [])
 
 
-def test_invalid_arguments_do_not_count(driver, backend, outcome):
-    trip = Trip(driver, flight(), call("book_car"), "Booked.")
-    asyncio.run(trip.run())
-    assert outcome() == (["flight Rome"], [])
+def test_invalid_arguments_count_only_if_the_model_gives_up_on_them(driver, backend, outcome):
+    rolled_back(Trip(driver, flight("Oslo"), call("book_car"), "Sorry.", thread="other").run())
+    asyncio.run(Trip(driver, flight(), call("book_car"), car("Avis"), "Booked.").run())
+    assert outcome() == (["car Avis", "flight Rome"], ["flight Oslo"])
     assert backend.incidents() == []
 
 

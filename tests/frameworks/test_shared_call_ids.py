@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+from contextlib import nullcontext
 
 import pytest
 from tests.frameworks.driver import Call
@@ -9,6 +10,7 @@ from tests.frameworks.trips import Trip, car, hotel
 
 from amends.integrations import RolledBack
 from amends.integrations.agents.conversation.call_ids import CallIds
+from amends.tools import Rejected
 
 
 def same(tool, **arguments):
@@ -108,5 +110,6 @@ def test_a_pause_that_is_resumed_twice_makes_its_call_once(framework, driver, ne
     stored = {} if framework == "llama_index" else copy.deepcopy(trip.blueprint.storage)
     asyncio.run(trip.resume(copy.deepcopy(paused)))
     trip.blueprint.storage.update(stored)
-    asyncio.run(trip.resume(paused))
+    with nullcontext() if framework == "llama_index" else pytest.raises(Rejected, match="dealt with this pause"):
+        asyncio.run(trip.resume(paused))
     assert world.booked() == ["postcard Rome"]

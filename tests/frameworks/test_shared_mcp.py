@@ -157,6 +157,11 @@ def test_a_task_that_recovers_keeps_its_work_after_its_sessions_have_closed(run,
     assert "dev.amends" not in f"{script.requests} {shop.requests()}"
 
 
+def test_a_repeated_order_reaches_the_server_once(run, shop):
+    ended, error, _ = run("http", call("order", item="mug"), call("order", item="mug"))
+    assert (error, type(ended.outcome), [tool for tool, _ in shop.requests()]) == (None, Succeeded, ["order"])
+
+
 def test_a_server_without_the_proxy_gets_each_call_once_and_leaves_it_to_an_operator(run, shop):
     ended, error, _ = run("direct", price("6"), succeeded=lambda ending: False)
     assert error is not None

@@ -62,15 +62,19 @@ class Guest(BaseModel):
         ("write_itinerary", {"text": "x", "path": "y"}, "path is not one of its parameters (text)"),
         ("book_boat", {}, "The tools are search, book_flight"),
         (None, {}, "no such tool"),
+        ("x" * 2_000_000, {}, "xxx was not run"),
+        ("book_flight", f'{{"city": [{"1," * 5_000_000}1]}}', "and the limit is"),
     ],
-    ids=range(10),
+    ids=range(12),
 )
 def test_an_invalid_call_is_answered_and_is_no_failure(backend, world, name, arguments, reason):
     with travel_tools().task() as task:
-        _, result = task.call_tools([FLIGHT, (name, arguments, "call_1")])
+        (result,) = task.call_tools([(name, arguments, "call_1")])
+        task.call_tools([FLIGHT])
         task.finish("Booked.")
     assert (result.id, result.is_error) == ("call_1", True)
     assert reason in result.text
+    assert len(result.text) < 1_000
     backend.settle()
     assert world.booked() == world.requests() == ["flight Rome"]
     assert backend.incidents() == []

@@ -23,10 +23,11 @@ from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.producers.execution.scope import Scope
 from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.intent import ScopeConfig
-from amends.producers.flows.lifecycle import OnExisting, Opening
+from amends.producers.flows.lifecycle import Exclusive, OnExisting, Opening
 from amends.producers.model import effects
 from amends.producers.model.effects import Acknowledged, Raised, Returned, Uncertain, Unwritten, Write
 from amends.producers.model.ledger import History, Listener, OnWritten
+from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import StepEvent, WorkflowEvent
 from amends.schemas.policy import encode_policy
@@ -109,6 +110,8 @@ class AgentProcess(Process):
         opening = Opening(
             terms, name, existing, deadline_ms=script.deadline_ms, policy=policy, undo_abandoned=script.abandons
         )
+        if pipeline.mix.acquires and parent is None:
+            opening = replace(opening, exclusive=Exclusive(), acquires=resumes)
         self._scope = Scope(opening, self)
         self._waiting: _Waiting | None = None
         self._agent = Agent(pipeline, script, belief, self._scope, self, parent, alone)

@@ -70,6 +70,10 @@ class _Account:
         self._is_vacant = self._is_vacant and not _goes_on(before, fact)
         ended = after.epoch > before.epoch
         by, must = self._failure(before, seen)
+        if isinstance(fact, WorkflowEvent) and fact.attributes.get("on_existing") == "acquire" and before.instance:
+            is_taken = before.phase is Phase.RUNNING and self._may_take(before, seen)
+            if after.instance != (fact.instance if is_taken else before.instance):
+                yield f"{fact.instance} asked for it, and its owner went from {before.instance} to {after.instance}"
         asked = isinstance(fact, WorkflowEvent) and fact.status in (
             WorkflowStatus.ROLLBACK_REQUESTED,
             WorkflowStatus.STARTED,  # of a child that its parent had undone, or that came too late
@@ -101,7 +105,7 @@ class _Account:
         if not isinstance(fact, WorkflowEvent):
             return None, False
         if fact.status is WorkflowStatus.STARTED:
-            resumes = before.phase is Phase.RUNNING and fact.attributes.get("on_existing") == "resume"
+            resumes = before.phase is Phase.RUNNING and self._may_take(before, seen)
             if fact.parent_workflow_id is not None and not fact.detached:
                 resumes = resumes and (before.parent_link or ())[:2] == (
                     fact.parent_workflow_id,
@@ -113,6 +117,15 @@ class _Account:
             return None, False
         is_owners = fact.epoch == before.epoch and fact.instance == self._owner
         return FailedBy.ERROR, is_owners and not self._is_vacant
+
+    def _may_take(self, before: Header, seen: Seen) -> bool:
+        """Whether a STARTED may take a running workflow. One that acquires needs an owner that seems to be gone."""
+        asked = seen.fact.attributes
+        if asked.get("on_existing") != "acquire":
+            return asked.get("on_existing") == "resume"
+        if "silent_since" in asked:
+            return before.armed_offset < int(asked["silent_since"])
+        return before.is_vacant or before.stop is not None or seen.at_ms - before.armed_at_ms >= before.lease_ms / 2
 
     def _is_budget_spent(self, before: Header, fact: StepEvent) -> bool:
         """Count a call that failed, once, and say whether it was one too many for its workflow or its tool."""

@@ -72,6 +72,7 @@ class Mix:
     anew: int = 0  # how often the state of a partition is left behind, and built from the ledger
     containments: int = 0  # how often somebody has undone what agents did
     edits: float = 0.0  # an undo that was given up on gets other arguments from the person who rules on it
+    acquires: bool = False  # agents without a parent take no workflow from a live owner, as protected ones do
     pauses: bool = False  # an operator pauses tools and lanes, and presses "retry now"
     others: float = 0.0  # what an agent sets is set by somebody else, too
     unread: float = 0.0  # an agent can't read what stands on the ledger, though it can write

@@ -103,7 +103,7 @@ LAYERS |= {"slow tools": 0.2, "approvals": 0.15, "plans": 0.2, "standing alone":
 LAYERS |= {"folding anew": 0.1, "editing": 0.1, "retention": 0.1, "unread": 0.1}
 LAYERS |= {"policies": 0.25, "covering": 0.15, "taking back": 0.15, "hurried undos": 0.1, "entangled": 0.7}
 LAYERS |= {"slow lanes": 0.05, "meeting again": 0.8, "unaware": 0.5, "abandoning": 0.25, "pausing": 0.3}
-LAYERS |= {"stored": 0.3, "shards": 0.5}
+LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4}
 """What may come on top of a family of disturbances, and how often: each is drawn from a stream of its own."""
 SINCE = {"editing": 2_000_000, "retention": 3_000_000, "unread": 7_000_000}
 SINCE |= dict.fromkeys(("policies", "covering", "taking back", "hurried undos"), 20_000_000)
@@ -111,6 +111,7 @@ SINCE |= dict.fromkeys(("entangled", "slow lanes"), 100_000_000)
 SINCE |= dict.fromkeys(("meeting again", "unaware"), 100_700_000)
 SINCE |= {"abandoning": 200_000_000, "pausing": 300_000_000}
 SINCE |= dict.fromkeys(("stored", "shards"), 400_000_000)
+SINCE |= {"acquiring": 500_000_000}
 """From which seed on a layer may be drawn: a new one begins behind those that are kept, which stay what they were."""
 ALL_LAYERS_FROM = max(SINCE.values())
 LOOKS_MS = 1_000
@@ -214,6 +215,9 @@ def drawn(
     if "shards" in layers:
         mix.status_shards = Random(f"{seed} shards").choice((1, 3))
     mix.pauses = "pausing" in layers
+    mix.acquires = "acquiring" in layers
+    if mix.acquires:  # a request that arrives again meets a live owner
+        mix.lives = max(mix.lives, Random(f"{seed} acquiring").choice((0, 1, 2)))
     mix.children_tell = "meeting again" in layers
     if "slow lanes" in layers:
         mix.budgets["lane_undos_per_minute"] = 40

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import lru_cache
+from typing import NamedTuple
 
 PYTHON, HTTP, MCP = "python", "http", "mcp"
 """The kinds of handler: Python code, or an HTTP or MCP request declared as data."""
@@ -34,6 +36,8 @@ DECLARED = "declared"
 LANE = "lane"
 """Contract attribute: the lane of the probe of a tool that has no undo."""
 
+READS = "reads "
+"""Followed by an expression, the attribute that lists the true fields of its `Reads`. See `find_reads`."""
 NO_BEFORE_IMAGE = "no_before_image"
 """Contract attribute: the capture notes something for the probe, and not a value that the call overwrites."""
 
@@ -193,7 +197,27 @@ def is_restorable(contract: Contract | None) -> bool:
         return contract.restores == HANDLER and contract.tool_name == POSTGRES_TRANSACTION
     if contract.restores in (COMPARE, HANDLER) or contract.effect is Effect.REVERSIBLE:
         return True
-    return any("captured" in text for text in contract.undo.arguments.values())
+    return any(find_reads(contract, text).captured for text in contract.undo.arguments.values())
+
+
+class Reads(NamedTuple):
+    """Whether an expression takes its value from the `input`, and whether it reads the `output` or `captured`."""
+
+    input: bool
+    output: bool
+    captured: bool
+
+
+@lru_cache(maxsize=10_000)
+def guess_reads(text: str) -> Reads:
+    """Judge an expression by its words, as releases up to 0.4.0 did. Their events must replay alike."""
+    return Reads(text.startswith("input"), "output" in text, "captured" in text)
+
+
+def find_reads(contract: Contract, text: str) -> Reads:
+    """Return what one of a contract's expressions reads. The contract states it wherever the guess is wrong."""
+    stated = contract.attributes.get(READS + text)
+    return guess_reads(text) if stated is None else Reads(*(root in stated.split() for root in Reads._fields))
 
 
 def does_calls_later(contract: Contract) -> bool:

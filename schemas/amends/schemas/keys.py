@@ -147,3 +147,8 @@ def incident_id(workflow_id: str, workflow_offset: int, kind: str, subject: str)
 def digest(data: bytes) -> str:
     """Return the SHA-256 of `data` as 64 hex digits."""
     return sha256(data).hexdigest()
+
+
+def is_attempt_of(attempt: str, instance: str) -> bool:
+    """Return whether the scope `instance` has made an attempt."""
+    return attempt.startswith(instance) and not attempt[len(instance) :][:1].isalnum()

@@ -15,7 +15,8 @@
 - Approvals and deferred calls pause the workflow. The `metadata` of each model response carries the workflow id, so
   keep it when you store messages. Resuming without it raises `NotProtected`.
 - Streams: `run_stream` ends the workflow when you leave its block, and raises `RolledBack` there. Leaving `iter` or
-  `run_stream_events` before the result cancels the run.
+  `run_stream_events` before the result cancels the run. `run_stream` takes text before a tool call for the final answer
+  and does not ask the model again, which fails the run. Use `run_stream_events` or `iter` for an agent with tools.
 - Conversations: The workflow id is `conversation_id/run_id`. The next task is told what was undone if its history has a
   response of the previous task, or if the same process ran that task. A task that is kept open is found in the same
   way, or by its `conversation_id` for 15 minutes. A run that raises returns no messages, so run the agent inside
@@ -51,6 +52,7 @@ from pydantic_core import to_jsonable_python
 
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._in_place import parse_result
+from amends.integrations._patching import patch
 from amends.integrations._tasks import swap_last_task
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import (
@@ -96,7 +98,7 @@ _DROPPED = "Tool not executed"
 # A hook that was renamed would never be called.
 _HOOKS = (
     *("get_wrapper_toolset", "before_model_request", "after_model_request", "after_tool_execute"),
-    *("wrap_output_process", "on_model_request_error", "on_node_run_error", "on_run_error"),
+    *("wrap_output_process", "on_model_request_error", "on_node_run_error", "on_run_error", "on_tool_validate_error"),
 )
 FRAGILE_NAMES = (
     *(f"pydantic_ai.capabilities:AbstractCapability.{hook}" for hook in _HOOKS),
@@ -162,21 +164,15 @@ def _inspect(agent: Any) -> Protection | tuple[AgentTools, Iterator[tuple[str, A
 def _watch_inner_agents() -> None:
     """Run an unprotected agent that a protected agent's tool starts as a child. A tool may build it while it runs."""
 
-    def watch(owner: type, name: str) -> None:
-        original = getattr(owner, name)
+    def start(name: str, original: Any, agent: Any, /, user_prompt: Any = None, **options: Any) -> Any:
+        parent = None if _has_recorder(options) else find_parent(_PydanticAIAdapter)
+        if parent is None or not _may_have_tools(agent, options):
+            return original(agent, user_prompt, **options)
+        child = _ProtectedAgent(agent, parent.for_child(_describe(agent).gated), is_child=True)
+        return getattr(child, name)(user_prompt, **options)
 
-        @functools.wraps(original)
-        def start(agent: Any, user_prompt: Any = None, **options: Any) -> Any:
-            parent = None if _has_recorder(options) else find_parent(_PydanticAIAdapter)
-            if parent is None or not _may_have_tools(agent, options):
-                return original(agent, user_prompt, **options)
-            child = _ProtectedAgent(agent, parent.for_child(_describe(agent).gated), is_child=True)
-            return getattr(child, name)(user_prompt, **options)
-
-        setattr(owner, name, start)
-
-    watch(Agent, "iter")
-    watch(AbstractAgent, "run_stream")
+    for owner, name in ((Agent, "iter"), (AbstractAgent, "run_stream")):
+        patch((owner, name, functools.partial(start, name)))
 
 
 def _may_have_tools(agent: AbstractAgent[Any, Any], options: dict[str, Any]) -> bool:
@@ -278,7 +274,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             run.pause("approval or deferred tool call")
         elif reason := recorder.swallowed or self._explain_messages(recorder, agent_run.new_messages()):
             run.give_up(reason)
-        run.finish(result)
+        run.finish(result, unanswered=_find_unanswered(recorder, agent_run.new_messages()))
         await run.end_async()
 
     def _explain_messages(self, recorder: _Recorder, messages: Sequence[ModelMessage]) -> str:
@@ -311,6 +307,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             recorder.run = self.protection.run(
                 thread=thread, task=earlier["task"], workflow_id=earlier["workflow_id"], resuming=True
             )
+            recorder.run.note_response(earlier.get("turn"))
         else:
             previous = swap_last_task(thread, agent_run.run_id)
             recorder.run = self.protection.run(
@@ -344,6 +341,12 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
 
     def realtime(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise NotProtected("amends does not protect realtime sessions. Use run(), run_stream() or iter().")
+
+
+def _find_unanswered(recorder: _Recorder, messages: Sequence[ModelMessage]) -> str:
+    """Return the last tool that the model has called, unless the same response has called an output tool."""
+    calls = next((each.tool_calls for each in reversed(messages) if isinstance(each, ModelResponse)), ())
+    return calls[-1].tool_name if calls and all(call.tool_name in recorder.tools for call in calls) else ""
 
 
 def _is_capturing() -> bool:
@@ -415,6 +418,7 @@ class _Recorder(AbstractCapability[Any]):
         if response.model_name is not None:  # A hook's substitute for a response names no model.
             self.swallowed = ""
         marker = {"workflow_id": self.run.workflow_id, "task": self.task, "turn": f"{ctx.run_id}/{ctx.run_step}"}
+        self.run.note_response(marker["turn"])
         response.metadata = {**(response.metadata or {}), _METADATA_KEY: marker}
         return response
 
@@ -428,6 +432,12 @@ class _Recorder(AbstractCapability[Any]):
 
     async def on_run_error(self, ctx: RunContext[Any], *, error: BaseException) -> NoReturn:
         self.swallowed = f"a capability replaced {type(error).__name__} with a result"
+        raise error
+
+    async def on_tool_validate_error(
+        self, ctx: RunContext[Any], *, call: Any, tool_def: Any, args: Any, error: Exception
+    ) -> NoReturn:
+        self.run.note_invalid(call.tool_name, _turn(ctx))
         raise error
 
     async def after_tool_execute(

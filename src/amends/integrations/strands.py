@@ -45,6 +45,7 @@ from typing import Any, TypeVar, Unpack
 
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
+from amends.integrations._patching import patch
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import (
     Adapter,
@@ -63,7 +64,6 @@ from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
 from amends.integrations.agents.subagents.agent_runs import AgentRuns
 from amends.integrations.agents.subagents.inner_agents import find_inner
-from amends.integrations.agents.subagents.methods import replace_method
 from amends.integrations.agents.subagents.tools import (
     AgentTools,
     control_tool,
@@ -168,9 +168,8 @@ def _add_hooks(agent: Agent, runs: AgentRuns) -> _Endings:
 @functools.cache
 def _watch_inner_agents() -> None:
     """Run an unprotected agent that a protected agent's tool starts as a child. A tool may build it while it runs."""
-    original = Agent.stream_async
 
-    def stream_async(agent: Agent, prompt: Any = None, **kwargs: Any) -> Any:
+    def stream_async(original: Callable[..., Any], agent: Agent, prompt: Any = None, **kwargs: Any) -> Any:
         if _in_place.is_protected(agent) or not agent.tool_registry.registry or find_parent(_Adapter) is None:
             return original(agent, prompt, **kwargs)
         if agent._background_tasks is not None:
@@ -180,21 +179,20 @@ def _watch_inner_agents() -> None:
             _INNER[agent] = _add_hooks(agent, AgentRuns(_Adapter))
         return _stream(agent, functools.partial(original, agent), prompt, kwargs, _INNER[agent])
 
-    replace_method(Agent, "stream_async", stream_async)
+    patch((Agent, "stream_async", stream_async))
 
 
 @functools.cache
 def _watch_graphs() -> None:
     """Warn once for each graph whose protected agents would keep their calls if another node failed."""
-    original = Graph.stream_async
     reported: weakref.WeakSet[Graph] = weakref.WeakSet()
 
-    def stream_async(graph: Graph, *args: Any, **kwargs: Any) -> Any:
+    def stream_async(original: Callable[..., Any], graph: Graph, *args: Any, **kwargs: Any) -> Any:
         if graph not in reported and _warn_of_graph(graph):
             reported.add(graph)
         return original(graph, *args, **kwargs)
 
-    replace_method(Graph, "stream_async", stream_async)
+    patch((Graph, "stream_async", stream_async))
 
 
 def _warn_of_graph(graph: Graph) -> bool:

@@ -142,6 +142,11 @@ class KafkaSettings(Section):
         return self.records_of in ("0.1.0", "0.2.0", "0.3.0")
 
     @property
+    def is_beside_0_4(self) -> bool:
+        """Whether `records_of` names release 0.4.0 or an older one, whose processes lack the features of 0.5.0."""
+        return self.is_beside_0_3 or self.records_of == "0.4.0"
+
+    @property
     def wanted_shards(self) -> int:
         """The partition count of a new status topic, or 0 if that topic is not used."""
         return (

@@ -6,7 +6,7 @@ from tests.docs.topics._examples import show_example
 
 _MODULES = {
     "Tools without a contract": "toolbox",
-    "Repeated calls": "calls",
+    "Repeated calls": "repeats",
     "Failures": "ending",
     "Results that report an error": "observer",
     "Recovery": "recovery",
@@ -14,6 +14,7 @@ _MODULES = {
     "Streams": "streams",
     "Tasks that are kept open": "conversation.open_tasks",
     "The next task in a thread": "run.start",
+    "Messages that arrive twice": "conversation.messages",
     "Workflow and conversation ids": "identity",
     "Sub-agents": "subagents",
     "Approvals": "run.approvals",

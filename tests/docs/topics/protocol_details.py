@@ -21,6 +21,7 @@ SOURCES = {
     },
     "Workflows": {
         "Owners, interruptions and pauses": "amends.processors.transitions.workflow_events",
+        "One run owns a task": "amends.schemas.rules.ownership",
         "Idle gaps": "amends.processors.model.idle_gaps",
         "Attributes for calls without a result": "amends.schemas.rules.abandoned_calls",
         "Abandoned calls": "amends.processors.aggregate.abandoned_steps",

@@ -63,6 +63,10 @@ def generate(seed: int) -> Scenario:
             response.append(Call(name, arguments, ids.get(id_style, odd_ids[number])))
             number += 1
         responses.append(response)
+    if any("value" not in call.arguments for response in responses for call in response):  # else the model gives up
+        name = tools.name_tool("decorated", next(iter(tools.ARGUMENTS)), False)
+        arguments = {**_choose_arguments(chance, name, number), "value": tools.ARGUMENTS[name.split("_")[1]][1][0]}
+        responses.append([Call(name, arguments, f"call_{number}")])
     return Scenario(seed, entry, id_style, responses, chance.choice(ANSWERS))
 
 
@@ -74,6 +78,6 @@ def _choose_tool(chance, *, may_be_async):
 def _choose_arguments(chance, name, number):
     results = tools.RESULTS_OF_READS if tools.is_read(name) and chance.random() < 0.5 else tools.RESULTS
     arguments = {"number": number, "result": chance.choice(list(results))}
-    if chance.random() < 0.95:  # a call without it is invalid, which is not a failure
+    if chance.random() < 0.95:  # a call without it is invalid, which is no failure if the model goes on
         arguments["value"] = chance.choice(tools.ARGUMENTS[name.split("_")[1]][1])
     return arguments | ({"note": "given"} if chance.random() < 0.3 else {})

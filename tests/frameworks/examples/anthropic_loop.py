@@ -7,12 +7,13 @@ tools = protect([book_flight, book_car], contracts=["travel_tools"])
 
 async def answer(client, model, messages):
     async with tools.task() as task:
+        history = [*messages]
         for _ in range(10):
-            async with client.messages.stream(model=model, messages=messages, tools=SCHEMAS, max_tokens=4096) as stream:
+            async with client.messages.stream(model=model, messages=history, tools=SCHEMAS, max_tokens=4096) as stream:
                 async for text in stream.text_stream:
                     yield text
                 message = await stream.get_final_message()
-            messages.append({"role": "assistant", "content": message.content})
+            history.append({"role": "assistant", "content": message.content})
             if message.stop_reason == "end_turn":
                 task.finish(message)
             if message.stop_reason != "tool_use":
@@ -22,4 +23,5 @@ async def answer(client, model, messages):
                 {"type": "tool_result", "tool_use_id": result.id, "content": result.text, "is_error": result.is_error}
                 for result in await task.call_tools_async(calls, parallel=True)
             ]
-            messages.append({"role": "user", "content": results})
+            history.append({"role": "user", "content": results})
+    messages[:] = history  # Only now, so that a retry does not see results that were undone.

@@ -2,19 +2,22 @@ from travel_tools import SCHEMAS, book_car, book_flight
 
 from amends.integrations.tool_loop import protect
 
-tools = protect([book_flight, book_car], contracts=["travel_tools"])
+tools = protect([book_flight, book_car], contracts=["travel_tools"], overlap="refuse")
 
 
-def answer(client, model, messages):
-    with tools.task() as task:
+def answer(client, model, messages, chat_id=None):
+    with tools.task(thread=chat_id) as task:
+        history = [*messages, {"role": "system", "content": task.note}] if task.note else [*messages]
         for _ in range(10):
-            choice = client.chat.completions.create(model=model, messages=messages, tools=SCHEMAS).choices[0]
-            messages.append(choice.message)
+            choice = client.chat.completions.create(model=model, messages=history, tools=SCHEMAS).choices[0]
+            history.append(choice.message)
             if choice.finish_reason in ("length", "content_filter"):
                 break
             if not choice.message.tool_calls:
-                return task.finish(choice.message.content)
+                task.finish(choice.message.content)
+                break
             calls = [(call.function.name, call.function.arguments, call.id) for call in choice.message.tool_calls]
             for result in task.call_tools(calls):
-                messages.append({"role": "tool", "tool_call_id": result.id, "content": result.text})
-    return None  # Reached only with on_rollback="return".
+                history.append({"role": "tool", "tool_call_id": result.id, "content": result.text})
+    messages[:] = history  # Only now, so that a retry does not see results that were undone.
+    return choice.message.content

@@ -44,6 +44,7 @@ from amends.processors.model.step_queries import (
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Fact, Party, WorkflowEvent, WorkflowStatus
+from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, RESUME
 from amends.schemas.rules.parent_child import (
     AS_OF,
     CHILD_STARTED_OFFSET,
@@ -101,7 +102,7 @@ def is_same_parent(parent_link: ParentLink | None, event: WorkflowEvent) -> bool
 
 def may_resume(parent_link: ParentLink | None, event: WorkflowEvent) -> bool:
     """Whether a STARTED may resume the existing workflow. A workflow never changes its parent."""
-    return event.attributes.get("on_existing") == "resume" and (
+    return event.attributes.get(ON_EXISTING) in (RESUME, ACQUIRE) and (
         parent_link_from(event) is None or is_same_parent(parent_link, event)
     )
 

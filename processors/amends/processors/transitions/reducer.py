@@ -45,7 +45,7 @@ from amends.processors.transitions import (
 )
 from amends.processors.transitions.compensation import end_resending, put
 from amends.processors.transitions.timeout_events import apply_timeout
-from amends.processors.transitions.workflow_events import AGENT, apply_start, apply_workflow_event
+from amends.processors.transitions.workflow_events import AGENT, apply_start, apply_workflow_event, is_free_for
 from amends.schemas.commands import Phase
 from amends.schemas.facts import (
     FENCE,
@@ -94,7 +94,7 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
         return
     if offset - header.folded_to > SKIP_MIN and header.folded_to != NOWHERE:
         header = replace(header, skips=with_skip(header.skips, header.folded_to, offset))
-    if is_from_its_agent := _renews(workflow, event):  # which shows that the event belongs to this run
+    if is_from_its_agent := _renews(workflow, event, at_ms):  # which shows that the event belongs to this run
         workflow.put_progress(replace(header, folded_to=offset, armed_offset=offset, armed_at_ms=at_ms))
         if header.is_vacant and failure_policy.is_agent_active(header, event):
             failure_policy.take_over(workflow, header.instance, at_ms)
@@ -198,7 +198,7 @@ def _belongs(workflow: Workflow, event: Fact, offset: int, at_ms: int) -> bool:
     return False
 
 
-def _renews(workflow: Workflow, event: Fact) -> bool:
+def _renews(workflow: Workflow, event: Fact, at_ms: int) -> bool:
     """Whether this event renews the heartbeat lease.
 
     Any event from an agent in the current epoch does, even if another agent has since resumed the workflow. So does a
@@ -211,7 +211,7 @@ def _renews(workflow: Workflow, event: Fact) -> bool:
     if event.writer is not AGENT or event.workflow_offset not in (UNKNOWN_OFFSET, header.started_offset):
         return False
     if type(event) is WorkflowEvent and event.status is _WORKFLOW_STARTED:
-        return child_side.may_resume(header.parent_link, event)
+        return child_side.may_resume(header.parent_link, event) and is_free_for(header, event, at_ms)
     if event.status is _CHILD_CLOSED:  # written by the child's agent, not the parent's
         return False
     if event.epoch == header.epoch:

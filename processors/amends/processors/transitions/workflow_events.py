@@ -56,6 +56,7 @@ from amends.schemas.facts import (
 from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import RESOLVE
 from amends.schemas.rules.operator_actions import EARLIER_WRITERS
+from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, PAUSED_BY, SILENT_SINCE
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.shared_work import SHARED
 
@@ -106,6 +107,17 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
     )
     if (unread := policy_error(workflow.header)) is not None:
         workflow.with_incident("policy_unreadable", f"{unread}; the default policy applies", offset, at_ms)
+
+
+def is_free_for(header: Header, started: WorkflowEvent, at_ms: int) -> bool:
+    """Whether a STARTED that asks to resume the workflow may take it from its owner (`schemas.rules.ownership`)."""
+    if started.attributes.get(ON_EXISTING) != ACQUIRE:
+        return True
+    if SILENT_SINCE in started.attributes:
+        return header.armed_offset < int_attribute(started, SILENT_SINCE)
+    if header.pause is not None:
+        return started.attributes.get(PAUSED_BY) == header.instance
+    return header.stop is not None or header.is_vacant or (at_ms - header.armed_at_ms) * 2 >= header.lease_ms
 
 
 def _note_resumption(workflow: Workflow, event: WorkflowEvent, at_ms: int) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from amends.producers.execution import clock
 from amends.producers.model.ledger import History
 from amends.schemas.facts import Party, StepEvent, WorkflowEvent
+from amends.schemas.keys import is_attempt_of
 
 
 class ConcurrentWriters:
@@ -57,5 +58,5 @@ class ConcurrentWriters:
 
     def _is_ours(self, event: object) -> bool:
         if isinstance(event, StepEvent):
-            return event.attempt.startswith(self._instance) and not event.attempt[len(self._instance) :][:1].isalnum()
+            return is_attempt_of(event.attempt, self._instance)
         return isinstance(event, WorkflowEvent) and event.instance == self._instance

@@ -20,6 +20,7 @@ from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.intent import ScopeConfig
 from amends.producers.flows.lifecycle import (
     EndFlow,
+    Exclusive,
     Failed,
     LeftOpen,
     OnExisting,
@@ -136,6 +137,7 @@ class Session:
         self.live: _Live | None = None
         self.span: Span | None = None
         self.joining: Joining | None = None
+        self.exclusive: Exclusive | None = None
         self.tracking = Tracking.NEVER_HANDLED  # an adapter that sets `undo_abandoned` for its user changes this
         self.shortens_waits = False  # an adapter sets this, because it must be able to leave any workflow open
         self._options = options
@@ -226,6 +228,9 @@ class Session:
         if (joining := self.joining) is not None:
             opening = replace(opening, call_id_prefix=joining.call_id_prefix, skips_history=joining.skips_history)
             opening = replace(opening, attributes=joining.attributes)
+        if self.exclusive is not None and not (observe or options.parent or parent):  # a parent decides for its child
+            acquires = runtime.can_acquire and options.on_existing is OnExisting.RESUME
+            opening = replace(opening, exclusive=self.exclusive, acquires=acquires)
         scope = Scope(opening, runtime)
         self.live = _Live(scope, runtime, observe)
         scope.span = self.span

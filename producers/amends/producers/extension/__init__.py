@@ -34,12 +34,14 @@ from amends.producers.extension.joining import (
     why_cannot_pause,
     will_stay_open,
 )
+from amends.producers.flows.lifecycle import Exclusive
 from amends.producers.gating import Gate, GateRequest
 
 __all__ = [
     "OBSERVING_WAITS_MS",
     "WORKFLOW_ID_BYTES_MAX",
     "BareRunner",
+    "Exclusive",
     "Gate",
     "GateRequest",
     "HostedRuntime",

@@ -12,16 +12,19 @@ from amends.producers.execution.tool_runner import CallExecution, ObservingRunne
 from amends.producers.flows.call_identity import identify_call
 from amends.producers.flows.child_workflows import ReferenceFlow
 from amends.producers.flows.intent import ScopeConfig
+from amends.producers.flows.lifecycle import OnExisting
 from amends.producers.flows.tool_call import observed_flow
 from amends.producers.gating import find_gate, gated_reference_flow
 from amends.producers.model.effects import Effect, Raised, ReadHistory, Returned, StatusView
+from amends.producers.model.error_messages import has_live_owner
 from amends.producers.model.interceptor import CallInterceptor
 from amends.producers.model.ledger import History, filter_by_run
 from amends.producers.model.outcome import Call, build_outcome, not_executed
 from amends.schemas._record import replace
+from amends.schemas.commands import Phase
 from amends.schemas.facts import LATE, StepEvent, WorkflowEvent
 from amends.schemas.rules.data_flow import call_digest
-from amends.tools.errors import GateRejected
+from amends.tools.errors import AlreadyRunning, GateRejected
 from amends.tools.runner import Runner
 
 T = TypeVar("T")
@@ -85,10 +88,6 @@ class WorkflowHandle:
         """Write an event in the background, after those that are pending. Never waits."""
         self._scope.events.queue(event)
 
-    def queue_for_child(self, event: StepEvent) -> None:
-        """Like `queue`, for an event of a finished child workflow that must precede this workflow's later events."""
-        self._scope.events.queue_untracked(event)
-
     def read_earlier_events(self) -> History:
         """Read the events that this run of a resumed workflow had before this block was entered. Blocks."""
         status, started_offset = self._scope.latest_status, self._scope.started_offset
@@ -142,6 +141,13 @@ class WorkflowHandle:
         gate = find_gate(self._scope)
         return None if gate is None else gate.rejection()
 
+    def find_takeover(self) -> AlreadyRunning | None:
+        """Return a new error if this block is exclusive, and another one has taken its running workflow over."""
+        status, opening = self._scope.latest_status, self._scope.opening
+        is_lost = opening.exclusive and status is not None and status.superseded and status.phase is Phase.RUNNING
+        can_resume = status is not None and (status.own or opening.on_existing is OnExisting.RESUME)
+        return has_live_owner(opening.terms.workflow_id, has_run=True) if is_lost and can_resume else None
+
     # --- calls ------------------------------------------------------------------------------------------------------
 
     def runner(self, interceptor: CallInterceptor) -> Runner:
@@ -151,13 +157,6 @@ class WorkflowHandle:
     def record_past_call(self, call: Call, status: StatusView) -> None:
         """Record a call that has succeeded without a step, in the epoch of `status`. Never waits and never rejects."""
         CallExecution(self._scope, call, None).run(observed_flow(call, self._scope.terms, status), lambda _: None)
-
-    def record_past_undo(self, call: Call, status: StatusView) -> None:
-        """Like `record_past_call`, for a call of an undo's `agent_tool`, whose order among the steps matters."""
-        execution = CallExecution(self._scope, call, None)
-        execution.run(observed_flow(call, self._scope.terms, status), lambda _: None)
-        if execution.started is not None:
-            self._scope.events.position_queued(execution.started)
 
     def running_steps(self) -> dict[str, StepEvent]:
         """Return the STARTED event of each attempt that is running, by the attempt's name."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from amends.producers.execution.session import Joining
 from amends.producers.execution.tool_runner import ObservingRunner, ScopeRunner
 from amends.producers.extension.handle import WorkflowHandle
+from amends.producers.flows.lifecycle import Exclusive
 from amends.producers.model.call_results import Tracking
 from amends.producers.model.interceptor import CallInterceptor, EventObserver
 from amends.producers.recorder import RecordedStep
@@ -14,7 +15,12 @@ from amends.tools.runner import Runner
 
 
 def configure(
-    new: workflow, *, tracking: Tracking | None = None, joining: Joining | None = None, shortens_waits: bool = False
+    new: workflow,
+    *,
+    tracking: Tracking | None = None,
+    joining: Joining | None = None,
+    exclusive: Exclusive | None = None,
+    shortens_waits: bool = False,
 ) -> None:
     """Set the options of a workflow that only integrations have. Call this before the workflow is entered.
 
@@ -22,11 +28,12 @@ def configure(
         new: The workflow.
         tracking: Which calls a success depends on, if the integration sets `undo_abandoned` for its user.
         joining: Makes the block one of several that share the workflow. Leaving it then reports no outcome.
+        exclusive: Keeps the block from taking the workflow from a live owner, unless the workflow is a child.
         shortens_waits: Makes `pause` and `leave_open` shorten a wait that would outlast the ledger's retention, with a
             warning, instead of raising. Ask `why_cannot_pause` first where the user can be given an error.
     """
-    if shortens_waits:
-        new._session.shortens_waits = True
+    new._session.shortens_waits |= shortens_waits
+    new._session.exclusive = exclusive or new._session.exclusive
     if tracking is not None:
         new._session.tracking = tracking
     if joining is not None:

@@ -23,7 +23,7 @@ from amends.producers.model.effects import (
     Unwritten,
     Write,
 )
-from amends.producers.model.error_messages import TURNED_PHASES, not_written, workflow_rolled_back
+from amends.producers.model.error_messages import TURNED_PHASES, has_live_owner, not_written, workflow_rolled_back
 from amends.producers.model.interceptor import CallInterceptor, CallObserver
 from amends.producers.model.ledger import (
     NEWEST,
@@ -82,6 +82,7 @@ __all__ = [
     "build_workflow_story",
     "failure",
     "filter_by_run",
+    "has_live_owner",
     "is_rollback_over",
     "is_rolled_back",
     "not_written",

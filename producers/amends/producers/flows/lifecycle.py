@@ -2,6 +2,7 @@
 
 open     Follow -> (announce to the parent, see `child_workflows`) -> WriteEvent(STARTED)
          To resume, also AwaitStatus -> ReadHistory -> LoadHistory.
+         A scope that `acquires` and is refused asks once more: AwaitReport -> WriteEvent(STARTED) -> AwaitProcessed.
          A scope that does not resume learns from the status record that its id is in use. This happens before its
          first effect, and it writes nothing further, because the workflow belongs to another agent.
 succeed  AwaitStatus -> AwaitPendingWrites -> (a child notifies its parent) -> WriteEvent(SUCCEEDED) -> AwaitEnd
@@ -33,6 +34,7 @@ from amends.producers.model.effects import (
     AwaitEnd,
     AwaitPendingWrites,
     AwaitProcessed,
+    AwaitReport,
     AwaitRollback,
     AwaitStatus,
     Effect,
@@ -46,6 +48,8 @@ from amends.producers.model.effects import (
     ReadLastStatus,
     ReadStatus,
     StatusView,
+    Uncertain,
+    Unwritten,
     Write,
     WriteEvent,
 )
@@ -56,7 +60,9 @@ from amends.schemas.facts import PAUSED, SCOPE, UNKNOWN_OFFSET, WorkflowEvent, W
 from amends.schemas.keys import SALT_SUFFIX
 from amends.schemas.rules.abandoned_calls import ABANDONED, UNDO_ABANDONED
 from amends.schemas.rules.amounts import RELEASE, TENANT
+from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, ON_EXISTING, PAUSED_BY, SILENT_SINCE
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
+from amends.tools.errors import AlreadyRunning, AmendsError
 
 SUPERSEDED = "another scope has resumed the workflow, and only that scope can report its success or failure"
 
@@ -123,6 +129,18 @@ class LeftOpen:
 Outcome = Succeeded | Failed | Turned | Unconfirmed | LeftOpen
 
 
+class Exclusive(Record):
+    """Makes a scope the only one that runs its workflow (`schemas.rules.ownership`). It stops if it is replaced.
+
+    Attributes:
+        paused_by: The scope whose pause it may end, or "" for none. By default, that is the pause that it finds.
+        awaits_status: Even if it does not resume, it learns on entry whether its id is in use.
+    """
+
+    paused_by: str | None = None
+    awaits_status: bool = False
+
+
 class Opening(Record):
     """The parameters with which a scope is opened."""
 
@@ -139,6 +157,8 @@ class Opening(Record):
     must_be_open: bool = False  # it only resumes, and never begins a run
     call_id_prefix: str = ""  # separates its counted calls from the equal calls of scopes that run beside it
     skips_history: bool = False  # it resumes without reading the history, and loads what it needs itself
+    exclusive: Exclusive | None = None
+    acquires: bool = False  # it is exclusive and resumes, and the processors know `acquire`
 
 
 OpenFlow = Generator[Effect, Any, int]
@@ -147,14 +167,17 @@ EndFlow = Generator[Effect, Any, Outcome]
 
 def owns_workflow(opening: Opening, started_offset: int, status: StatusView) -> bool:
     """Return whether this scope may act for the workflow, because it either started it or resumes it."""
+    if opening.exclusive is not None and status.is_foreign and status.phase is Phase.RUNNING:
+        return False
     began = status.own or status.workflow_offset == started_offset
     return began or opening.on_existing is OnExisting.RESUME
 
 
 def require_own_workflow(opening: Opening, started_offset: int, status: StatusView) -> None:
-    """Raise `AlreadyRunning` if the workflow already existed and this scope does not resume it."""
+    """Raise `AlreadyRunning` if the workflow already existed and this scope does not resume it, or has lost it."""
     if not owns_workflow(opening, started_offset, status):
-        raise error_messages.exists(opening.terms.workflow_id, status)
+        id, has_had_it = opening.terms.workflow_id, status.own or opening.on_existing is OnExisting.RESUME
+        raise error_messages.has_live_owner(id, has_run=True) if has_had_it else error_messages.exists(id, status)
 
 
 def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFlow:
@@ -163,25 +186,41 @@ def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFl
     Raises:
         LedgerUnavailable, LedgerUncertain: The start was not acknowledged or, when resuming, not confirmed.
         WorkflowTurned: The workflow to resume is being rolled back.
-        Rejected: The workflow cannot be a child of `parent`.
+        Rejected: The workflow cannot be a child of `parent`, or must be open and is not.
+        AlreadyRunning: The scope is exclusive, and another one owns the workflow.
     """
-    config = opening.terms
+    config, exclusive = opening.terms, opening.exclusive
+    paused_by = None if exclusive is None else exclusive.paused_by
     if opening.must_be_open and not opening.observe:
-        yield from _require_open(config.workflow_id)
+        last = yield from _require_open(config.workflow_id)
+        if paused_by is None:
+            paused_by = (last.owner or last.scope.removesuffix(SALT_SUFFIX)) if PAUSED in last.attributes else ""
     yield Follow()
     met = UNKNOWN_OFFSET if parent is None else (yield from match_child_flow(config, parent))
     announced = None if parent is None or met != UNKNOWN_OFFSET else (yield from announce_flow(config, parent))
     now: Instant = yield ReadClock()
     if announced is not None and now.elapsed_ms >= announced.begin_by_ms:
         raise error_messages.child_too_late(config.workflow_id, announced.parent.workflow_id, announced.parent.lease_ms)
-    write: Write = yield WriteEvent(_build_started_event(opening, parent, announced, met, now.wall_ms))
+    started = _build_started_event(opening, parent, announced, met, now.wall_ms)
+    if opening.acquires and paused_by:
+        started = replace(started, attributes={**started.attributes, PAUSED_BY: paused_by})
+    write: Write = yield WriteEvent(started)
     if not isinstance(write, Acknowledged):
-        subject = f"start of workflow {config.workflow_id!r}"
-        raise error_messages.not_written(subject, write, "STARTED", "The `with` block was not run.")
-    if opening.on_existing is OnExisting.RESUME and not opening.observe:
-        status: StatusView | None = yield AwaitStatus(is_required=True)
+        raise _not_started(config, write)
+    if (opening.on_existing is OnExisting.RESUME or (exclusive and exclusive.awaits_status)) and not opening.observe:
+        is_refused = False
+        try:
+            status: StatusView | None = yield AwaitStatus(is_required=True)
+        except AlreadyRunning:
+            is_refused = True
+        if is_refused:
+            if not opening.acquires:
+                raise error_messages.has_live_owner(config.workflow_id)
+            status, write = yield from _ask_again(config, started, write, takes_any_pause=paused_by is None)
         if status is None:
             raise error_messages.no_processor(config.workflow_id, config.standing_within_ms)
+        if opening.must_be_open and exclusive is not None:
+            yield from _require_same_run(config, status, now.wall_ms)
         if status.phase in error_messages.TURNED_PHASES:
             raise error_messages.workflow_rolled_back(config.workflow_id, status, "it cannot be resumed.")
         if parent is not None and not parent.may_be_parent_of(status):
@@ -196,14 +235,49 @@ def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFl
     return write.offset
 
 
-def _require_open(workflow_id: str) -> Generator[Effect, Any, None]:
-    """Raise unless the workflow is open. A STARTED would begin a new run if it closed before the grace period."""
+def _not_started(config: ScopeConfig, write: Unwritten | Uncertain) -> AmendsError:
+    subject = f"start of workflow {config.workflow_id!r}"
+    return error_messages.not_written(subject, write, "STARTED", "The `with` block was not run.")
+
+
+def _ask_again(
+    config: ScopeConfig, started: WorkflowEvent, refused: Acknowledged, *, takes_any_pause: bool
+) -> Generator[Effect, Any, tuple[StatusView | None, Acknowledged]]:
+    """Take the workflow unless its owner answers the refused STARTED. Return the status as of the second one."""
+    seen: StatusView = yield ReadStatus()
+    if PAUSED not in seen.attributes:
+        within_ms = min(ANSWER_MS, config.lease_ms // 2)
+        yield AwaitReport(refused.offset, lambda status: status.phase is not Phase.RUNNING, within_ms)
+    elif not takes_any_pause:
+        raise error_messages.has_live_owner(config.workflow_id, seen)
+    attributes = {**started.attributes, SILENT_SINCE: str(refused.offset)}
+    if not isinstance(write := (yield WriteEvent(replace(started, attributes=attributes))), Acknowledged):
+        raise _not_started(config, write)
+    status: StatusView | None = yield AwaitProcessed(write.offset, config.standing_within_ms)
+    if status is not None and status.is_foreign and status.phase is Phase.RUNNING:
+        raise error_messages.has_live_owner(config.workflow_id, status)
+    if status is not None and status.phase in (Phase.FINISHING, Phase.SUCCEEDED):
+        raise error_messages.nothing_to_resume(config.workflow_id, has_succeeded=True)
+    return status, write
+
+
+def _require_same_run(config: ScopeConfig, status: StatusView, wall_ms: int) -> Generator[Effect, Any, None]:
+    """Raise if the run to resume has succeeded since its status was read, or was evicted so that a new one began."""
+    if status.own:
+        yield QueueEvent(workflow_event(config, status, WorkflowStatus.FAILED, wall_ms, reason="nothing to resume"))
+    if status.own or status.phase in (Phase.FINISHING, Phase.SUCCEEDED):
+        raise error_messages.nothing_to_resume(config.workflow_id, has_succeeded=not status.own)
+
+
+def _require_open(workflow_id: str) -> Generator[Effect, Any, WorkflowEcho]:
+    """Return the status of an open workflow. A STARTED would begin a new run if it closed before the grace period."""
     last: WorkflowEcho | None = yield ReadLastStatus()
     if last is None or last.phase is Phase.SUCCEEDED:
         raise error_messages.nothing_to_resume(workflow_id, has_succeeded=last is not None)
     if last.phase in error_messages.TURNED_PHASES:
         status = StatusView(last.workflow_offset, last.epoch, last.phase, last.story)
         raise error_messages.workflow_rolled_back(workflow_id, status, "it cannot be resumed.")
+    return last
 
 
 def succeed_flow(config: ScopeConfig, *, undo_abandoned: bool = False, handled: tuple[str, ...] = ()) -> EndFlow:
@@ -338,7 +412,7 @@ def _build_started_event(
     opening: Opening, parent: ParentReference | None, announced: Announced | None, met: int, wall_ms: int
 ) -> WorkflowEvent:
     config = opening.terms
-    attributes = {"on_existing": opening.on_existing.value, **dict(opening.attributes)}
+    attributes = {ON_EXISTING: ACQUIRE if opening.acquires else opening.on_existing.value, **dict(opening.attributes)}
     if announced is not None:
         attributes[CHILD_STARTED_OFFSET] = str(announced.offset)
     if opening.observe:

@@ -36,7 +36,8 @@ from amends.producers.model.effects import (
 from amends.producers.model.rollback_report import Story, build_workflow_story, is_rollback_over
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
-from amends.schemas.facts import Failure, Resolution, Timeout, WorkflowStatus
+from amends.schemas.facts import Failure, Resolution, StepEvent, Timeout, WorkflowStatus
+from amends.schemas.keys import is_attempt_of
 from amends.schemas.rules.abandoned_calls import AT_ONCE, RESOLVE, Finding, steps_in
 
 ResolveFlow = Generator[Effect, Any, tuple[CallResult, ...]]
@@ -75,9 +76,16 @@ def resolve_flow(config: ScopeConfig, within_ms: int, *, at_once: bool = False) 
     found = (*steps_in(status.attributes, Finding.PRESENT), *steps_in(status.attributes, Finding.ABSENT))
     if not set(asked).isdisjoint(found):  # a repeat of such a call can now be answered, or made again
         history = yield ReadHistory(min(unknown.values()), status.folded_to)
-        yield LoadHistory(tuple(entry for entry in history if isinstance(entry[1], Resolution | Timeout)))
+        yield LoadHistory(tuple(entry for entry in history if _is_finding(entry[1], asked, config.instance)))
     results = yield ListResults(status, asked)
     return results
+
+
+def _is_finding(event: object, asked: tuple[str, ...], instance: str) -> bool:
+    """Return whether an event can show what a call did. An earlier owner that was frozen reports its own outcome."""
+    if isinstance(event, StepEvent):
+        return event.step_id in asked and not is_attempt_of(event.attempt, instance)
+    return isinstance(event, Resolution | Timeout)
 
 
 def probe_flow(config: ScopeConfig, step_id: str, within_ms: int, *, at_once: bool) -> Generator[Effect, Any, None]:
@@ -91,7 +99,7 @@ def fail_and_wait_flow(config: ScopeConfig, error: Failure | None, reason: str, 
     """Report a failure, wait up to `within_ms` for the rollback, and return a report of how far it has got."""
     status: StatusView | None = yield AwaitStatus()
     if status is None:
-        return Story("No processor confirmed the start of the workflow, so nothing was called.")
+        return Story("No processor confirmed the start of the workflow, so nothing was called.", is_undone=True)
     offset = status.folded_to
     if status.phase not in error_messages.TURNED_PHASES or status.stopped:
         now: Instant = yield ReadClock()

@@ -61,6 +61,7 @@ class StatusView(SelectiveRecord):
     spared: frozenset[str] = frozenset()
     own: bool = False  # this scope's STARTED (or a duplicate of it) began the workflow
     superseded: bool = False  # another scope has resumed the workflow and reports its outcome
+    is_foreign: bool = False  # another scope owns the workflow: it has resumed it, or has not given it up
     stopped: bool = False  # the rollback is inferred from the parent's status; the processor still shows RUNNING
     parent_id: str | None = None  # "" if there is no parent; None if the status record does not say
     parent_offset: int = UNKNOWN_OFFSET

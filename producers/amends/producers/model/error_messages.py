@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from amends.producers.model.effects import IdTaken, Pending, StatusView, Unwritten, Write
 from amends.schemas.commands import Phase, ToldApproval
-from amends.schemas.facts import Failure
+from amends.schemas.facts import PAUSED, Failure
 from amends.schemas.inputs.durations import spell_duration
 from amends.tools.errors import (
     AlreadyDone,
@@ -172,11 +172,24 @@ def exists(workflow_id: str, status: StatusView) -> AmendsError:
     )
 
 
+def has_live_owner(workflow_id: str, status: StatusView | None = None, *, has_run: bool = False) -> AlreadyRunning:
+    is_paused = status is not None and PAUSED in status.attributes
+    state = "has taken it over" if has_run else "has paused it at another point" if is_paused else "is working on it"
+    done = "The calls of this run now belong to that one." if has_run else "Nothing ran."
+    error = AlreadyRunning(f"workflow {workflow_id!r} was not continued, because another run {state}. {done}")
+    error.what_to_do = (
+        "Resume it only with an answer to that pause."
+        if is_paused
+        else "Don't send the request again: that run finishes the task."
+    )
+    return error
+
+
 def nothing_to_resume(workflow_id: str, *, has_succeeded: bool) -> AmendsError:
     why = "it has succeeded" if has_succeeded else "it never started, or it ended long ago and may have been undone"
-    return Rejected(
-        f"workflow {workflow_id!r} cannot be resumed: {why}. Nothing was called. Use another id for new work."
-    )
+    error = Rejected(f"workflow {workflow_id!r} cannot be resumed: {why}. Nothing was called.")
+    error.what_to_do = "Don't send the request again. Use another id for new work."
+    return error
 
 
 def child_too_late(workflow_id: str, parent_id: str, lease_ms: int) -> AmendsError:

@@ -28,7 +28,9 @@ class Story:
         savepoint: The savepoint that was reached, or "" for the start of the workflow. It is earlier than the requested
             one if that was void.
         epoch: The epoch in which the agent continues.
-        complete: False if the rollback had not finished when the report was made. `steps` may then be empty.
+        complete: False if the rollback had not finished when the report was made. `steps` may then be empty. A
+            rollback has also finished if what remains waits for an operator.
+        is_undone: Whether everything was undone. Ask this before you tell a user that nothing remains.
     """
 
     text: str
@@ -36,6 +38,7 @@ class Story:
     savepoint: str = ""
     epoch: int = 0
     complete: bool = True
+    is_undone: bool = False
 
     def __str__(self) -> str:
         return self.text
@@ -74,7 +77,9 @@ def build_workflow_report(status: WorkflowEcho) -> WorkflowReport:
 
 def build_workflow_story(status: StatusView | WorkflowEcho) -> Story:
     """Build the report of a whole workflow, in the processor's words."""
-    return Story(status.story, status.steps, status.savepoint, status.epoch, is_rollback_over(status))
+    is_over = is_rollback_over(status)
+    is_undone = is_over and status.phase is Phase.COMPENSATED
+    return Story(status.story, status.steps, status.savepoint, status.epoch, is_over, is_undone)
 
 
 def is_rollback_over(status: StatusView | WorkflowEcho) -> bool:
@@ -110,7 +115,7 @@ def build_rollback_report(asked: str, status: StatusView) -> Story:
         lines.append(
             f"Not undone: {still_open}. An operator will decide; do not assume that these effects are present or gone."
         )
-    return Story("\n".join(lines), status.steps, status.savepoint, status.epoch)
+    return Story("\n".join(lines), status.steps, status.savepoint, status.epoch, is_undone=not still_open)
 
 
 def _line(step: ToldStep) -> str:

@@ -97,10 +97,16 @@ def is_id_name(name: str) -> bool:
 
 def id_fields(output: object) -> dict[str, str | int]:
     """Return the ids by which a decoded output names objects: its top-level id fields, or itself if it is one value."""
-    fields: dict[Any, Any] = output if isinstance(output, dict) else {"id": output} if is_id(str(output)) else {}
+    is_bare = isinstance(output, str | int) and _is_short(output) and is_id(str(output))
+    fields: dict[Any, Any] = output if isinstance(output, dict) else {"id": output} if is_bare else {}
     named = ((name, value) for name, value in fields.items() if isinstance(name, str) and is_id_name(name))
     found = [(name[:_TEXT_MAX], value) for name, value in named if type(value) in (str, int) and value != ""]
-    return dict(found[:IDS_MAX])
+    return {name: value for name, value in found[:IDS_MAX] if _is_short(value)}
+
+
+def _is_short(value: str | int) -> bool:
+    """Return False for an integer that is too long to be an id. `str` refuses one of thousands of digits."""
+    return isinstance(value, str) or abs(value) < 10**_TEXT_MAX
 
 
 def id_digest(text: str) -> str:

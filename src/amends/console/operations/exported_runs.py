@@ -42,6 +42,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.keys import salt_of
+from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, RESUME
 
 RunName = tuple[str, int]
 """A workflow id, and the start offset that the run's events name."""
@@ -229,7 +230,8 @@ def _is_later_start(start: WorkflowEvent, events: Sequence[Fact]) -> bool:
     salt = salt_of(start.attributes.get(SCOPE, ""))
     if steps:  # their ids are salted by the scope that began the run
         return bool(salt) and not any(is_step_of_salt(step, each) for step in steps for each in (salt, ""))
-    is_silent, may_resume = sum(map(_is_from_agent, events)) == 1, start.attributes.get("on_existing") == "resume"
+    is_silent = sum(map(_is_from_agent, events)) == 1
+    may_resume = start.attributes.get(ON_EXISTING) in (RESUME, ACQUIRE)
     for event in events:
         if isinstance(event, UndoEvent):
             return True

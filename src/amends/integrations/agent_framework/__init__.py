@@ -351,6 +351,7 @@ class _AgentRunCall:
             self._run.note_generated_thread("Call `create_session(session_id=...)` on the protected agent")
         labels = (answer.additional_properties.get(_TURN) for answer in self._answers)
         self._turns = _Turns(self._run, next(filter(None, labels), self._state.get(_TURN)) if resumed else None)
+        self._run.note_response(self._turns.current)
         self._response: Any = None
         self.endings = Endings(may_be_at_limit=resumed is not None and not forbids_tools(options))
         _ENDINGS[self._run] = self.endings
@@ -493,6 +494,7 @@ class _Turns(ChatMiddleware):  # type: ignore[misc]
     async def process(self, context: Any, call_next: Next) -> None:
         self._run.check()
         self.current = uuid.uuid4().hex
+        self._run.note_response(self.current)
         await _ENDINGS[self._run].request(context, call_next)
 
 

@@ -125,6 +125,8 @@ class Answer:
             return self.note
         try:
             value = self.value if isinstance(self.value, str) else json.dumps(self.value, ensure_ascii=False)
-        except (TypeError, ValueError):
+        except TypeError:
             value = str(self.value)
+        except ValueError:  # `str` would refuse an integer of thousands of digits too
+            value = format_output(self.value)
         return f"{self.note}\n{value}" if self.note else value

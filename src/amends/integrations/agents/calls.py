@@ -1,38 +1,22 @@
-"""Makes the tool calls of one run, in a thread or an asyncio task.
-
-If the model repeats a call of a tool with declared side effects, it gets the recorded result and the tool does not run
-again. For a tool without a contract, only the same tool-call id in the same model response is a repeat, so providers
-that reuse ids such as `call_0` work as usual. If the ledger cannot be written, the tool does not run and the run stops
-with that error.
-
-Repeats are found by the model's arguments within one task, before the framework converts them, so `"1"` and `1` can be
-different calls. An equal call that arrives while the first is running gets an error. Declare `duplicates="allow"` if
-equal calls should run again, for example when the tool reads injected state, or when it sets a value back and has no
-`capture`. If the model can cancel a booking and make it again, name its cancelling tool as the undo's `agent_tool`.
-
-A repeat runs again if the first call's effect is gone: the agent or one of its sub-agents has undone it with that
-`agent_tool`, or has overwritten the value of a reversible tool. If a tool's `capture` takes `writes` from the input
-alone, amends reads the value and also notices anyone else's change. Any other repeat could be a second charge, so it
-does not run. If its result may be out of date, as in a later turn or after a pause, the model is told that and why.
-"""
+"""Makes the tool calls of one run. If the ledger cannot be written, the tool does not run and the run stops."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 from uuid import uuid4
 
+from amends.integrations._modes import Mode
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import Interrupted, NotRun, RolledBack
 from amends.integrations.agents.invocation import NO_RESULT, ToolInvocation
-from amends.integrations.agents.journal import CALLED_AS, Journal
+from amends.integrations.agents.journal import CALLED_AS
 from amends.integrations.agents.mcp_calls import client_hook
 from amends.integrations.agents.observer import error_for_control
 from amends.integrations.agents.options import Settings
@@ -45,9 +29,8 @@ from amends.integrations.agents.recovery import (
     find_failures,
     recovery_flow,
 )
+from amends.integrations.agents.repeats.index import CallIndex
 from amends.integrations.agents.subagents.foreign_agents import warn_of_loaded_frameworks
-from amends.integrations.agents.subagents.repeats import Repeats
-from amends.integrations.agents.subagents.reporting import Ancestor, report_changes
 from amends.integrations.agents.toolbox import UNCLASSIFIED_ROUTES, KnownTool, Route, Toolbox
 from amends.producers import RecordedStep, recorder, workflow
 from amends.producers.extension import handle_of, mark_as_run
@@ -60,7 +43,7 @@ from amends.tools.runner import NO_OPTIONS, CallOptions, Runner, active_runner, 
 Invoke = Callable[[dict[str, Any]], Any]
 
 position: ContextVar[tuple[Any, ToolInvocation | None] | None] = ContextVar("amends_run", default=None)
-"""The run that the code is in, and the tool call within it."""
+"""The `RunContext` that the code is in, and the tool call within it."""
 
 
 class _Direct(Adapter):
@@ -77,15 +60,21 @@ class Calls:
     """The tool calls of an open workflow. `stopped` is the error after which no call is made."""
 
     def __init__(
-        self, run: object, opened: workflow, runner: Runner, adapter: Adapter, settings: Settings, toolbox: Toolbox
+        self,
+        run: object,
+        opened: workflow,
+        runner: Runner,
+        index: CallIndex,
+        adapter: Adapter,
+        settings: Settings,
+        toolbox: Toolbox,
     ) -> None:
-        self.journal = Journal()
+        self.index, self.journal = index, index.journal
+        self._invalid: tuple[str, str | None] | None = None  # the tool and the turn of `note_invalid`
         self._stopped: AmendsError | None = None
         self.must_wait = False  # the user has set how long a call waits for an approval
         self.paused_calls = PausedCalls()
         self.parent_pauses = False  # the run is a child, and its parent pauses for an approval
-        self.repeats = Repeats(opened.id, None)
-        self.ancestors: tuple[Ancestor, ...] = ()  # the runs above this one, nearest first
         self.runner = runner
         self.handle = handle_of(opened)  # None in off mode
         self.is_enforced = self.handle is not None and self.handle.is_enforced
@@ -96,7 +85,8 @@ class Calls:
     @property
     def stopped(self) -> AmendsError | None:
         if self._stopped is None and self.handle is not None:
-            self._stopped = self.handle.gate_rejection()  # the call that it rejected may not have passed the hook
+            # The call that the gate has rejected may not have passed the hook.
+            self._stopped = self.handle.gate_rejection() or self.handle.find_takeover()
         return self._stopped
 
     def stop(self, error: AmendsError) -> None:
@@ -104,67 +94,44 @@ class Calls:
         if self._stopped is None and self.is_enforced:
             self._stopped = error
 
-    def make(self, call: ToolCall, invoke: Invoke) -> Any:
-        """Make a call in this thread. See `Run.call`."""
-        call = _own_copy(call)
-        if (other := self._find_replacement(call, can_await=False)) is not None:
-            return _repeat_replaced(call, self._pass(other, _direct(other), _Direct(self._adapter)))
-        first = self._pass(call, invoke, self._adapter)
-        if (flow := self._recovery(first, can_await=False)) is None:
-            return _reply(first)
+    async def make(self, mode: Mode, call: ToolCall, invoke: Invoke) -> ToolInvocation | Answer:
+        """Make a call and try to recover its failure. Return the argument for `build_reply`."""
+        call = replace(call, arguments=copy_arguments(call.arguments))  # so that a retry equals the first try
+        if (other := self._find_replacement(call, can_await=mode.is_async)) is not None:
+            return _repeat_replaced(call, await self._pass(mode, other, _direct(mode, other), _Direct(self._adapter)))
+        first = await self._pass(mode, call, invoke, self._adapter)
+        if (flow := self._recovery(first, can_await=mode.is_async)) is None:
+            return first
         answer: ToolInvocation | None = None
         while True:
             try:
                 wanted = flow.send(answer)
             except StopIteration as end:
-                last = end.value
-                break
+                return cast("ToolInvocation | Answer", end.value)
             if isinstance(wanted, Retry):
-                time.sleep(wanted.delay_ms / 1000)
-                answer = self._pass(call, invoke, self._adapter, is_retry=True)
+                await mode.sleep(wanted.delay_ms / 1000)
+                answer = await self._pass(mode, call, invoke, self._adapter, is_retry=True)
             elif isinstance(wanted, Resolve):
-                self.resolve()
+                await self.resolve(mode)
             else:
                 self._replaced.append((call, wanted))
-                answer = self._pass(wanted, _direct(wanted), _Direct(self._adapter))
-        return _reply(last)
+                answer = await self._pass(mode, wanted, _direct(mode, wanted), _Direct(self._adapter))
 
-    async def make_async(self, call: ToolCall, invoke: Invoke) -> Any:
-        """Async version of `make`."""
-        call = _own_copy(call)
-        if (other := self._find_replacement(call, can_await=True)) is not None:
-            return _repeat_replaced(call, await self._pass_async(other, _direct_async(other), _Direct(self._adapter)))
-        first = await self._pass_async(call, invoke, self._adapter)
-        if (flow := self._recovery(first, can_await=True)) is None:
-            return _reply(first)
-        answer: ToolInvocation | None = None
-        while True:
-            try:
-                wanted = flow.send(answer)
-            except StopIteration as end:
-                last = end.value
-                break
-            if isinstance(wanted, Retry):
-                await asyncio.sleep(wanted.delay_ms / 1000)
-                answer = await self._pass_async(call, invoke, self._adapter, is_retry=True)
-            elif isinstance(wanted, Resolve):
-                await self.resolve_async()
-            else:
-                self._replaced.append((call, wanted))
-                answer = await self._pass_async(wanted, _direct_async(wanted), _Direct(self._adapter))
-        return _reply(last)
-
-    def resolve(self) -> None:
+    async def resolve(self, mode: Mode) -> None:
         """Wait a limited time for unknown outcomes to be resolved."""
         if self.journal.has_unknown():
-            found = self._workflow.resolve_calls(within=self._settings.resolve_within)
+            workflow, within = self._workflow, self._settings.resolve_within
+            found = await mode.either(workflow.resolve_calls, workflow.resolve_calls_async, within=within)
             self.journal.resolve({each.step_id: each.took_effect for each in found})
 
-    async def resolve_async(self) -> None:
-        """Async version of `resolve`."""
-        if self.journal.has_unknown():
-            found = await self._workflow.resolve_calls_async(within=self._settings.resolve_within)
-            self.journal.resolve({each.step_id: each.took_effect for each in found})
+    def note_invalid(self, name: str, turn: str | None) -> None:
+        """Note a call with invalid arguments. It matters unless a later response attempts an effect."""
+        if self._toolbox.is_essential(name):
+            self._invalid = name, turn
+
+    def explain_invalid_call(self) -> str:
+        """Return why the run is unfinished if its last attempt at an effect had invalid arguments, or else ""."""
+        return "" if self._invalid is None else f"its last call of {self._invalid[0]} had invalid arguments"
 
     def credit(self, tool: str, call_id: str, turn: str | None) -> None:
         """Record a sub-agent's successful call as a step without an effect. The caller must be in the run. Blocks."""
@@ -197,92 +164,52 @@ class Calls:
 
     # --- one pass through the framework -----------------------------------------------------------------------------
 
-    def _pass(self, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False) -> ToolInvocation:
-        tool, route, passing = self._begin(call, adapter)
-        if passing.is_repeat:
-            return passing
-
-        def framework(arguments: dict[str, Any]) -> Any:
-            try:
-                result = invoke(copy_arguments(arguments))
-            except Exception as error:
-                passing.raised(error)
-            else:
-                passing.returned(result)
-            return passing.output() if route is Route.BY_NAME else None
-
-        def wrapper(recorded: dict[str, Any]) -> Any:
-            with outside_current_step():
-                framework({**call.arguments, **recorded})
-            return self._output_of_wrapper(passing)
-
-        runner = self._runner_for(passing)
-        tokens = active_runner.set(runner), position.set((self._run, passing))
-        try:
-            if route is Route.BY_NAME:
-                passing.value = runner.call(tool.entry.bind(call.arguments, framework, _options(call)))
-            elif route is Route.WRAPPING:
-                options = self._options_of_wrapper(tool, call, is_retry)
-                passing.value = runner.call(tool.entry.bind(_recordable(tool, call), wrapper, options))
-            elif route is not Route.BLOCKED:
-                if self.handle is not None and _needs_gate(tool) and (waiting := self.handle.gate_flow()) is not None:
-                    self.handle.run(waiting)
-                framework(dict(call.arguments))
-            if (step := self._step_afterwards(tool, route, passing)) is not None:
-                with step:
-                    step.succeed()
-        except Exception as error:
-            self._escaped(passing, error)
-        except BaseException:
-            passing.give_up()
-            raise
-        finally:
-            active_runner.reset(tokens[0])
-            position.reset(tokens[1])
-            if self.is_enforced:
-                client_hook.tool_ended(passing)
-                report_changes(self.journal.changes, self.handle, self.ancestors)
-                self.repeats.note_attempt(tool, passing.records)
-        return self._end(tool, route, passing)
-
-    async def _pass_async(
-        self, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False
+    async def _pass(
+        self, mode: Mode, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False
     ) -> ToolInvocation:
         tool, route, passing = self._begin(call, adapter)
         if passing.is_repeat:
             return passing
 
-        async def framework(arguments: dict[str, Any]) -> Any:
+        async def framework(_: Mode, arguments: dict[str, Any]) -> Any:
             try:
-                result = await invoke(copy_arguments(arguments))
+                result = invoke(copy_arguments(arguments))  # here, because `mode` would convert a StopIteration
+                result = await result if mode.is_async else result
             except Exception as error:
                 passing.raised(error)
             else:
                 passing.returned(result)
             return passing.output() if route is Route.BY_NAME else None
 
-        async def wrapper(recorded: dict[str, Any]) -> Any:
+        async def wrapper(_: Mode, recorded: dict[str, Any]) -> Any:
             with outside_current_step():
-                await framework({**call.arguments, **recorded})
-            return self._output_of_wrapper(passing)
+                await framework(mode, {**call.arguments, **recorded})
+            if isinstance(stopped := self.stopped, NotApproved) and not stopped.rejected:  # it interrupts the wrapper
+                raise error_for_control(Verdict.CONTROL, tool.entry.tool.rules, self.handle)
+            return passing.output()
 
-        runner = self._runner_for(passing)
+        runner = self.runner if self.handle is None else self.handle.runner(passing)
         tokens = active_runner.set(runner), position.set((self._run, passing))
         try:
             if route is Route.BY_NAME:
-                bound = tool.entry.bind(call.arguments, framework, _options(call), asynchronous=True)
-                passing.value = await runner.call_async(bound)
+                bound = tool.entry.bind(
+                    call.arguments, mode.bind(framework), _options(call), asynchronous=mode.is_async
+                )
+                passing.value = await mode.either(runner.call, runner.call_async, bound)
             elif route is Route.WRAPPING:
                 options = self._options_of_wrapper(tool, call, is_retry)
-                bound = tool.entry.bind(_recordable(tool, call), wrapper, options, asynchronous=True)
-                passing.value = await runner.call_async(bound)
+                bound = tool.entry.bind(
+                    _recordable(tool, call), mode.bind(wrapper), options, asynchronous=mode.is_async
+                )
+                passing.value = await mode.either(runner.call, runner.call_async, bound)
             elif route is not Route.BLOCKED:
                 if self.handle is not None and _needs_gate(tool) and (waiting := self.handle.gate_flow()) is not None:
-                    await self.handle.run_async(waiting)
-                await framework(dict(call.arguments))
+                    await mode.either(self.handle.run, self.handle.run_async, waiting)
+                await framework(mode, dict(call.arguments))
             if (step := self._step_afterwards(tool, route, passing)) is not None:
-                async with step:
-                    step.succeed()
+                await mode.enter(step)
+                step.succeed()
+                await mode.exit(step)
         except Exception as error:
             self._escaped(passing, error)
         except BaseException:
@@ -293,8 +220,7 @@ class Calls:
             position.reset(tokens[1])
             if self.is_enforced:
                 client_hook.tool_ended(passing)
-                report_changes(self.journal.changes, self.handle, self.ancestors)
-                self.repeats.note_attempt(tool, passing.records)
+                self.index.note_attempts(tool, passing.records)
         return self._end(tool, route, passing)
 
     def _begin(self, call: ToolCall, adapter: Adapter) -> tuple[KnownTool, Route, ToolInvocation]:
@@ -305,21 +231,19 @@ class Calls:
         except AmendsError as error:
             self.stop(error)
             raise
+        if self._invalid and tool.may_have_effects() and (call.turn is None or call.turn != self._invalid[1]):
+            self._invalid = None
         route = tool.route
         if route is Route.BLOCKED:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
-        passing = ToolInvocation(call, adapter, self.journal, self.stop, self.handle, tool, self._toolbox.rules_of)
+        passing = ToolInvocation(call, adapter, self.index, self.stop, self.handle, tool, self._toolbox.rules_of)
         passing.paused_calls = self.paused_calls
         passing.may_wait = self.must_wait or not (call.can_pause or self.parent_pauses)
-        if self.is_enforced and (done := self.repeats.find(tool, call)) is not None:
+        if self.is_enforced and (done := self.index.find_other(tool, call)) is not None:
             passing.repeat(done)
         elif self.is_enforced:
             client_hook.tool_began(passing)
         return tool, route, passing
-
-    def _runner_for(self, passing: ToolInvocation) -> Runner:
-        """Return the runner for the steps of one pass."""
-        return self.runner if self.handle is None else self.handle.runner(passing)
 
     def _options_of_wrapper(self, tool: KnownTool, call: ToolCall, is_retry: bool) -> CallOptions:
         """Return the id of a wrapper's own step, which leaves the model's id to the first call that it makes."""
@@ -327,16 +251,11 @@ class Calls:
         digest = call_digest(canonical_call(tool.entry.tool.name, recorded))[:16]
         return CallOptions(call_id=self.journal.id_of_wrapper(call.id or uuid4().hex, digest, is_retry=is_retry))
 
-    def _output_of_wrapper(self, passing: ToolInvocation) -> Any:
-        """Return or raise what a wrapper's own step records. A pending approval interrupts it."""
-        if isinstance(stopped := self.stopped, NotApproved) and not stopped.rejected:
-            raise error_for_control(Verdict.CONTROL, passing.tool.rules, self.handle)
-        return passing.output()
-
     def _step_afterwards(self, tool: KnownTool, route: Route, passing: ToolInvocation) -> RecordedStep | None:
-        """Return the step by which a required tool still counts as completed after a resume, if it has no other."""
+        """Return the step by which a required tool or an alternative counts as completed, if it has no other."""
         has_step = route is Route.BY_NAME and not passing.is_withdrawn
-        if not tool.is_required or has_step or route is Route.BLOCKED or self.stopped is not None:
+        counts = tool.is_required or (route is Route.UNRECORDED and self._toolbox.is_alternative(tool))
+        if not counts or has_step or route is Route.BLOCKED or self.stopped is not None:
             return None
         if passing.verdict is not Verdict.OK or passing.refusal is not None or passing.pending is not None:
             return None
@@ -344,7 +263,8 @@ class Calls:
         names = {name, *(each.name for each in tool.tools)}
         if any(each.tool in names or not (each.succeeded or each._is_request) for each in records):
             return None
-        self.journal.add(CallRecord(name, True, False, _effect=Effect.NONE))
+        step_id, turn = passing.call.id or uuid4().hex, passing.call.turn
+        self.journal.add(CallRecord(name, True, False, _effect=Effect.NONE, _step_id=step_id, _turn=turn))
         contract = Contract(name, Effect.NONE, duplicates=ALLOW)
         # If it made other calls, the first of them has the model's id.
         own_id = f"{passing.call.id}#done" if passing.call.id and records else passing.call.id or None
@@ -375,23 +295,20 @@ class Calls:
             raise self.stopped
         if route is Route.BLOCKED:
             passing.is_blocked = True
+        if passing.verdict is Verdict.INVALID:
+            self.note_invalid(passing.call.name, passing.call.turn)
         passing.finish()
         if (handled := passing.handle_errors()) and self.handle is not None:
             self.handle.handle_errors(handled)
         if self.is_enforced and passing.records and passing.verdict is Verdict.OK and passing.refusal is None:
             value = passing.output() if route is Route.DECORATED else passing.value
-            self.repeats.note_success(tool, passing.call, value, passing.records)
+            self.index.of_task.note_success(tool, passing.call, value, passing.records)
         return passing
 
 
 def _needs_gate(tool: KnownTool) -> bool:
     """Return whether a tool may have effects but is not recorded, so that no step of its own waits for the gate."""
     return tool.route is Route.UNRECORDED and tool.entry.effect is not Effect.NONE
-
-
-def _own_copy(call: ToolCall) -> ToolCall:
-    """Return the call with arguments that no tool can reach, so that a retry equals the first try."""
-    return replace(call, arguments=copy_arguments(call.arguments))
 
 
 def _recordable(tool: KnownTool, call: ToolCall) -> Mapping[str, Any]:
@@ -403,7 +320,7 @@ def _options(call: ToolCall) -> CallOptions:
     return CallOptions(tool_call_id=call.id) if call.id else NO_OPTIONS
 
 
-def _reply(last: ToolInvocation | Answer) -> Any:
+def build_reply(last: ToolInvocation | Answer) -> Any:
     """Return or raise what the adapter gets."""
     if isinstance(last, Answer):
         return last
@@ -423,23 +340,20 @@ def _reply(last: ToolInvocation | Answer) -> Any:
     return Answer(last.value) if is_unanswered else last.result
 
 
-def _repeat_replaced(call: ToolCall, other: ToolInvocation) -> Any:
+def _repeat_replaced(call: ToolCall, other: ToolInvocation) -> Answer:
     if other.verdict is Verdict.OK and other.refusal is None:
         return answer_of_alternative(f"{call.name} failed earlier", other)
     return Answer(note=f"{call.name} was not run, because {other.call.name} has taken its place.", is_error=True)
 
 
-def _direct(call: ToolCall) -> Invoke:
+def _direct(mode: Mode, call: ToolCall) -> Invoke:
     function = call.function
     assert function is not None
-    return lambda arguments: function(**arguments)
 
-
-def _direct_async(call: ToolCall) -> Callable[[dict[str, Any]], Awaitable[Any]]:
     async def invoke(arguments: dict[str, Any]) -> Any:
-        if inspect.iscoroutinefunction(call.function):
-            return await call.function(**arguments)
-        value = await asyncio.to_thread(_direct(call), arguments)
+        if inspect.iscoroutinefunction(function):
+            return await function(**arguments)
+        value = await asyncio.to_thread(lambda: function(**arguments))
         return await value if inspect.isawaitable(value) else value
 
-    return invoke
+    return invoke if mode.is_async else lambda arguments: function(**arguments)

@@ -1,9 +1,15 @@
 """The rule that decides whether a finished run has succeeded. No I/O.
 
-A failure is an error from a tool with declared side effects, unless the tool is `optional`. Invalid arguments and
-rejected approvals are not failures. A failure is recovered by a later success of the same tool or of a declared
-alternative. Each success recovers one failure, and equal retries count as one. Calls from the same model response do
-not recover each other. An intercepted request is not a failure if its tool catches the error and returns a result.
+The guide has the table (docs/guide/agents.md). A failure is an error from a tool with declared side effects. Invalid
+arguments and rejected approvals are not failures, and neither is an intercepted request whose tool catches the error.
+
+A try is a call of the same tool, or of a declared alternative, in a later response of the model. Each try replaces one
+failure, and equal calls count as one. So "Rome refused, Berlin refused, Paris booked" succeeds with a warning, because
+it looks like three tries at one booking.
+
+A run is cut short if it reaches a limit, if its answer is truncated, or if the model has not answered the last tool
+result. A tool that is marked as final, with `return_direct` or your framework's equivalent, needs no answer. In
+LangGraph, a tool's `goto`, middleware's `jump_to` and a `ToolNode` without conditional edges count as such a mark.
 
 A call can take effect even though the model saw an error, as after a timeout. amends resolves such outcomes first. If
 the model booked another car instead, the run succeeds and only the abandoned booking is undone. If a later call used
@@ -13,7 +19,7 @@ call took effect.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -34,6 +40,7 @@ class CallRecord:
         succeeded: Whether the model received a result rather than an error.
         took_effect: Whether the attempt changed anything, or None if that is unknown.
         error: The error's message, with secrets redacted.
+        from_earlier_turn: Whether it was made for an earlier message of a task that was kept open.
     """
 
     tool: str
@@ -52,6 +59,7 @@ class CallRecord:
     _is_left: bool = field(default=False, repr=False)  # if the run succeeds, it is reported and not waited for
     _is_request: bool = field(default=False, repr=False)
     _is_handled: bool = field(default=False, repr=False)  # a failed request, whose tool returned a result all the same
+    from_earlier_turn: bool = field(default=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +69,7 @@ class Ending:
     Attributes:
         result: The framework's final result.
         calls: The workflow's recorded attempts, oldest first, including those before a pause.
-        unrecovered: The failures that the default rule objects to.
+        unrecovered: The failures that no later try has replaced. The default rule objects to them.
         gave_up: Why the framework ended the run unfinished, such as at a step limit, or "". The default rule objects.
         error: The exception that the run raised, or None. Only `keep_open` is asked about such a run.
         text: The text of the model's final answer, or "" if there is none. A structured output is given as JSON.
@@ -80,43 +88,50 @@ class Ending:
 def find_unrecovered(
     calls: Sequence[CallRecord], optional: Collection[str], alternatives: Mapping[str, Collection[str]]
 ) -> tuple[CallRecord, ...]:
-    """Return the failures of tools with declared side effects that have no later success of their own.
-
-    Equal failures count once. A success recovers one failure: an equal one if there is any, or else one of the same
-    tool or of a tool that has it as an alternative. The failure of an alternative that amends tried does not count,
-    and neither does that of a request whose error its tool has handled.
-    """
+    """Return the failures that no later try has replaced. A success of an equal call replaces only its own."""
     failures: dict[str, CallRecord] = {}
-    spare: dict[str, CallRecord] = {}
+    tries: dict[object, CallRecord] = {}
     counted: set[str] = set()
     for call in sorted(calls, key=lambda call: call._ended):
         if not call.succeeded:
-            is_excused = call.tool in optional or INSTEAD in call._call_id or call._is_handled
-            if call._effect in _DECLARED and not is_excused:
-                failures.setdefault(call._digest, call)
+            if _is_failure(call, optional):
+                failures[call._digest] = tries[call._digest, None] = call  # equal failures are one try
             continue
         if failures.pop(call._digest, None) is None and call._step_id not in counted:
-            spare[call._step_id] = call
+            tries[call._step_id] = call
         counted.add(call._step_id)
 
-    def recovers(success: CallRecord, failure: CallRecord) -> bool:
-        if success._began < failure._ended or (success._turn is not None and success._turn == failure._turn):
+    def follows(later: CallRecord, failure: CallRecord) -> bool:
+        is_same_response = later._turn is not None and later._turn == failure._turn
+        if later is failure or later._began < failure._ended or is_same_response:
             return False
-        return success.tool == failure.tool or success.tool in alternatives.get(failure.tool, ())
+        return later.tool == failure.tool or later.tool in alternatives.get(failure.tool, ())
 
-    recovered_by: dict[str, CallRecord] = {}
+    replacing: dict[object, CallRecord] = {}
 
-    def assign(failure: CallRecord, tried: set[str]) -> bool:
-        """Find a success for `failure`, moving other failures to other successes if necessary."""
-        usable = [step for step, success in spare.items() if step not in tried and recovers(success, failure)]
-        tried.update(usable)
-        for step in sorted(usable, key=recovered_by.__contains__):
-            if step not in recovered_by or assign(recovered_by[step], tried):
-                recovered_by[step] = failure
+    def assign(failure: CallRecord, visited: set[object]) -> bool:
+        """Find a try for `failure`, moving other failures to other tries if necessary."""
+        usable = [key for key, later in tries.items() if key not in visited and follows(later, failure)]
+        visited.update(usable)
+        for key in sorted(usable, key=replacing.__contains__):
+            if key not in replacing or assign(replacing[key], visited):
+                replacing[key] = failure
                 return True
         return False
 
     return tuple(failure for failure in failures.values() if not assign(failure, set()))
+
+
+def find_replaced(calls: Sequence[CallRecord], optional: Collection[str]) -> list[str]:
+    """Return the tools that have failed, and have succeeded only with other arguments."""
+    tools, digests = {call.tool for call in calls if call.succeeded}, {call._digest for call in calls if call.succeeded}
+    return sorted(tools & {call.tool for call in calls if _is_failure(call, optional) and call._digest not in digests})
+
+
+def _is_failure(call: CallRecord, optional: Collection[str]) -> bool:
+    """The error of an alternative that amends tried does not count, nor does that of a request that was handled."""
+    is_excused = call.succeeded or call.tool in optional or INSTEAD in call._call_id or call._is_handled
+    return call._effect in _DECLARED and not is_excused
 
 
 def find_missing(calls: Sequence[CallRecord], required: Mapping[str, Collection[str]]) -> list[str]:
@@ -125,13 +140,15 @@ def find_missing(calls: Sequence[CallRecord], required: Mapping[str, Collection[
     return [name for name, tools in required.items() if completed.isdisjoint(tools)]
 
 
-def why_failed(ending: Ending, missing: Sequence[str], own_verdict: bool | None) -> str:
-    """Return why the run has failed, or "" if it has succeeded. `own_verdict` replaces the default rule unless None."""
-    reasons = [f"the required tool {name} never succeeded" for name in missing]
-    if own_verdict is None:
+def why_failed(ending: Ending, rule: Callable[[Ending], bool] | None) -> str:
+    """Return why a run that has returned has failed, or "" if it has succeeded. `rule` is the `succeeded` option."""
+    reasons = [f"the required tool {name} never succeeded" for name in ending.missing]
+    if rule is None:
         reasons += [ending.gave_up] if ending.gave_up else []
         reasons += [f"{call.tool} failed{in_brackets(call.error)} and was not recovered" for call in ending.unrecovered]
-    elif not own_verdict:
+    elif not isinstance(verdict := rule(ending), bool):
+        raise TypeError(f"the `succeeded` rule must return True or False, not a {type(verdict).__name__}")
+    elif not verdict:
         reasons.append("its `succeeded` rule rejected the result")
     return "; ".join(reasons)
 

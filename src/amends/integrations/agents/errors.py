@@ -3,12 +3,19 @@
 # ruff: noqa: N818 - the names describe the condition
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypeVar
 
 from amends.producers import Story
 from amends.producers.extension.model import NotDone
 from amends.schemas.commands import Phase
-from amends.tools.errors import AmendsError, CallEffect, Fault, NotApproved, WorkflowTurned
+from amends.tools.errors import AmendsError, CallEffect, Fault, NotApproved, Rejected, WorkflowTurned
+
+REPEATED_ID = (
+    "the `workflow_id` function of protect() returned {!r} for a new task, but an earlier task had that id and {}. "
+    "Each task needs its own id: include the function's second argument, or a random value where that is None."
+)
+
+E = TypeVar("E", bound=AmendsError)
 
 
 class RolledBack(WorkflowTurned):
@@ -45,13 +52,36 @@ class NotProtected(AmendsError):
 class EarlierTaskOpen(AmendsError):
     """A task was not started, because an earlier task of its thread is in the way.
 
-    That task has not been rolled back within `report_within`, or it can be kept open and is answering another message.
-    A task that has started also stops with this error, at a call that the rollback of an open task would revert.
+    That task has not been rolled back within `report_within`, or is answering another message. A task that has started
+    also stops with this error, at a call that the other task has made or that its rollback would revert. `retry_safe`
+    is false if the request looks like a duplicate, which must not be sent again.
     """
 
     effect = CallEffect.NOT_CALLED
     retry_safe = True
     what_to_do = "Send the request again later. If this persists, check the compensators with `amends doctor`."
+
+
+def with_advice(error: E, what_to_do: str, *, retry_safe: bool = False) -> E:
+    """Return an error with advice that replaces that of its class."""
+    vars(error).update(what_to_do=what_to_do, retry_safe=retry_safe)
+    return error
+
+
+def build_busy_error(id: str) -> EarlierTaskOpen:
+    """Return the error for a request that meets another run of its thread."""
+    error = EarlierTaskOpen(
+        f"the thread's task {id!r} is still answering another message, and this agent takes one message at a time. "
+        "This request has no effect."
+    )
+    advice = "If it is a duplicate of that message, drop it. Otherwise, send it again when that task has ended."
+    return with_advice(error, advice, retry_safe=True)
+
+
+def build_answered_error(id: str, what: str) -> Rejected:
+    """Return the error for a message or an approval that arrives again."""
+    error = Rejected(f"workflow {id!r} has already dealt with this {what}. Nothing ran.", which="duplicate")
+    return with_advice(error, "Don't send the request again.")
 
 
 class ApprovalOverdue(NotApproved):

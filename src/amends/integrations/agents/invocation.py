@@ -15,18 +15,19 @@ from typing import Any
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, Held, build_pending
 from amends.integrations.agents.approvals.requests import HeldStep
-from amends.integrations.agents.conversation.notes import save_notes
+from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
-from amends.integrations.agents.journal import Journal, build_note, called_as, declared_effect
+from amends.integrations.agents.journal import build_note, called_as, declared_effect
 from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_text
+from amends.integrations.agents.repeats.index import CallIndex
+from amends.integrations.agents.repeats.other_agents import DoneCall
 from amends.integrations.agents.subagents.credits import REPEAT
-from amends.integrations.agents.subagents.repeats import DoneCall
 from amends.integrations.agents.toolbox import KnownTool, Route
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import Call, CallFlow, CallInterceptor
-from amends.schemas.contract import ALLOW, REFUSE, Effect
+from amends.schemas.contract import REFUSE, Effect
 from amends.schemas.facts import StepEvent
 from amends.schemas.keys import MCP_CALL_MARK
 from amends.schemas.payload.codec import decode_payload, encode_payload
@@ -79,13 +80,13 @@ class ToolInvocation(CallInterceptor):
         self,
         call: ToolCall,
         adapter: Adapter,
-        journal: Journal,
+        index: CallIndex,
         stop: Callable[[AmendsError], None],
         handle: WorkflowHandle | None,
         known: KnownTool,
         rules_of: Callable[[Tool], AgentRules],
     ) -> None:
-        self.call, self.adapter, self.journal, self._handle = call, adapter, journal, handle
+        self.call, self.adapter, self.index, self.journal, self._handle = call, adapter, index, index.journal, handle
         self.tool, self._has_contract, self._rules_of = known.entry.tool, known.entry.has_contract, rules_of
         self.is_wrapper = known.route is Route.WRAPPING
         self.function = call.function or known.function
@@ -231,18 +232,12 @@ class ToolInvocation(CallInterceptor):
 
     def flow(self, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
         """Let a repeat run again if the effect of the earlier call is gone."""
-        contract, handle = call.contract, self._handle
-        may_repeat = call.tool_call_id and call.call_id is None and contract.duplicates != ALLOW
-        if not may_repeat or contract.repeatable or handle is None or not handle.is_enforced:
-            return proceed(call)
-        is_known = self.journal.changes.has_tool(contract.tool_name)
-        return self._check_repeat(call, handle, proceed) if is_known else proceed(call)
 
-    def _check_repeat(self, call: Call, handle: WorkflowHandle, proceed: Callable[[Call], CallFlow]) -> CallFlow:
-        journal, bytes_max = self.journal, handle.config.limits.captured_bytes_max
-        checking = journal.changes.check_repeat(call, handle.digest(call), journal.inherited, bytes_max)
-        call, self._doubt_if_repeat = yield from checking
-        return (yield from proceed(call))
+        def make(checked: Call, doubt: str) -> CallFlow:
+            self._doubt_if_repeat = doubt
+            return proceed(checked)
+
+        return self.index.check_effect(call, make)
 
     def withdraw_own_step(self, reason: str) -> None:
         """Withdraw the unclassified step of a tool without a contract, which must not have done anything yet."""
@@ -253,10 +248,13 @@ class ToolInvocation(CallInterceptor):
             self.running.discard(self.own_step.attempt)
             self.journal.end(self._handle.withdraw(self.own_step, reason))
 
-    def name_inner_call(self, digest: str) -> str | None:
-        """Return a call id for an MCP call that the tool makes. It is the same when the tool runs again."""
+    def name_inner_call(self, call: Call, digest: str, *, is_found_by_arguments: bool) -> Call:
+        """Return an MCP call that the tool makes, with an id that is the same when the tool runs again."""
         number = sum(each.succeeded and each._digest == digest for each in self.records)
-        return f"{self.call.id}{MCP_CALL_MARK}{digest[:16]}/{number}" if self.call.id else None
+        id = f"{self.call.id}{MCP_CALL_MARK}{digest[:16]}/{number}" if self.call.id else None
+        if number or not is_found_by_arguments:  # a tool's own code that makes a call twice asks for a second effect
+            return replace(call, call_id=id)
+        return self.index.identify(replace(call, tool_call_id=id), self.call.turn)
 
     def hold(self, held: Held, *, has_waited: bool) -> ApprovalPending:
         """Note steps that wait for an operator. Unless the adapter pauses the run for them, the run stops."""
@@ -289,7 +287,7 @@ class ToolInvocation(CallInterceptor):
         """Note a call that amends rejected with `error`, or answered from the record."""
         if isinstance(error, AlreadyRunning) and error.step in self.journal.inherited:
             error = OutcomeUnknown(error.message, step=error.step)  # its process has probably died
-        if isinstance(error, GateRejected):
+        if isinstance(error, GateRejected) or (isinstance(error, AlreadyRunning) and not error.step):
             self.stop(error)
             return
         if isinstance(error, Rejected | AlreadyRunning | OutcomeUnknown) or (

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import itertools
-import json
 from collections.abc import Callable, Iterable, Mapping
 
+from amends.integrations.agents.conversation.notes import CallWithoutStep, Note, read_note
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, NotRun
-from amends.integrations.agents.subagents.changes import Changes
+from amends.integrations.agents.repeats.own_calls import Changes
 from amends.producers.extension.model import qualified_name
 from amends.schemas.contract import DECLARED, Contract, Effect
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, LATE, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
@@ -22,7 +22,6 @@ CALLED_AS = "called_as"
 _NOT_FAILURES = (qualified_name(NotRun), INTERRUPTED)
 _ERROR_TEXT = qualified_name(ErrorText)
 _WRAPPER = "#wrapper"  # part of the call id of a wrapper's own step
-_NO_STEP = "call_without_step"  # the attribute of a heartbeat from `build_note`
 _OUTCOMES = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN})
 
 
@@ -36,10 +35,10 @@ def called_as(contract: Contract) -> str:
     return contract.attributes.get(CALLED_AS, contract.tool_name)
 
 
-def build_note(record: CallRecord) -> dict[str, str]:
-    """Return the attributes of the heartbeat by which a call without a step still counts after a resume."""
-    fields = [record.tool, record.succeeded, record._effect.value, record._digest, record._step_id, record._call_id]
-    return {_NO_STEP: json.dumps(fields)}
+def build_note(call: CallRecord) -> Note:
+    """Return the note by which a call without a step still counts after a resume."""
+    saved = CallWithoutStep(call.tool, call.succeeded, call._effect, call._digest, call._step_id, call._call_id)
+    return Note(call_without_step=saved)
 
 
 class Journal:
@@ -61,38 +60,41 @@ class Journal:
 
     def load(self, history: Iterable[object], find_turn: Callable[[str], str | None] = lambda _: None) -> None:
         """Add the events of the processes that ran the workflow earlier. `find_turn` takes a step's call id."""
-        runs = 0
+        runs: set[str] = set()
 
         def name_turn(call_id: str) -> str | None:
             turn = find_turn(call_id)
-            return None if turn is None else f"run {runs}/{turn}"  # a later run may give a new response the same name
+            return None if turn is None else f"run {len(runs)}/{turn}"  # a later run may give a response the same name
 
         for event in history:
             if isinstance(event, StepEvent) and _WRAPPER in event.call_id:
                 self.note_wrapper(event)
-            elif isinstance(event, StepEvent) and event.call_id.endswith(UNDONE_BY_RELATIVE):
+            elif isinstance(event, StepEvent) and event.call_id.endswith(UNDONE_BY_RELATIVE):  # from release 0.4.0
                 continue
             elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED:
                 self.begin(event, _contract_of(event), name_turn(event.call_id))
             elif isinstance(event, StepEvent):
                 self.end(event)
-            elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.STARTED:
-                runs += 1
-            elif isinstance(event, WorkflowEvent) and _NO_STEP in event.attributes:
-                tool, succeeded, effect, digest, step_id, call_id, *_ = json.loads(event.attributes[_NO_STEP])
-                why = "" if succeeded else "it was rejected"  # the reason is not saved, because it may quote a secret
-                record = self.add(CallRecord(tool, succeeded, succeeded, why, Effect(effect), digest, step_id))
-                record._turn, record._call_id = name_turn(call_id), call_id
-            elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.HEARTBEAT:
-                self.changes.load(event.attributes)
-                kept, abandoned = steps_in(event.attributes, KEPT), steps_in(event.attributes, ABANDONED)
-                for call in self.calls() if kept or abandoned else ():
-                    call.succeeded = call._step_id in kept or (call.succeeded and call._step_id not in abandoned)
-                    call._is_handled = call._is_handled and call._step_id not in abandoned
-                for step_id in event.handled:
-                    for call in [call for call in self.calls() if call._step_id == step_id][-1:]:
-                        call._is_left, call._is_handled = call._is_error_text, not call._is_error_text
+            elif isinstance(event, WorkflowEvent) and (event.status is WorkflowStatus.HEARTBEAT or not runs):
+                runs.add(event.instance or min(runs, default=""))  # a run that was refused writes no heartbeat
+                self._load_heartbeat(event, name_turn)
         self.inherited = {call._step_id for call in self.calls()}
+
+    def _load_heartbeat(self, event: WorkflowEvent, name_turn: Callable[[str], str | None]) -> None:
+        self.changes.load(note := read_note(event))
+        if note.call_without_step is not None:
+            tool, succeeded, effect, digest, step_id, call_id = note.call_without_step
+            why = "" if succeeded else "it was rejected"  # the reason is not saved, because it may quote a secret
+            record = self.add(CallRecord(tool, succeeded, succeeded, why, effect, digest, step_id))
+            record._turn, record._call_id = name_turn(call_id), call_id
+        kept, abandoned = steps_in(event.attributes, KEPT), steps_in(event.attributes, ABANDONED)
+        for call in self.calls() if kept or abandoned or note.kept_open else ():
+            call.succeeded = call._step_id in kept or (call.succeeded and call._step_id not in abandoned)
+            call._is_handled = call._is_handled and call._step_id not in abandoned
+            call.from_earlier_turn |= note.kept_open
+        for step_id in event.handled:
+            for call in [call for call in self.calls() if call._step_id == step_id][-1:]:
+                call._is_left, call._is_handled = call._is_error_text, not call._is_error_text
 
     def begin(self, event: StepEvent, contract: Contract, turn: str | None) -> None:
         """Add an attempt from its STARTED event."""
@@ -144,37 +146,6 @@ class Journal:
     def has_succeeded(self, call_id: str) -> bool:
         """Return whether the call with this id has succeeded."""
         return any(call.succeeded and call._call_id == call_id for call in self.calls())
-
-    def id_of_rewrite(self, tool_call_id: str, digest: str) -> str | None:
-        """Return a call id of its own for a write that equals an earlier one, if another write came in between.
-
-        The third of the writes A, B, A is not a repeat: answering it from the record would leave B in place.
-        """
-        calls, own = [call for call in self.calls() if call._overwrites], f"{tool_call_id}#{digest}"
-        equal = [call for call in calls if call._digest == digest]
-        if not equal or any(call._call_id == tool_call_id for call in equal):
-            return None
-        if any(call._call_id == own for call in equal):
-            return own
-        last = equal[-1]
-        if not last.succeeded:  # a retry of a rewrite must not match the first write
-            return last._call_id if last._call_id.endswith(f"#{digest}") else None
-        return own if any(call._began > last._began and call.took_effect is not False for call in calls) else None
-
-    def id_after_error_text(self, tool_call_id: str, digest: str, turn: str | None) -> str | None:
-        """Return a call id of its own for a model's retry, if every earlier try was answered with an error in words.
-
-        The tool has told the model that it failed, so the retry runs as it would without amends. The earlier tries stay
-        unknown. A try that gave no answer, as after a timeout, still prevents a retry.
-        """
-        equal, own = [call for call in self.calls() if call._digest == digest], f"{tool_call_id}#again"
-        if any(call._call_id == own for call in equal):
-            return own
-        tries = [call for call in equal if call._is_error_text and call.took_effect is None]
-        if any(call._call_id == tool_call_id or (turn is not None and call._turn == turn) for call in tries):
-            return None  # the model has not read that error
-        steps = {call._step_id for call in tries}
-        return own if steps and all(call._step_id in steps or call.took_effect is False for call in equal) else None
 
     def note_wrapper(self, event: StepEvent) -> None:
         """Apply an event of a wrapper's own step, which is not among the `calls`."""

@@ -1,8 +1,8 @@
 """Follows one step of a tool call: reports its events to the journal, and decides what its result is recorded as.
 
-A returned object with a non-empty `error`, a false `ok` or `success`, or `status: "error"` is an error with an unknown
-outcome, so it needs a probe or an operator. A tool that has done nothing should raise an exception that its contract
-lists in `refused_by`.
+A returned object with a non-empty `error`, a false `ok` or `success`, or a `status` of "error" or "failed" is an error
+with an unknown outcome, so it needs a probe or an operator. A tool that has done nothing should raise an exception that
+its contract lists in `refused_by`.
 
 If a tool has declared side effects, text that begins like `Error:`, `Error executing tool`, `An error occurred`,
 `Failed to` or `ValueError:` is such an error too. The model receives the text unchanged. If it calls the tool again,
@@ -13,24 +13,44 @@ reports the first try. The contract options `refusal_text` and `error_text` desc
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
-from amends.integrations.agents.adapter import Verdict
+from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
+from amends.integrations.agents.approvals.held_calls import ApprovalPending
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, Interrupted, NotRun, Refused, ToolError
+from amends.integrations.agents.journal import Journal
+from amends.integrations.agents.repeats.index import CallIndex, is_unresolvable
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import Call, Result
-from amends.schemas.contract import REFUSE, RESULT, Contract, Idempotency
+from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.tools.arguments.error_results import Source, find_text, reported_error
 from amends.tools.definition.agent_rules import AgentRules
 from amends.tools.errors import AmendsError, NotApproved
 from amends.tools.runner import BoundCall
 
-if TYPE_CHECKING:
-    from amends.integrations.agents.invocation import ToolInvocation
+
+class Invocation(Protocol):
+    """The part of a `ToolInvocation` to which its steps report."""
+
+    call: ToolCall
+    adapter: Adapter
+    tool: Any
+    index: CallIndex
+    journal: Journal
+    running: set[str]
+    records: list[CallRecord]
+    own_step: StepEvent | None
+    pending: ApprovalPending | None
+    stop: Callable[[AmendsError], None]
+    is_blocking: bool
+    is_repeatable: bool
+    may_wait: bool
+
+    def not_made(self, call: Call, handle: WorkflowHandle, error: AmendsError | None) -> None: ...
 
 
 def error_in_text(value: object, rules: AgentRules) -> Refused | ErrorText | None:
@@ -50,23 +70,14 @@ def error_for_control(verdict: Verdict, rules: AgentRules, handle: WorkflowHandl
     return NotRun(verdict.value)
 
 
-def _is_unresolvable(contract: Contract) -> bool:
-    """Return whether neither a probe nor a repeat can show what a call with an unknown outcome did."""
-    return contract.probe is None and contract.call.idempotency is Idempotency.NEITHER
-
-
-def _may_follow_error_text(contract: Contract) -> bool:
-    return _is_unresolvable(contract) and contract.duplicates != REFUSE
-
-
 def _needs_operator(contract: Contract) -> bool:
     """Return whether only an operator can take back a call with an unknown outcome."""
     is_undone_anyway = contract.undo is not None and contract.undo.idempotency is Idempotency.NATURAL
-    return _is_unresolvable(contract) and not is_undone_anyway
+    return is_unresolvable(contract) and not is_undone_anyway
 
 
 def note_event(
-    invocation: ToolInvocation, handle: WorkflowHandle, event: StepEvent, contract: Contract
+    invocation: Invocation, handle: WorkflowHandle, event: StepEvent, contract: Contract
 ) -> CallRecord | None:
     """Apply an event of one of a tool call's steps. Return the attempt if the event is its outcome."""
     if event.status is StepStatus.STARTED:
@@ -90,7 +101,7 @@ class StepObserver:
         has_failed: Whether an equal call from the same tool's body is a retry of this step.
     """
 
-    def __init__(self, bound: BoundCall, invocation: ToolInvocation, handle: WorkflowHandle, rules: AgentRules) -> None:
+    def __init__(self, bound: BoundCall, invocation: Invocation, handle: WorkflowHandle, rules: AgentRules) -> None:
         self.bound, self._invocation, self._handle, self._rules = bound, invocation, handle, rules
         self.has_failed = False
         self._is_by_name = (
@@ -103,14 +114,9 @@ class StepObserver:
         self._invocation.stop(error)
 
     def prepare(self, call: Call) -> Call:
-        contract, journal, own = call.contract, self._invocation.journal, None
-        if call.tool_call_id and contract.captures and contract.duplicates == RESULT:
-            own = journal.id_of_rewrite(call.tool_call_id, self._handle.digest(call))
-        if own is None and call.tool_call_id and journal.has_error_text and _may_follow_error_text(contract):
-            own = journal.id_after_error_text(call.tool_call_id, self._handle.digest(call), self._invocation.call.turn)
         if call.approval_within_ms is None and not self._invocation.may_wait and self._needs_approval(call):
             call = replace(call, approval_within_ms=0)
-        self._call = call if own is None else replace(call, call_id=own, tool_call_id=None)
+        self._call = self._invocation.index.identify(call, self._invocation.call.turn)
         return self._call
 
     def _needs_approval(self, call: Call) -> bool:

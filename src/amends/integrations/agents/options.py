@@ -31,11 +31,14 @@ class Options(TypedDict, total=False):
             it to an operator, `block` it, or `allow` it without a record.
         requires: The run fails unless each of these tools, or a declared alternative, has succeeded.
         optional: Tools whose failure does not fail the run.
-        succeeded: Replaces the rule that an unrecovered failure fails the run. `requires` still applies.
+        succeeded: Decides whether a run that has returned has succeeded. `requires` still applies.
         keep_open: Returns whether a run's task stays open, paused, for the thread's next message to continue. It is
             asked before `succeeded`, and also when the run raises, but not about a child workflow, an interrupt, a
             cancellation, an error of amends or a task that is being rolled back. If it raises or returns anything
             other than a bool, the task stays open and the run raises that error.
+        overlap: With `refuse`, a new task raises `EarlierTaskOpen` before its first effect if another task of its
+            thread is running. With `allow`, only an equal call is refused. The default is `allow`, unless the agent
+            has `keep_open`.
         pause: How long an interrupted run can be resumed, or an open task continued, before it is rolled back.
             Default: 24 hours.
         retries: How often to retry a failed call of a tool with side effects, for all such tools or by name.
@@ -62,6 +65,7 @@ class Options(TypedDict, total=False):
     optional: Sequence[str]
     succeeded: Callable[[Ending], bool]
     keep_open: Callable[[Ending], bool]
+    overlap: Literal["allow", "refuse"]
     pause: Duration
     retries: int | Mapping[str, int]
     retry_delay: Duration
@@ -118,6 +122,7 @@ class Settings:
     of_workflow: Mapping[str, Any]
     gate: Gate | None = None
     keep_open: Callable[[Ending], bool] | None = None
+    refuses_overlap: bool = False
     outermost: Settings | None = None  # for a sub-agent, the settings of the agent that the user has protected
 
     def for_child(self) -> Settings:
@@ -160,6 +165,7 @@ def read_options(options: Options) -> Settings:
     workflow("validation", **of_workflow)
     for name in of_workflow.keys() & {"lease", "deadline", "confirm_within"}:
         _duration(given, name, "")
+    overlaps = ("refuse", "allow") if "keep_open" in given else ("allow", "refuse")
     return Settings(
         unclassified=Unclassified.parse(given.get("unclassified", "record")),
         requires=_names("requires", given.get("requires", ())),
@@ -178,6 +184,7 @@ def read_options(options: Options) -> Settings:
         of_workflow=of_workflow,
         gate=_gate(given.get("gate", False)),
         keep_open=given.get("keep_open"),
+        refuses_overlap=_choice(given, "overlap", *overlaps) == "refuse",
     )
 
 

@@ -11,15 +11,18 @@ from typing import Any
 from amends.integrations.agents.adapter import Adapter, ToolCall
 from amends.integrations.agents.calls import position
 from amends.integrations.agents.conversation.open_tasks import OpenTasks
-from amends.integrations.agents.errors import NotProtected, RolledBack
+from amends.integrations.agents.errors import NotProtected, RolledBack, build_busy_error
 from amends.integrations.agents.options import Options, read_options
-from amends.integrations.agents.run import Run, find_run
+from amends.integrations.agents.run import Run
+from amends.integrations.agents.run.context import list_enclosing
+from amends.integrations.agents.run.states import Request
 from amends.integrations.agents.subagents.foreign_agents import warn_of_foreign_agents
 from amends.integrations.agents.subagents.tools import AgentTools
-from amends.integrations.agents.toolbox import Route, Toolbox
+from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension import check_id, recording_runtime
 from amends.schemas.contract import Contract, Effect
 from amends.tools.contracts.catalog import Catalog
+from amends.tools.errors import AlreadyRunning
 
 
 class Protection:
@@ -91,19 +94,8 @@ class Protection:
             may_be_unsaved: The framework's state may lack the thread's last task, as after an exception. A task that is
                 kept open is then also looked for by the thread's id, which must not be shared by different people.
         """
-        self.last_run = run = Run(
-            self._adapter,
-            self._settings,
-            self._toolbox,
-            thread,
-            task,
-            previous,
-            resuming,
-            workflow_id,
-            is_first,
-            may_be_unsaved,
-        )
-        run._protection = self
+        request = Request(thread, task, previous, resuming, workflow_id, is_first, may_be_unsaved)
+        self.last_run = run = Run(self, self._adapter, self._settings, self._toolbox, request)
         return run
 
     def for_child(self, gated: Collection[str] = ()) -> Protection:
@@ -133,10 +125,7 @@ class Protection:
             EarlierTaskOpen: A run is continuing the task.
             Rejected: The task has succeeded before, is unknown, or waits at an interrupt.
         """
-        run = self._claim(workflow_id, must_be_kept=True, succeeded=lambda _: True, raises=True)
-        run.start()
-        run.end()
-        return run
+        return self._end_task(workflow_id, "", succeeded=lambda _: True, raises=True)
 
     def roll_back(self, workflow_id: str, reason: str = "the application ended the task") -> Run:
         """Roll back a paused task, and wait up to `report_within`. The result has the `report`. Blocks.
@@ -148,22 +137,24 @@ class Protection:
             EarlierTaskOpen: A run is continuing the task.
             Rejected: The task has succeeded, or is unknown.
         """
-        run = self._claim(workflow_id, must_be_kept=False, succeeded=None, raises=False)
-        with suppress(RolledBack):
-            run.start()
-            run.give_up(reason or "the application ended the task")
-            run.end()
-        return run
+        return self._end_task(workflow_id, reason or "the application ended the task", succeeded=None, raises=False)
 
-    def _claim(self, workflow_id: str, *, must_be_kept: bool, **rule: Any) -> Run:
-        """Return a run that resumes a paused task only to end it by `rule`."""
+    def _end_task(self, workflow_id: str, failure: str, **rule: Any) -> Run:
+        """Resume a paused task only to end it by `rule`. Without a `failure`, it must have been kept open."""
         check_id(workflow_id)
         options = {**self._settings.of_workflow, "parent": None, "detached": True}
         settings = replace(self._settings, keep_open=None, requires=(), of_workflow=options, **rule)
-        runtime = recording_runtime(options.get("runtime"))
+        runtime, paused_by = recording_runtime(options.get("runtime")), None
         if runtime is not None and runtime.settings.mode == "enforce":
-            OpenTasks(runtime.ledger).claim_to_end(workflow_id, must_be_kept=must_be_kept)
-        return Run(self._adapter, settings, self._toolbox, None, None, None, True, workflow_id)
+            paused_by = OpenTasks(runtime, []).find_pause(workflow_id, must_be_kept=not failure)
+        request = Request(resuming=True, workflow_id=workflow_id, paused_by=paused_by)
+        run = Run(self, self._adapter, settings, self._toolbox, request)
+        try:
+            with suppress(*[RolledBack] if failure else []), run:
+                run.give_up(failure)
+        except AlreadyRunning:
+            raise build_busy_error(workflow_id) from None
+        return run
 
     @property
     def keeps_tasks_open(self) -> bool:
@@ -172,8 +163,7 @@ class Protection:
 
     def may_have_effects(self, call: ToolCall) -> bool:
         """Return whether a call may change something, which it may unless its tool is declared to have no effect."""
-        known = self._toolbox.find(call)
-        return known.entry.effect is not Effect.NONE or known.route is Route.DELEGATING
+        return self._toolbox.find(call).may_have_effects()
 
     def is_essential(self, name: str) -> bool:
         """Return whether a run is unfinished if the framework drops a call of this tool, as at a limit."""
@@ -189,7 +179,8 @@ class Protection:
         Raises:
             NotProtected: There is none.
         """
-        if (run := find_run(self._toolbox)) is None:
+        run: Run | None = next((each.run for each in list_enclosing() if each.toolbox is self._toolbox), None)
+        if run is None:
             raise NotProtected(
                 f"{self._adapter.name} called a tool outside a protected run, so the tool was not run. Invoke the "
                 "object that protect() returned, and use `contextvars.copy_context().run(...)` in your own threads."
@@ -204,9 +195,9 @@ def find_parent(adapter: type[Adapter]) -> Protection | None:
     that it does.
     """
     run, call = position.get() or (None, None)
-    if run is None or run._has_ended or not isinstance(run._adapter, adapter):
+    if run is None or run.has_ended or not isinstance(run.adapter, adapter):
         return None
     if call is not None and call.has_own_undo():
         return None
-    protection: Protection | None = run._protection
+    protection: Protection | None = run.protection
     return protection

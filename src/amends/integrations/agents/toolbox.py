@@ -80,6 +80,10 @@ class KnownTool:
     tools: tuple[Tool, ...]
     is_required: bool
 
+    def may_have_effects(self) -> bool:
+        """Return whether a call may change something, which it may unless the tool is declared to have no effect."""
+        return self.entry.effect is not Effect.NONE or self.route is Route.DELEGATING
+
     def repeats_by_arguments(self) -> bool:
         """Return whether an equal call under another id is a repeat."""
         return all(tool.contract.duplicates != ALLOW and not tool.contract.repeatable for tool in self.tools)
@@ -245,6 +249,10 @@ class Toolbox:
             for own in self._ledger_names(name):
                 found.setdefault(own, set()).update(self._ledger_names(*self._declared_alternatives(name)))
         return found
+
+    def is_alternative(self, tool: KnownTool) -> bool:
+        """Return whether a tool's success can recover the failure of another."""
+        return any(tool.entry.tool.name in others for others in self.alternatives().values())
 
     def required(self) -> dict[str, set[str]]:
         """Return, for each required name, the tools whose success satisfies it."""

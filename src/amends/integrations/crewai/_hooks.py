@@ -244,6 +244,8 @@ def _after_tool(kickoff: _Kickoff, context: Any) -> None:
     refused = isinstance(result, ToolFailure) or (
         isinstance(result, str) and re.search(r"error|blocked by hook|usage limit|reusing the same", result, re.I)
     )
+    if refused and request and not request.entered and "validation" in str(result).lower():
+        kickoff.run.note_invalid(request.name, request.turn)
     has_result = request.has_result if request and request.entered else not refused
     if has_result and context.tool is not None and context.tool.result_as_answer:
         kickoff.endings.on_direct_answer()

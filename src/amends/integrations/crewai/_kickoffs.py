@@ -13,6 +13,7 @@ from typing import Any
 from crewai import Agent, Crew
 from crewai.utilities.agent_utils import is_inside_event_loop
 
+from amends.integrations._patching import patch
 from amends.integrations.agents import Protection
 from amends.integrations.agents.protection import find_parent
 from amends.integrations.crewai._hooks import CrewAIAdapter, clearing_caches_on_failure, recording
@@ -22,8 +23,7 @@ from amends.integrations.crewai._hooks import CrewAIAdapter, clearing_caches_on_
 def watch_kickoffs() -> None:
     """Wrap the methods that all other kickoff methods call."""
     for kind, name in ((Crew, "akickoff"), (Agent, "kickoff_async")):
-        kind.kickoff = _watched(kind.kickoff)
-        setattr(kind, name, _watched_async(getattr(kind, name)))
+        patch((kind, "kickoff", _kickoff), (kind, name, _kickoff_async))
 
 
 def _find_parent(target: Any) -> Protection | None:
@@ -33,26 +33,18 @@ def _find_parent(target: Any) -> Protection | None:
     return find_parent(CrewAIAdapter)
 
 
-def _watched(plain: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(plain)
-    def kickoff(self: Any, *args: Any, **kwargs: Any) -> Any:
-        # Inside an event loop, an agent returns the coroutine of `kickoff_async`.
-        if (parent := _find_parent(self)) is None or (isinstance(self, Agent) and is_inside_event_loop()):
-            return plain(self, *args, **kwargs)
-        with clearing_caches_on_failure(), parent.for_child().run() as run, recording(run, parent, self):
-            return run.finish(plain(self, *args, **kwargs))
-
-    return kickoff
+def _kickoff(plain: Callable[..., Any], self: Any, /, *args: Any, **kwargs: Any) -> Any:
+    # Inside an event loop, an agent returns the coroutine of `kickoff_async`.
+    if (parent := _find_parent(self)) is None or (isinstance(self, Agent) and is_inside_event_loop()):
+        return plain(self, *args, **kwargs)
+    with clearing_caches_on_failure(), parent.for_child().run() as run, recording(run, parent, self):
+        return run.finish(plain(self, *args, **kwargs))
 
 
-def _watched_async(plain: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(plain)
-    async def kickoff(self: Any, *args: Any, **kwargs: Any) -> Any:
-        if (parent := _find_parent(self)) is None:
-            return await plain(self, *args, **kwargs)
-        with clearing_caches_on_failure():
-            async with parent.for_child().run() as run:
-                with recording(run, parent, self):
-                    return run.finish(await plain(self, *args, **kwargs))
-
-    return kickoff
+async def _kickoff_async(plain: Callable[..., Any], self: Any, /, *args: Any, **kwargs: Any) -> Any:
+    if (parent := _find_parent(self)) is None:
+        return await plain(self, *args, **kwargs)
+    with clearing_caches_on_failure():
+        async with parent.for_child().run() as run:
+            with recording(run, parent, self):
+                return run.finish(await plain(self, *args, **kwargs))

@@ -16,6 +16,7 @@ from dbos import _core
 from dbos._context import get_local_dbos_context
 from dbos._sys_db import SystemDatabase
 
+from amends.integrations._patching import patch
 from amends.integrations.agents import NotProtected
 from amends.integrations.dbos._status import Workflows, is_shared
 from amends.integrations.durable import Activities, Activity, is_retryable
@@ -42,8 +43,16 @@ def install_hooks(activities: Activities, workflows: Workflows) -> None:
         if original is None or not _PARAMETERS[name] <= inspect.signature(original).parameters.keys():
             raise NotProtected(f"this release of DBOS has changed `{name}`, so amends cannot record its steps.")
     hooks = _Hooks(activities, workflows)
-    vars(_core).update(invoke_step=hooks.invoke_step, _get_wf_invoke_func=hooks.build_finisher)
-    setattr(SystemDatabase, "record_get_result", hooks.build_result_recorder())  # noqa: B010 - it is not assignable
+    patch(
+        (_core, "invoke_step", _instead(hooks.invoke_step)),
+        (_core, "_get_wf_invoke_func", _instead(hooks.build_finisher)),
+        (SystemDatabase, "record_get_result", _instead(hooks.build_result_recorder())),
+    )
+
+
+def _instead(hook: Function) -> Function:
+    """Drop the patched function. A hook calls `_ORIGINALS`, so that a later installation replaces an earlier one."""
+    return lambda *args, **kwargs: hook(*args[1:], **kwargs)
 
 
 class _Hooks:

@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
+from amends.integrations._modes import SYNC, complete
 from amends.integrations.durable.model import Callers, Execution, State
 from amends.integrations.propagation.admission import AskStatus
 from amends.integrations.propagation.status_query import StatusQuery
@@ -124,7 +125,7 @@ def join(runtime: Runtime, workflow_id: str, caller_id: str) -> bool:
     is_of_another = status.parent_workflow_id not in ("", None, caller_id)
     if is_of_another and status.phase not in TURNED_PHASES and not runtime.is_upgrading:
         asked = AskStatus(workflow_id, status.workflow_offset)
-        status = StatusQuery(runtime, asked, {JOINED_BY: caller_id}).run()
+        status = complete(StatusQuery(runtime, asked, {JOINED_BY: caller_id}).run(SYNC))
     if status.phase in TURNED_PHASES:
         raise build_undone_error(workflow_id, "has been rolled back")
     return True

@@ -14,9 +14,9 @@ from typing import Any
 from google.adk.runners import Runner
 
 from amends.integrations import _in_place
+from amends.integrations._patching import patch
 from amends.integrations.agents import Adapter, Protection
 from amends.integrations.agents.protection import find_parent
-from amends.integrations.agents.subagents.methods import replace_method
 
 RunChild = Callable[[Any, Protection, Callable[..., Any], dict[str, Any]], AsyncIterator[Any]]
 
@@ -27,9 +27,8 @@ def watch_runners(adapter_class: type[Adapter], run_child: RunChild) -> None:
 
     `runner` is a copy with its own list of plugins, and `run_async` is its unwrapped method.
     """
-    plain_run, plain_run_async = Runner.run, Runner.run_async
 
-    def run_async(self: Runner, **kwargs: Any) -> Any:
+    def run_async(plain_run_async: Callable[..., Any], self: Runner, **kwargs: Any) -> Any:
         if _in_place.is_protected(self) or (parent := find_parent(adapter_class)) is None:
             return plain_run_async(self, **kwargs)
         inner = copy.copy(self)
@@ -37,12 +36,11 @@ def watch_runners(adapter_class: type[Adapter], run_child: RunChild) -> None:
         inner.plugin_manager.plugins = list(self.plugin_manager.plugins)
         return run_child(inner, parent, functools.partial(plain_run_async, inner), kwargs)
 
-    def run(self: Runner, **kwargs: Any) -> Any:
+    def run(plain_run: Callable[..., Any], self: Runner, **kwargs: Any) -> Any:
         is_watched = _in_place.is_protected(self) or find_parent(adapter_class) is not None
         return plain_run(_with_callers_workflow(self) if is_watched else self, **kwargs)
 
-    replace_method(Runner, "run", run)
-    replace_method(Runner, "run_async", run_async)
+    patch((Runner, "run", run), (Runner, "run_async", run_async))
 
 
 def _with_callers_workflow(runner: Any) -> Any:

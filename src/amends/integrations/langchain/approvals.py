@@ -6,7 +6,6 @@ does not go through `interrupt()`, which matches answers by their order and woul
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import hashlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,6 +18,7 @@ from langgraph._internal._constants import CONFIG_KEY_CHECKPOINTER, CONFIG_KEY_R
 from langgraph.errors import GraphInterrupt
 from langgraph.types import Interrupt
 
+from amends.integrations._modes import ASYNC, SYNC, Mode
 from amends.integrations.agents import ApprovalPending, NotProtected, Protection, Run
 from amends.integrations.agents.approvals.interrupts import build_hint, build_payload
 
@@ -46,55 +46,33 @@ def add_interrupts(node: Any, protection: Callable[[], Protection]) -> None:
     """Change a copy of a `ToolNode` so that it pauses for operators."""
     func, afunc, run_one, run_one_async = node.func, node.afunc, node._run_one, node._arun_one
 
-    @contextmanager
-    def entered(input: Any, config: Any) -> Iterator[_NodeRun | None]:
+    async def run_node(mode: Mode, input: Any, config: Any, **options: Any) -> Any:
         try:
             node_run = _NodeRun(protection().current(), node._parse_input(input)[0], config["configurable"])
         except NotProtected:  # each call is refused
             node_run = None
         token = _NODE_RUN.set(node_run)
         try:
-            yield node_run
+            if node_run is not None and node_run.answered:
+                await mode.blocking(node_run.take_answers)
+            output = await mode.either(func, afunc, input, config, **options)
             if node_run is not None:
                 node_run.raise_interrupt()
+            return output
         finally:
             _NODE_RUN.reset(token)
 
-    @functools.wraps(func)
-    def run_node(input: Any, config: Any, **options: Any) -> Any:
-        with entered(input, config) as node_run:
-            if node_run is not None and node_run.answered:
-                node_run.take_answers()
-            return func(input, config, **options)
-
-    @functools.wraps(afunc)
-    async def run_node_async(input: Any, config: Any, **options: Any) -> Any:
-        with entered(input, config) as node_run:
-            if node_run is not None and node_run.answered:
-                await asyncio.to_thread(node_run.take_answers)
-            return await afunc(input, config, **options)
-
-    def run_call(call: Any, *rest: Any) -> Any:
+    async def run_call(mode: Mode, call: Any, *rest: Any) -> Any:
         try:
-            return run_one(call, *rest)
-        except GraphInterrupt as interrupt:
-            return _postpone(call, interrupt)
+            return await mode.either(run_one, run_one_async, call, *rest)
+        except GraphInterrupt as interrupt:  # It is raised when the node ends, so the result is never used.
+            if (node_run := _NODE_RUN.get()) is None:
+                raise
+            node_run.interrupts[call["id"] or ""] = interrupt
+            return ToolMessage("", tool_call_id=call["id"] or "")
 
-    async def run_call_async(call: Any, *rest: Any) -> Any:
-        try:
-            return await run_one_async(call, *rest)
-        except GraphInterrupt as interrupt:
-            return _postpone(call, interrupt)
-
-    node.func, node.afunc, node._run_one, node._arun_one = run_node, run_node_async, run_call, run_call_async
-
-
-def _postpone(call: Any, interrupt: GraphInterrupt) -> ToolMessage:
-    """Keep an interrupt until the node ends, and return a result that is never used."""
-    if (node_run := _NODE_RUN.get()) is None:
-        raise interrupt
-    node_run.interrupts[call["id"] or ""] = interrupt
-    return ToolMessage("", tool_call_id=call["id"] or "")
+    node.func, node.afunc = functools.wraps(func)(SYNC.bind(run_node)), functools.wraps(afunc)(ASYNC.bind(run_node))
+    node._run_one, node._arun_one = SYNC.bind(run_call), ASYNC.bind(run_call)
 
 
 class _NodeRun:

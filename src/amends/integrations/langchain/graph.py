@@ -13,6 +13,7 @@ from langgraph.errors import ParentCommand
 from langgraph.pregel import Pregel
 
 from amends.integrations._extras import require_names
+from amends.integrations._modes import ASYNC, SYNC, complete
 from amends.integrations.agents import NotProtected, Options, Protection, Run, ToolCall
 from amends.integrations.langchain.final_answer import Lookahead
 from amends.integrations.langchain.inner_graphs import AnyGraph, Unwatched, find_inner, watch_inner_graphs
@@ -111,7 +112,7 @@ def _finish_copy(
     # These are attributes of a class of its own, because `copy` and `with_config` keep only the class.
     attributes = {
         "protection": protection,
-        "_layout": Layout(copier.limits, direct_tools, protection.is_essential, only_reads),
+        "_layout": Layout(copier.limits, copier.routing, direct_tools, protection.is_essential, only_reads),
         "_runtime": protection._settings.of_workflow.get("runtime"),
     }
     graph.__class__ = type(f"Protected{type(graph).__name__}", bases, attributes)
@@ -149,7 +150,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
     def stream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> Iterator[Any]:
         invocation = GraphInvocation(self, input, config)
-        run = invocation.new_run(self.protection, self._runtime)
+        run = complete(invocation.new_run(SYNC, self.protection, self._runtime))
         unprotected: Any = super().stream
         if run is None:
             yield from unprotected(input, invocation.config, **options)
@@ -172,7 +173,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
     async def astream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> AsyncIterator[Any]:
         invocation = GraphInvocation(self, input, config)
-        run = await invocation.new_run_async(self.protection, self._runtime)
+        run = await invocation.new_run(ASYNC, self.protection, self._runtime)
         unprotected: Any = super().astream
         if run is None:
             async for item in unprotected(input, invocation.config, **options):

@@ -10,10 +10,10 @@ from typing import Any
 
 from langgraph.pregel import Pregel
 
+from amends.integrations._patching import patch
 from amends.integrations.agents import Protection
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
-from amends.integrations.agents.subagents.methods import replace_method
 from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
 from amends.integrations.langchain.own_tools import list_sub_agents
@@ -64,17 +64,12 @@ def watch_inner_graphs(as_child: Callable[[AnyGraph, Protection], AnyGraph | Non
     This wraps LangGraph's own methods, because a tool can build its graph while it runs. Other runs are unaffected.
     """
 
-    def watch(name: str) -> None:
-        original = getattr(Pregel, name)
+    def start(name: str, original: Callable[..., Any], graph: AnyGraph, /, *args: Any, **options: Any) -> Any:
+        parent = None if is_protected(graph) else find_parent(LangChainAdapter)
+        if parent is None or (child := as_child(graph, parent)) is None:
+            return original(graph, *args, **options)
+        return getattr(child, name)(*args, **options)
 
-        def start(graph: AnyGraph, *args: Any, **options: Any) -> Any:
-            parent = None if is_protected(graph) else find_parent(LangChainAdapter)
-            if parent is None or (child := as_child(graph, parent)) is None:
-                return original(graph, *args, **options)
-            return getattr(child, name)(*args, **options)
-
-        setattr(Unwatched, name, original)
-        replace_method(Pregel, name, start)
-
-    watch("stream")
-    watch("astream")
+    for name in ("stream", "astream"):
+        setattr(Unwatched, name, getattr(Pregel, name))
+        patch((Pregel, name, functools.partial(start, name)))

@@ -38,6 +38,7 @@ class GraphCopier:
         self.tools: dict[str, BaseTool] = {}
         self.needs_approval: set[str] = set()
         self.limits: set[NodePath] = set()
+        self.routing: set[NodePath] = set()
         self.tools_by_graph: dict[NodePath, set[str]] = {}
         self.found_tool_node = False
         self._path: NodePath = ()
@@ -45,6 +46,8 @@ class GraphCopier:
     def copy_graph(self, graph: Graph) -> Graph:
         # `Pregel.copy` would drop attributes that `compile` sets afterwards, such as the output mapper.
         copied = copy.copy(graph)
+        branches = getattr(getattr(graph, "builder", None), "branches", {})
+        self.routing.update((*self._path, name) for name, its_branches in branches.items() if its_branches)
         copied.nodes = {name: self._copy_node(name, node) for name, node in graph.nodes.items()}
         return copied
 

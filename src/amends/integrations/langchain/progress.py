@@ -36,12 +36,14 @@ class Layout:
 
     Attributes:
         limits: The nodes of call-limit middleware.
+        routing: The nodes that have conditional edges.
         direct_tools: The tools whose result is the agent's answer.
         is_essential: Whether the task is unfinished if a call of the named tool is dropped.
         only_reads: Whether a subgraph has only tools without side effects, so that it cannot leave work half done.
     """
 
     limits: Collection[NodePath]
+    routing: Collection[NodePath]
     direct_tools: Collection[str]
     is_essential: Callable[[str], bool]
     only_reads: Callable[[NodePath], bool]
@@ -75,14 +77,18 @@ class _Graph:
 
 
 class Progress:
-    """The state of one run."""
+    """The state of one run.
+
+    Attributes:
+        unanswered: The tool after whose result the graph has decided not to ask a model, or "".
+    """
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
         self._graphs: dict[str, _Graph] = {}
         self._model_errors: dict[Node, str] = {}  # of each running node's latest model call; "" for a success
         self._step = 0
-        self._dropped = ""
+        self._dropped = self.unanswered = ""
         self._has_answer = False
 
     def node_started(self, node: Node, step: int) -> None:
@@ -99,7 +105,12 @@ class Progress:
         graph, error = self._graphs[node.graph], self._model_errors.pop(node, None)
         messages = find_messages(output)
         answer = next((each for each in reversed(messages) if isinstance(each, AIMessage)), None)
-        if node.path in self._layout.limits and isinstance(output, Mapping) and output.get("jump_to") == "end":
+        jumps = isinstance(output, Mapping) and output.get("jump_to") == "end"
+        if jumps or answer is not None or error == "":
+            self.unanswered = ""
+        elif messages and isinstance(messages[-1], ToolMessage):
+            self.unanswered = "" if self._is_final(node, messages, output) else messages[-1].name or ""
+        if jumps and node.path in self._layout.limits:
             graph.reason, graph.failed_node = f"the agent reached the limit of {node.path[-1].rpartition('.')[0]}", None
         elif error:
             # After the answer, only the failure of a call that was to continue the conversation matters.
@@ -112,6 +123,12 @@ class Progress:
         elif messages and isinstance(messages[-1], ToolMessage):
             graph.has_answered = messages[-1].name in self._layout.direct_tools
         self._dropped = self._dropped or self._find_call_over_limit(messages)
+
+    def _is_final(self, node: Node, results: list[BaseMessage], output: Any) -> bool:
+        """Return whether the graph or a tool says what follows these results, so that no model has to."""
+        commands = (each for each in (output if isinstance(output, list) else [output]) if isinstance(each, Command))
+        is_direct = any(each.name in self._layout.direct_tools for each in results)
+        return is_direct or node.path not in self._layout.routing or any(each.goto for each in commands)
 
     def _answered(self, graph: _Graph, answer: AIMessage) -> None:
         graph.reason, graph.failed_node, graph.has_answered = _explain_answer(answer), None, not answer.tool_calls

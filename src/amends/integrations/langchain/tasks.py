@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import uuid
-from contextlib import suppress
 from typing import Any
 
 from langchain_core.messages import HumanMessage
@@ -16,11 +14,11 @@ from langgraph.checkpoint.base import CheckpointTuple
 from langgraph.pregel import Pregel
 from langgraph.types import Command
 
+from amends.integrations._modes import Mode
 from amends.integrations.agents import Protection, Run
 from amends.integrations.agents.conversation.turns import REASON
-from amends.producers import Runtime, WorkflowReport, look_up, look_up_async, workflow
+from amends.producers import Runtime, WorkflowReport, look_up, look_up_async
 from amends.schemas.commands import Phase
-from amends.tools.errors import LedgerUnavailable, WorkflowTurned
 
 TASK_KEY = "amends_task"
 
@@ -53,42 +51,25 @@ class GraphInvocation:
         self.config = merge_configs(self.config, {"configurable": {CONFIG_KEY_SCRATCHPAD: same_number}})
         return f"{namespace}|{number}" if number else namespace
 
-    def new_run(self, protection: Protection, runtime: Runtime | None) -> Run | None:
+    async def new_run(self, mode: Mode, protection: Protection, runtime: Runtime | None) -> Run | None:
         """Return the run, or None if the task has succeeded or is kept open, and the graph only returns its state."""
-        checkpoint = self._saver.get_tuple(self._latest) if self._saver else None
-        while self._saver and (parent := _parent_to_ask(checkpoint)):
-            checkpoint = self._saver.get_tuple(parent)
+        saver, graph = self._saver, self._graph
+        checkpoint = await mode.either(saver.get_tuple, saver.aget_tuple, self._latest) if saver else None
+        while saver and (parent := _parent_to_ask(checkpoint)):
+            checkpoint = await mode.either(saver.get_tuple, saver.aget_tuple, parent)
         last = _task_of(checkpoint)
         if last is None or not self._continues:
             run = self._start(protection, last)
-            if self._may_replace_pause(run):
-                _roll_back_if_paused(run._previous_id, protection, runtime, self._is_interrupted(checkpoint))
+            if self._latest["configurable"]["checkpoint_id"] is None:  # a branch leaves the thread's end as it is
+                run.discard_pause(is_interrupted=self._is_interrupted(checkpoint))
             return run
         run = self._resume(protection, last)
-        found = None if self._is_interrupted(checkpoint) else look_up(run.workflow_id, runtime=runtime)
+        if self._is_interrupted(checkpoint):
+            return run
+        found = await mode.either(look_up, look_up_async, run.workflow_id, runtime=runtime)
         if not _has_succeeded(found) and not _is_kept(found):
             return run
-        if not self._adds_work and not self._graph.get_state(self._latest).tasks:
-            return None
-        return run if _is_kept(found) else self._start(protection, None)
-
-    async def new_run_async(self, protection: Protection, runtime: Runtime | None) -> Run | None:
-        """Async version of `new_run`."""
-        checkpoint = await self._saver.aget_tuple(self._latest) if self._saver else None
-        while self._saver and (parent := _parent_to_ask(checkpoint)):
-            checkpoint = await self._saver.aget_tuple(parent)
-        last = _task_of(checkpoint)
-        if last is None or not self._continues:
-            run = self._start(protection, last)
-            if self._may_replace_pause(run):
-                is_interrupted = self._is_interrupted(checkpoint)
-                await asyncio.to_thread(_roll_back_if_paused, run._previous_id, protection, runtime, is_interrupted)
-            return run
-        run = self._resume(protection, last)
-        found = None if self._is_interrupted(checkpoint) else await look_up_async(run.workflow_id, runtime=runtime)
-        if not _has_succeeded(found) and not _is_kept(found):
-            return run
-        if not self._adds_work and not (await self._graph.aget_state(self._latest)).tasks:
+        if not self._adds_work and not (await mode.either(graph.get_state, graph.aget_state, self._latest)).tasks:
             return None
         return run if _is_kept(found) else self._start(protection, None)
 
@@ -108,11 +89,6 @@ class GraphInvocation:
         writes = (checkpoint and checkpoint.pending_writes) or ()
         return not is_replay and any(channel == "__interrupt__" for _, channel, _ in writes)
 
-    def _may_replace_pause(self, run: Run) -> bool:
-        """Return whether the run follows another workflow at the end of its thread, rather than on a branch."""
-        is_branch = self._latest["configurable"]["checkpoint_id"] is not None
-        return not is_branch and run._previous_id not in (None, run.workflow_id)
-
     def _start(self, protection: Protection, previous: str | None) -> Run:
         task = uuid.uuid4().hex[:16]
         self.config = merge_configs(self.config, {"metadata": {TASK_KEY: task}})
@@ -121,23 +97,6 @@ class GraphInvocation:
     def _resume(self, protection: Protection, task: str) -> Run:
         self.config = merge_configs(self.config, {"metadata": {TASK_KEY: task}})
         return protection.run(thread=self._thread, task=task, resuming=True)
-
-
-def _roll_back_if_paused(
-    workflow_id: str | None, protection: Protection, runtime: Runtime | None, is_interrupted: bool
-) -> None:
-    """Roll back a pause that new input discards. Otherwise its effects would stand beside those of the new task."""
-    assert workflow_id is not None
-    # If the ledger is down, the new run fails to start. If the pause has just ended, nothing is left to do.
-    with suppress(LedgerUnavailable, WorkflowTurned):
-        found = look_up(workflow_id, runtime=runtime)
-        is_continued = protection.keeps_tasks_open and _is_kept(found) and not is_interrupted
-        if found is not None and found.pause_reason is not None and not found.rolled_back and not is_continued:
-            settings = protection._settings
-            options = {**settings.of_workflow, "on_existing": "resume_only", "detached": True}
-            options.pop("parent", None)  # the paused task need not have had the new task's parent
-            with workflow(workflow_id, undo_abandoned=True, **options) as paused:
-                paused.fail("a new message replaced the paused task", within=settings.report_within)
 
 
 def with_note(input: Any, note: str) -> Any:

@@ -9,16 +9,16 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import Any
 
 from langchain_core.messages import AIMessage, ToolMessage
 from langchain_core.tools import BaseTool
-from langgraph.prebuilt.tool_node import ToolCallRequest, ToolNode
+from langgraph.prebuilt.tool_node import ToolCallRequest, ToolInvocationError, ToolNode
 
+from amends.integrations._modes import ASYNC, SYNC, Mode
 from amends.integrations.agents import Answer, NotProtected, Protection, Run, ToolCall
 from amends.integrations.langchain.approvals import add_interrupts, can_pause, interrupting
 from amends.integrations.langchain.own_tools import find_stand_in
@@ -66,21 +66,23 @@ def hooked_node(original: ToolNode, protection: Callable[[], Protection]) -> Too
         # Middleware can supply a tool that the node does not know.
         return request.override(tool=known.get(id(request.tool)) or _hooked_tool(request.tool))
 
-    def execute_hooked(request: ToolCallRequest, *rest: Any, **options: Any) -> Any:
-        with _executing(protection(), request) as hooked:
-            return _checked(hooked, execute(redirected(request), *rest, **options))
+    async def execute_hooked(mode: Mode, request: ToolCallRequest, *rest: Any, **options: Any) -> Any:
+        hooked = _hook(protection(), request)
+        token = HOOKED_CALL.set(hooked)
+        try:
+            return _checked(hooked, await mode.either(execute, execute_async, redirected(request), *rest, **options))
+        except ToolInvocationError:  # Middleware may show it to the model.
+            hooked.run.note_invalid(hooked.call.name, hooked.call.turn)
+            raise
+        finally:
+            HOOKED_CALL.reset(token)
 
-    async def execute_hooked_async(request: ToolCallRequest, *rest: Any, **options: Any) -> Any:
-        with _executing(protection(), request) as hooked:
-            return _checked(hooked, await execute_async(redirected(request), *rest, **options))
-
-    node._execute_tool_sync, node._execute_tool_async = execute_hooked, execute_hooked_async
+    node._execute_tool_sync, node._execute_tool_async = SYNC.bind(execute_hooked), ASYNC.bind(execute_hooked)
     add_interrupts(node, protection)
     return node  # type: ignore[no-any-return]
 
 
-@contextmanager
-def _executing(protection: Protection, request: ToolCallRequest) -> Iterator[HookedCall]:
+def _hook(protection: Protection, request: ToolCallRequest) -> HookedCall:
     asked, tool = request.tool_call, request.tool
     metadata = request.runtime.config.get("metadata") or {}
     graph = str(metadata.get("langgraph_checkpoint_ns", "")).rpartition("|")[0]
@@ -94,12 +96,7 @@ def _executing(protection: Protection, request: ToolCallRequest) -> Iterator[Hoo
         branch=f"{graph}:{metadata.get('langgraph_node')}",
         can_pause=can_pause(request.runtime.config),
     )
-    hooked = HookedCall(protection, protection.current(), call)
-    token = HOOKED_CALL.set(hooked)
-    try:
-        yield hooked
-    finally:
-        HOOKED_CALL.reset(token)
+    return HookedCall(protection, protection.current(), call)
 
 
 def _find_response(request: ToolCallRequest) -> str | None:
@@ -116,8 +113,10 @@ def _find_response(request: ToolCallRequest) -> str | None:
 
 
 def _checked(hooked: HookedCall, result: Any) -> Any:
-    """Report a tool that succeeded without passing the hook, as one that overrides `invoke` can."""
-    if not hooked.reached_body and not (isinstance(result, ToolMessage) and result.status == "error"):
+    """Report a call that did not reach the hook: it was invalid, or its tool overrides `invoke`."""
+    if not hooked.reached_body and isinstance(result, ToolMessage) and result.status == "error":
+        hooked.run.note_invalid(hooked.call.name, hooked.call.turn)
+    elif not hooked.reached_body:
         hooked.run.saw(hooked.call.id, hooked.call.name)
     return result
 
@@ -137,38 +136,24 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
             return (message, None) if has_artifact else message
         return result.value
 
-    # LangChain reads the signatures of these two to decide whether to pass `config` and `run_manager`.
-    @functools.wraps(tool._run)
-    def run_body(*args: Any, **validated: Any) -> Any:
-        hooked = _enter_body()
+    async def run_body(mode: Mode, /, *args: Any, **validated: Any) -> Any:
+        if (hooked := HOOKED_CALL.get()) is None:
+            raise NotProtected("A tool was started in a thread without the run's context, so it did not run.")
+        hooked.reached_body = True
 
-        def invoke(arguments: Mapping[str, Any]) -> Any:
-            return for_core(hooked, tool._run(*args, **_for_body(hooked.call, validated, arguments)))
-
-        with interrupting(hooked.call.id):
-            return for_tool(hooked.call, hooked.run.call(hooked.call, invoke))
-
-    @functools.wraps(tool._arun)
-    async def run_body_async(*args: Any, **validated: Any) -> Any:
-        hooked = _enter_body()
-
-        async def invoke(arguments: Mapping[str, Any]) -> Any:
-            return for_core(hooked, await tool._arun(*args, **_for_body(hooked.call, validated, arguments)))
+        async def invoke(_: Mode, arguments: Mapping[str, Any]) -> Any:
+            body = tool._arun if mode.is_async else tool._run
+            return for_core(hooked, await mode.result(body(*args, **_for_body(hooked.call, validated, arguments))))
 
         with interrupting(hooked.call.id):
-            return for_tool(hooked.call, await hooked.run.call_async(hooked.call, invoke))
+            reply = await mode.either(hooked.run.call, hooked.run.call_async, hooked.call, mode.bind(invoke))
+            return for_tool(hooked.call, reply)
 
     hooked_tool = copy.copy(tool)
-    vars(hooked_tool).update(_run=run_body, _arun=run_body_async)
+    # LangChain reads the signatures of these two to decide whether to pass `config` and `run_manager`.
+    plain, awaited = functools.wraps(tool._run)(SYNC.bind(run_body)), functools.wraps(tool._arun)(ASYNC.bind(run_body))
+    vars(hooked_tool).update(_run=plain, _arun=awaited)
     return hooked_tool
-
-
-def _enter_body() -> HookedCall:
-    hooked = HOOKED_CALL.get()
-    if hooked is None:
-        raise NotProtected("A tool was started in a thread without the run's context, so it did not run.")
-    hooked.reached_body = True
-    return hooked
 
 
 def _for_body(call: ToolCall, validated: Mapping[str, Any], arguments: Mapping[str, Any]) -> dict[str, Any]:

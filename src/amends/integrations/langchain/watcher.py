@@ -49,9 +49,8 @@ class RunWatcher(GraphCallbackHandler):
 
     def on_chain_end(self, outputs: Any, *, run_id: UUID, **details: Any) -> None:
         if run_id == self._graph_run_id:
-            self._run.finish(outputs)
-            if reason := self._progress.find_reason(outputs):
-                self._run.give_up(reason)
+            self._run.give_up(self._progress.find_reason(outputs))
+            self._run.finish(outputs, unanswered=self._progress.unanswered)
         elif (node := self._nodes.pop(run_id, None)) is not None:
             self._progress.node_ended(node, outputs)
 
@@ -99,7 +98,7 @@ class RunWatcher(GraphCallbackHandler):
                 logger.warning("A node calls the tool %r itself. Only an amends decorator records such a call.", name)
         elif hooked is None or hooked.call.id != call_id:
             self._run.saw(call_id, name)
-            if not self._run._open().is_enforced:  # In observe and off mode, nothing stops an agent.
+            if not self._run._context.open_calls().is_enforced:  # In observe and off mode, nothing stops an agent.
                 return
             self._refusal = NotProtected(
                 f"The tool {name!r} was not run, because the call did not come from a protected ToolNode. "

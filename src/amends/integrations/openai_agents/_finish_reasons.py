@@ -13,7 +13,8 @@ from typing import Any
 
 from agents.models.chatcmpl_stream_handler import ChatCmplStreamHandler
 
-from amends.integrations.openai_agents._tools import GUARDED, SCOPE
+from amends.integrations._patching import patch
+from amends.integrations.openai_agents._tools import SCOPE
 
 # The method with which each model gets a completion. The SDK imports the optional models only when they are used.
 _FETCHES = (
@@ -27,8 +28,8 @@ def watch_models() -> None:
     """Have the models that are imported by now report their finish reasons to the run that calls them."""
     for module, name, method in _FETCHES:
         model_class = getattr(sys.modules.get(module), name, None)
-        if (fetch := getattr(model_class, method, None)) is not None and not hasattr(fetch, GUARDED):
-            setattr(model_class, method, _watch_fetch(fetch))
+        if hasattr(model_class, method):
+            _watch_fetches(model_class, method)
     _watch_streams()
 
 
@@ -38,9 +39,9 @@ def join_text(output: Iterable[Any]) -> str:
     return "".join(part.text for part in parts if part.type == "output_text")
 
 
-def _watch_fetch(fetch: Any) -> Any:
-    @functools.wraps(fetch)
-    async def watched(*args: Any, **kwargs: Any) -> Any:
+@functools.cache
+def _watch_fetches(model_class: Any, method: str) -> None:
+    async def watched(fetch: Any, /, *args: Any, **kwargs: Any) -> Any:
         completion = await fetch(*args, **kwargs)
         if (scope := SCOPE.get()) is not None and (choices := getattr(completion, "choices", None)):  # not a stream
             text = getattr(getattr(choices[0], "message", None), "content", None)
@@ -48,23 +49,20 @@ def _watch_fetch(fetch: Any) -> Any:
                 scope.finish_reasons[text or ""] = getattr(choices[0], "finish_reason", None)
         return completion
 
-    setattr(watched, GUARDED, True)
-    return watched
+    patch((model_class, method, watched))
 
 
 @functools.cache
 def _watch_streams() -> None:
     """Watch the converter that all of these models use for a stream."""
-    original = vars(ChatCmplStreamHandler)["handle_stream"].__func__
 
-    @functools.wraps(original)
-    def handle_stream(cls: type, response: Any, stream: Any, *args: Any, **kwargs: Any) -> Any:
+    def handle_stream(original: Any, cls: type, response: Any, stream: Any, *args: Any, **kwargs: Any) -> Any:
         if (scope := SCOPE.get()) is None:
             return original(cls, response, stream, *args, **kwargs)
         chunks = _Chunks(stream)
         return _pass_events(original(cls, response, chunks, *args, **kwargs), chunks, scope.finish_reasons)
 
-    ChatCmplStreamHandler.handle_stream = classmethod(handle_stream)  # type: ignore[method-assign,assignment]
+    patch((ChatCmplStreamHandler, "handle_stream", handle_stream))
 
 
 async def _pass_events(events: Any, chunks: _Chunks, reasons: dict[str, str | None]) -> AsyncIterator[Any]:

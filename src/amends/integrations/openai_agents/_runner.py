@@ -93,6 +93,7 @@ class _Execution:
                 )
             run = protection.run(thread=_thread(options), task=task, workflow_id=stored[0], resuming=True)
             turn = next(iter(stored[1:]), None)  # that of the paused response, which 0.3.0 did not store
+            run.note_response(turn)
         elif outer:
             run = protection.run()
         else:
@@ -169,6 +170,7 @@ class _Execution:
         stopped_early = is_stopped and result.final_output is None
         if result.interruptions or stopped_early:
             run.pause("approval" if result.interruptions else "stopped after a turn")
+            run.note_response(self.scope.turn)
             stored = [run.workflow_id, *filter(None, [self.scope.turn])]
             ours = {_STATE_KEY: stored, _TASK_KEY: [run.task] if run.task else []}
             result._tool_use_tracker_snapshot = {**result._tool_use_tracker_snapshot, **ours}

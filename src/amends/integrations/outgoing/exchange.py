@@ -33,6 +33,7 @@ from urllib.parse import unquote, urlsplit
 
 from amends.compensators.declarative.responses import Reply, image_of
 from amends.compensators.declarative.templating import Unfit, http_message, resolve_placeholders
+from amends.integrations._modes import ASYNC, SYNC, Mode
 from amends.integrations.outgoing import bodies
 from amends.integrations.outgoing.origins import is_chosen_by_caller, is_replay, matches
 from amends.integrations.outgoing.redaction import Redactor, find_credentials, is_query_credential
@@ -46,7 +47,7 @@ from amends.integrations.outgoing.responses import (
     was_turned_into_read,
 )
 from amends.integrations.outgoing.routing import Target
-from amends.integrations.outgoing.step_support import read_patiently, read_patiently_async
+from amends.integrations.outgoing.step_support import read_patiently
 from amends.integrations.outgoing.steps import NotRead, Outcome, OutgoingCall, find_step
 from amends.integrations.outgoing.transfer import Trace, Transfer, tracing
 from amends.schemas.contract import Idempotency
@@ -94,7 +95,7 @@ class Exchange:
 
     def call(self, tool: Tool, given: dict[str, Any], asynchronous: bool) -> OutgoingCall:
         """Return the call of `tool`. `given` is its input, still with its secrets."""
-        self._tool, self._input = tool, given
+        self._tool, self._input, mode = tool, given, ASYNC if asynchronous else SYNC
         query = self._redactor.redact_query(given["query"])
         recorded = self._redact({**given, "query": query})
         recorded["body"] = bodies.bounded(recorded["body"])
@@ -106,17 +107,17 @@ class Exchange:
         return OutgoingCall(
             tool,
             recorded,
-            send=self._send_async if asynchronous else self._send,
+            send=mode.bind(self._send),
             judge=self._judge,
             replay=self._replay,
             own_key=self.own_key,
-            capture=(self._capture_async if asynchronous else self._capture) if captures else None,
+            capture=mode.bind(self._capture) if captures else None,
             distinct=(self._transfer.url, distinct),
             base_url="" if self._route is None else self._target.base(self._route),
             authorization="" if self._route is None else self._transfer.headers().get("authorization", ""),
             replays_keys=self._route is not None and bool(self._route.request.replay_header),
             is_key_shared=self._is_key_shared,
-            is_undone=(self._is_undone_async if asynchronous else self._is_undone) if checks_replays else None,
+            is_undone=mode.bind(self._is_undone) if checks_replays else None,
             finds_existing=self._route is not None and bool(self._route.request.existed_when),
         )
 
@@ -127,15 +128,10 @@ class Exchange:
 
     # --- the request ------------------------------------------------------------------------------------------------
 
-    def _send(self, key: str) -> Any:
+    async def _send(self, mode: Mode, key: str) -> Any:
         self._is_sent = True
         with tracing(self._trace):
-            return self._transfer.send(*self._with_key(key))
-
-    async def _send_async(self, key: str) -> Any:
-        self._is_sent = True
-        with tracing(self._trace):
-            return await self._transfer.send(*self._with_key(key))
+            return await mode.result(self._transfer.send(*self._with_key(key)))
 
     def _with_key(self, key: str) -> tuple[dict[str, str], bytes | None]:
         """Return the headers to set, and the new body if the key goes there too."""
@@ -219,20 +215,21 @@ class Exchange:
 
     # --- reads with the caller's client -----------------------------------------------------------------------------
 
-    def _is_undone(self, output: Any) -> bool:
-        return self._shows_undone(read_patiently(partial(self._transfer.get, *self._live_request(output))), output)
-
-    async def _is_undone_async(self, output: Any) -> bool:
-        get = partial(self._transfer.get, *self._live_request(output))
-        return self._shows_undone(await read_patiently_async(get), output)
-
-    def _live_request(self, output: Any) -> tuple[str, dict[str, str]]:
+    async def _is_undone(self, mode: Mode, output: Any) -> bool:
         assert self._route is not None
         assert self._route.request.on_replay is not None
+        spec, root = self._route.request.on_replay, {"input": self._input, "output": output}
         try:
-            return self._read_request(self._route.request.on_replay, {"input": self._input, "output": output})
+            get = partial(self._transfer.get, *self._read_request(spec, root))
         except Unfit as error:
             raise NotRead(f"on_replay: {error}") from None
+        response = await read_patiently(mode, get)
+        body = bodies.parse_response_body(response.headers, response.body)
+        is_undone = matches(spec.cases["undone_when"], response, body, root)
+        is_object = isinstance(body, dict | list) and classify({}, response, body, {})[0] is Verdict.SUCCEEDED
+        if is_undone is None or not (is_undone or is_object):
+            raise NotRead(f"the service answered {response.status}, and on_replay does not say what that means")
+        return is_undone
 
     def _find_origin_strictly(self, response: Response, body: Any) -> Origin:
         """Evaluate `existed_when` again on a success, in case it failed to match only because a field is missing."""
@@ -242,31 +239,17 @@ class Exchange:
         origins = (judge_existed_when(self._tool.name, case.condition, root) for case in cases if case.condition)
         return next((origin for origin in origins if origin is not Origin.OWN), Origin.OWN)
 
-    def _shows_undone(self, response: Response, output: Any) -> bool:
-        assert self._route is not None
-        assert self._route.request.on_replay is not None
-        body = bodies.parse_response_body(response.headers, response.body)
-        cases = self._route.request.on_replay.cases["undone_when"]
-        is_undone = matches(cases, response, body, {"input": self._input, "output": output})
-        is_object = isinstance(body, dict | list) and classify({}, response, body, {})[0] is Verdict.SUCCEEDED
-        if is_undone is None or not (is_undone or is_object):
-            raise NotRead(f"the service answered {response.status}, and on_replay does not say what that means")
-        return is_undone
-
-    def _capture(self) -> Any:
+    async def _capture(self, mode: Mode) -> Any:
         """Read an image. An after-image is never delayed, because it could then show another writer's change."""
-        get = partial(self._transfer.get, *self._capture_request())
-        return self._image(get() if self._is_sent else read_patiently(get))
-
-    async def _capture_async(self) -> Any:
-        get = partial(self._transfer.get, *self._capture_request())
-        return self._image(await (get() if self._is_sent else read_patiently_async(get)))
-
-    def _capture_request(self) -> tuple[str, dict[str, str]]:
         assert self._route is not None
         assert self._route.request.capture is not None
-        capture = self._route.request.capture
-        return self._read_request(capture.spec, {"input": self._input}, has_url=capture.has_url)
+        capture, root = self._route.request.capture, {"input": self._input}
+        get = partial(self._transfer.get, *self._read_request(capture.spec, root, has_url=capture.has_url))
+        response = await (mode.result(get()) if self._is_sent else read_patiently(mode, get))
+        body = bodies.parse_response_body(response.headers, response.body)
+        return self._without_secrets(
+            image_of(capture.spec, Reply(response.status, body, is_page=response.is_page), root)
+        )
 
     def _read_request(
         self, spec: RequestSpec, root: Mapping[str, Any], *, has_url: bool = True
@@ -283,12 +266,7 @@ class Exchange:
         dropped = (*_NOT_FOR_CAPTURE, *filter(None, [self._key_header.lower()]))
         return url, {name: value for name, value in self._transfer.headers().items() if not name.startswith(dropped)}
 
-    def _image(self, response: Response) -> Any:
-        assert self._route is not None
-        assert self._route.request.capture is not None
-        body = bodies.parse_response_body(response.headers, response.body)
-        reply = Reply(response.status, body, is_page=response.is_page)
-        image = image_of(self._route.request.capture.spec, reply, {"input": self._input})
+    def _without_secrets(self, image: Any) -> Any:
         if isinstance(image, Unknown):
             raise LookupError(image.evidence)  # noqa: TRY004 - the type stands for the service's answer
         found = len(self._redactor.found)

@@ -14,17 +14,16 @@ asks the probe once without that delay, and is then sent with the same key.
 
 from __future__ import annotations
 
-import asyncio
 import copy
 import inspect
-import time
-from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any
 
+from amends.integrations._modes import Mode
 from amends.integrations.outgoing.responses import Response
 from amends.producers.extension.model import Effect, ScopeConfig, probe_flow
 from amends.schemas.rules.retries import doubled_ms
@@ -91,21 +90,12 @@ def read_delay_ms(response: Response, waited_ms: Sequence[int], now: datetime) -
     return delay_ms if sum(waited_ms) + delay_ms <= READ_WAIT_MAX_MS else None
 
 
-def read_patiently(get: Callable[[], Response]) -> Response:
+async def read_patiently(mode: Mode, get: Callable[[], Any]) -> Any:
     """Make a read, and repeat it while the service asks for a delay that fits into `READ_WAIT_MAX_MS`."""
     waited_ms: list[int] = []
-    while (delay_ms := read_delay_ms(response := get(), waited_ms, datetime.now(UTC))) is not None:
+    while (delay_ms := read_delay_ms(response := await mode.result(get()), waited_ms, datetime.now(UTC))) is not None:
         waited_ms.append(delay_ms)
-        time.sleep(delay_ms / 1000)
-    return response
-
-
-async def read_patiently_async(get: Callable[[], Awaitable[Response]]) -> Response:
-    """Async version of `read_patiently`."""
-    waited_ms: list[int] = []
-    while (delay_ms := read_delay_ms(response := await get(), waited_ms, datetime.now(UTC))) is not None:
-        waited_ms.append(delay_ms)
-        await asyncio.sleep(delay_ms / 1000)
+        await mode.sleep(delay_ms / 1000)
     return response
 
 

@@ -24,6 +24,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, cast
 
+from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.origins import KeyedResponses
 from amends.integrations.outgoing.responses import RESPONSE
@@ -182,53 +183,35 @@ def make_call(call: OutgoingCall) -> Any:
     Raises:
         AmendsError: The call was not made.
     """
-    runner = runner_for(call.tool)
-    if runner is None:
-        with exempt():
-            return call.send(call.own_key)
-    attempt = _Attempt(call, runner)
-    bound = attempt.bind(asynchronous=False)
-    try:
-        with reading_with(call.capture), calling_as(call.base_url, call.authorization):
-            try:
-                recorded = runner.call(bound)
-            except OutcomeUnknown as unknown:
-                if not attempt.can_ask_probe():
-                    raise
-                attempt.handle.run(await_probe_flow(attempt.handle.config, unknown.step, attempt.settle_ms))
-                recorded = runner.call(attempt.bind_retry(bound))
-            attempt.check_probed(recorded)
-    except (RequestRefused, RequestInconclusive):
-        recorded = None
-    return attempt.finish(recorded)
+    return complete(_make(SYNC, call))
 
 
 async def make_call_async(call: OutgoingCall) -> Any:
     """Async version of `make_call`."""
+    return await _make(ASYNC, call)
+
+
+async def _make(how: Mode, call: OutgoingCall) -> Any:
     runner = runner_for(call.tool)
     if runner is None:
         with exempt():
-            return await call.send(call.own_key)
+            return await how.result(call.send(call.own_key))
     attempt = _Attempt(call, runner)
-    bound = attempt.bind(asynchronous=True)
+    bound = attempt.bind(how)
     try:
         with reading_with(call.capture), calling_as(call.base_url, call.authorization):
             try:
-                recorded = await runner.call_async(bound)
+                recorded = await how.either(runner.call, runner.call_async, bound)
             except OutcomeUnknown as unknown:
                 if not attempt.can_ask_probe():
                     raise
-                await attempt.handle.run_async(await_probe_flow(attempt.handle.config, unknown.step, attempt.settle_ms))
-                recorded = await runner.call_async(attempt.bind_retry(bound))
-            await attempt.check_probed_async(recorded)
+                probing = await_probe_flow(attempt.handle.config, unknown.step, attempt.settle_ms)
+                await how.either(attempt.handle.run, attempt.handle.run_async, probing)
+                recorded = await how.either(runner.call, runner.call_async, attempt.bind_retry(bound))
+            await attempt.check_probed(how, recorded)
     except (RequestRefused, RequestInconclusive):
         recorded = None
     return attempt.finish(recorded)
-
-
-def _unreadable(error: Exception) -> str:
-    """Describe a failed read of a replayed object. A client's own exceptions can quote a URL with credentials."""
-    return f"could not be checked ({error if isinstance(error, NotRead) else type(error).__name__})"
 
 
 def _stale_replay(call: OutgoingCall, stale: str) -> Rejected:
@@ -257,9 +240,9 @@ class _Attempt:
         assert self._handle is not None
         return self._handle
 
-    def bind(self, *, asynchronous: bool) -> BoundCall:
+    def bind(self, how: Mode) -> BoundCall:
         call = self._call
-        tool = call.tool if call.capture is None else with_callers_capture(call.tool, asynchronous)
+        tool = call.tool if call.capture is None else with_callers_capture(call.tool, how.is_async)
         is_chosen = call.own_key and not _GENERATED_KEY.search(call.own_key)
         refused_key = "" if self._runner is None else _turned_away.get(self._runner, {}).pop(self._digest, "")
         options = RequestOptions(
@@ -270,8 +253,8 @@ class _Attempt:
         )
         entry = ToolEntry(tool.name, tool, has_contract=True)
         return replace(
-            entry.bind(call.arguments, dict, options, asynchronous=asynchronous),
-            invoke=self._invoke_async if asynchronous else self._invoke,
+            entry.bind(call.arguments, dict, options, asynchronous=how.is_async),
+            invoke=how.bind(self._invoke),
             unrecorded=Unrecorded((call.own_key, *(() if call.own_key else call.distinct))),
         )
 
@@ -299,73 +282,37 @@ class _Attempt:
             return False
         return bool(self._call.own_key) or self._digest in _unanswered.get(self._runner, ())
 
-    def _invoke(self, key: str) -> Reported:
+    async def _invoke(self, how: Mode, key: str) -> Reported:
+        self._is_sent, step = True, find_step()
+        sent_key = key if step is not None and step.key == key else self._call.own_key  # observe mode makes one up
         try:
             with exempt():
-                self._result = self._call.send(self._begin(key))
+                self._result = await how.result(self._call.send(sent_key))
         except Exception as error:
             self._error = error
-        outcome = self._judge()
-        if outcome.is_replay and (stale := self._find_stale(outcome.output)):
-            outcome = self._reject_replay(outcome, stale)
-        return self._report(key, outcome)
-
-    async def _invoke_async(self, key: str) -> Reported:
         try:
-            with exempt():
-                self._result = await self._call.send(self._begin(key))
-        except Exception as error:
-            self._error = error
-        outcome = self._judge()
-        if outcome.is_replay and (stale := await self._find_stale_async(outcome.output)):
-            outcome = self._reject_replay(outcome, stale)
-        return self._report(key, outcome)
-
-    def _begin(self, key: str) -> str:
-        """Return the key to send. Observe mode makes up a key for a call that it cannot record."""
-        self._is_sent = True
-        step = find_step()
-        return key if step is not None and step.key == key else self._call.own_key
-
-    def _judge(self) -> Outcome:
-        try:
-            return self._call.judge(self._result, self._error)
+            outcome = self._call.judge(self._result, self._error)
         except Exception as error:  # the caller still gets its response
-            return Outcome(Verdict.UNKNOWN, reason=f"the response could not be read: {type(error).__name__}")
+            outcome = Outcome(Verdict.UNKNOWN, reason=f"the response could not be read: {type(error).__name__}")
+        if outcome.is_replay and (stale := await self._find_stale(how, outcome.output)):
+            outcome = self._reject_replay(outcome, stale)
+        return self._report(key, outcome)
 
-    def check_probed(self, recorded: Any) -> None:
+    async def check_probed(self, how: Mode, recorded: Any) -> None:
         """Raise Rejected if a probe has found an object under a shared key, and that object is no longer in effect."""
-        if self._is_probed(recorded) and (stale := self._find_stale(recorded)):
+        is_probed = not self._is_sent and not (isinstance(recorded, dict) and RESPONSE in recorded)
+        if self._call.is_key_shared and is_probed and (stale := await self._find_stale(how, recorded)):
             raise _stale_replay(self._call, stale)
 
-    async def check_probed_async(self, recorded: Any) -> None:
-        """Async version of `check_probed`."""
-        if self._is_probed(recorded) and (stale := await self._find_stale_async(recorded)):
-            raise _stale_replay(self._call, stale)
-
-    def _is_probed(self, recorded: Any) -> bool:
-        """Return whether a call with a shared key is answered with a probe's output, which has no response details."""
-        is_response = isinstance(recorded, dict) and RESPONSE in recorded
-        return self._call.is_key_shared and not self._is_sent and not is_response
-
-    def _find_stale(self, output: Any) -> str:
+    async def _find_stale(self, how: Mode, output: Any) -> str:
         """Return why the caller cannot rely on a replayed output, or "". Observe mode rejects nothing."""
         if self._call.is_undone is None or self._runner is None:
             return ""
         try:
             with exempt():
-                return _UNDONE if self._call.is_undone(output) else ""
-        except Exception as error:
-            return _unreadable(error)
-
-    async def _find_stale_async(self, output: Any) -> str:
-        if self._call.is_undone is None or self._runner is None:
-            return ""
-        try:
-            with exempt():
-                return _UNDONE if await self._call.is_undone(output) else ""
-        except Exception as error:
-            return _unreadable(error)
+                return _UNDONE if await how.result(self._call.is_undone(output)) else ""
+        except Exception as error:  # a client's own exceptions can quote a URL with credentials
+            return f"could not be checked ({error if isinstance(error, NotRead) else type(error).__name__})"
 
     def _reject_replay(self, outcome: Outcome, stale: str) -> Outcome:
         self._error = _stale_replay(self._call, stale)

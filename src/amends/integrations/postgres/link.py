@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar
 from weakref import WeakKeyDictionary
 
+from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations.postgres.transactions import Transaction
 
 T = TypeVar("T")
@@ -99,25 +100,13 @@ class Link(ABC):
 
     def run_locked(self, flow: Flow[T]) -> T:
         """Like `run`, for a caller that holds the lock."""
-        token = _in_flow.set((*_in_flow.get(), self.state))
-        try:
-            action = next(flow)
-            while True:
-                try:
-                    answer = action()
-                except BaseException as error:
-                    self.hide_rows(error)
-                    action = flow.throw(error)
-                else:
-                    action = flow.send(answer)
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
-        finally:
-            _in_flow.reset(token)
+        return complete(self._perform(SYNC, flow))
 
     async def run_locked_async(self, flow: Flow[T]) -> T:
         """Async version of `run_locked`."""
+        return await self._perform(ASYNC, flow)
+
+    async def _perform(self, mode: Mode, flow: Flow[T]) -> T:
         outer = _in_flow.get()
         _in_flow.set((*outer, self.state))
         try:
@@ -125,7 +114,7 @@ class Link(ABC):
             while True:
                 try:
                     answer = action()
-                    if inspect.isawaitable(answer):
+                    if mode.is_async and inspect.isawaitable(answer):
                         answer = await answer
                 except BaseException as error:
                     self.hide_rows(error)

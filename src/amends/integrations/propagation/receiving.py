@@ -21,14 +21,14 @@ sent or read, so a called service that stays in enforce mode needs `root=True`.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from amends.integrations.propagation.admission import AskStatus, Enter, Request, admission_flow, recheck_flow
+from amends.integrations._modes import ASYNC, SYNC, Mode, complete
+from amends.integrations.propagation.admission import AskStatus, Enter, admission_flow, recheck_flow
 from amends.integrations.propagation.caller_undoes import find_steps_to_keep, without_rollback
 from amends.integrations.propagation.duplicates import has_live_delivery
 from amends.integrations.propagation.log_limit import RateLimitedWarnings
@@ -161,7 +161,11 @@ class Delivery:
 
     def open(self) -> None:
         """Start or resume the workflow. Raises an `AmendsError` if the handler must not run."""
-        self._drive()
+        complete(self._drive(SYNC))
+
+    async def open_async(self) -> None:
+        """Async version of `open`."""
+        await self._drive(ASYNC)
 
     def recheck_caller(self) -> None:
         """Raise `WorkflowTurned` if a caller that undoes this work has been rolled back while the work ran.
@@ -171,45 +175,25 @@ class Delivery:
         if self._ticket is not None and self._caller_undoes and self.is_enforced:
             self._flow = recheck_flow(self._ticket)
             with contextlib.suppress(LedgerUnavailable, LedgerUncertain):  # the success cannot be confirmed either
-                self._drive()
+                complete(self._drive(SYNC))
 
-    def _drive(self) -> None:
+    async def _drive(self, mode: Mode) -> None:
         answer: Any = None
-        while (request := self._next(answer)) is not None:
+        while True:
+            try:
+                request = self._flow.send(answer)
+            except StopIteration:
+                return
             if isinstance(request, AskStatus):
-                answer = StatusQuery(self._runtime, request).run()
+                answer = await StatusQuery(self._runtime, request).run(mode)
             elif isinstance(request, Enter):
-                with self._entering(request) as rolled_back:
-                    self.workflow.__enter__()
-                answer = next(iter(rolled_back), None)
-            else:
-                answer = self._runtime.ledger.history(request.workflow_id or "", request.from_offset, request.to_offset)
-
-    async def open_async(self) -> None:
-        """Async version of `open`."""
-        answer: Any = None
-        while (request := self._next(answer)) is not None:
-            if isinstance(request, AskStatus):
-                answer = await StatusQuery(self._runtime, request).run_async()
-            elif isinstance(request, Enter):
-                with self._entering(request) as rolled_back:
-                    await self.workflow.__aenter__()
-                answer = next(iter(rolled_back), None)
+                answer = await self._enter(mode, request)
             else:
                 history = self._runtime.ledger.history
-                answer = await asyncio.to_thread(
-                    history, request.workflow_id or "", request.from_offset, request.to_offset
-                )
+                answer = await mode.blocking(history, request.workflow_id or "", request.from_offset, request.to_offset)
 
-    def _next(self, answer: Any) -> Request | None:
-        try:
-            return self._flow.send(answer)
-        except StopIteration:
-            return None
-
-    @contextlib.contextmanager
-    def _entering(self, request: Enter) -> Iterator[list[StatusView]]:
-        """Wrap the entry of a workflow. The list receives its status if it has been rolled back."""
+    async def _enter(self, mode: Mode, request: Enter) -> StatusView | None:
+        """Enter a workflow. Return its status if it has been rolled back."""
         options = {**self._service.options, "runtime": self._runtime}
         if self._caller_undoes:
             options["policy"] = without_rollback(options.get("policy"), is_upgrading=self._runtime.is_upgrading)
@@ -225,17 +209,16 @@ class Delivery:
         configure(self.workflow, shortens_waits=True)
         if self._checks_calls and not self._service.options.get("undo_abandoned"):
             configure(self.workflow, tracking=Tracking.UNLESS_ABANDONED)
-        rolled_back: list[StatusView] = []
         try:
-            yield rolled_back
+            await mode.enter(self.workflow)
         except WorkflowTurned:
             if (status := self._handle.status) is None:
                 raise
-            rolled_back.append(status)
-            return
+            return status
         self._binding = Binding(unbind(self.workflow))  # the handler may end in another task or context
         secrets = [secret.get_secret_value() for secret in self._service.settings.secrets]
         self._handle.add_secrets(filter(None, [*secrets, self._header]))
+        return None
 
     @property
     def _handle(self) -> WorkflowHandle:
@@ -260,29 +243,24 @@ class Delivery:
         Raises:
             AmendsError: `error` is None, but the success was not confirmed.
         """
-        if error is None and (within := self._time_to_resolve()):
-            try:
-                self._keep(self.workflow.resolve_calls(within=within))
-            except AmendsError as unconfirmed:
-                self.close(self._leave_open(unconfirmed))
-                raise
-        if self._may_overlap():
-            self._settle_overlap(error)
-        if self._prepare_end(error):
-            self.workflow.__exit__(None if error is None else type(error), error, None)
+        complete(self._close(SYNC, error))
 
     async def close_async(self, error: BaseException | None) -> None:
         """Async version of `close`."""
+        await self._close(ASYNC, error)
+
+    async def _close(self, mode: Mode, error: BaseException | None) -> None:
         if error is None and (within := self._time_to_resolve()):
             try:
-                self._keep(await self.workflow.resolve_calls_async(within=within))
+                workflow = self.workflow
+                self._keep(await mode.either(workflow.resolve_calls, workflow.resolve_calls_async, within=within))
             except AmendsError as unconfirmed:
-                await self.close_async(self._leave_open(unconfirmed))
+                await self._close(mode, self._leave_open(unconfirmed))
                 raise
         if self._may_overlap():
-            await asyncio.to_thread(self._settle_overlap, error)
+            await mode.blocking(self._settle_overlap, error)
         if self._prepare_end(error):
-            await self.workflow.__aexit__(None if error is None else type(error), error, None)
+            await mode.exit(self.workflow, error)
 
     def _may_overlap(self) -> bool:
         """Return whether another delivery has entered the workflow, which has not ended."""

@@ -6,9 +6,9 @@ belongs to no epoch, so it does not renew the lease of an agent that has died.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 
+from amends.integrations._modes import Mode
 from amends.integrations.propagation.admission import AskStatus
 from amends.producers import Runtime
 from amends.producers.extension import SharedCondition, clock
@@ -34,29 +34,17 @@ class StatusQuery:
         self._offset = 0
         self._within_ms = runtime.settings.standing_within_ms
 
-    def run(self) -> WorkflowEcho:
+    async def run(self, mode: Mode) -> WorkflowEcho:
         """Return the status. Raises `LedgerUnavailable` or `LedgerUncertain`."""
-        ledger = self._runtime.ledger
-        unfollow = ledger.follow(self._asked.workflow_id, self._observe)
+        ledger, changes = self._runtime.ledger, self._changes
+        unfollow = await mode.either(ledger.follow, ledger.follow_async, self._asked.workflow_id, self._observe)
         try:
             if not self._runtime.beside_older_agents:
-                self._written(ledger.write(self._event()))
-                self._changes.wait(self._answer, self._within_ms)
-            return self._current() or self._stored()
-        finally:
-            unfollow()
-
-    async def run_async(self) -> WorkflowEcho:
-        """Async version of `run`."""
-        ledger = self._runtime.ledger
-        unfollow = await ledger.follow_async(self._asked.workflow_id, self._observe)
-        try:
-            if not self._runtime.beside_older_agents:
-                self._written(await ledger.write_async(self._event()))
-                await self._changes.wait_async(self._answer, self._within_ms)
-            if (status := self._current()) is not None:
-                return status
-            return await asyncio.to_thread(self._stored)
+                self._written(await mode.either(ledger.write, ledger.write_async, self._event()))
+                await mode.either(changes.wait, changes.wait_async, self._answer, self._within_ms)
+            if (current := self._current()) is not None:
+                return current
+            return await mode.blocking(self._stored)
         finally:
             unfollow()
 

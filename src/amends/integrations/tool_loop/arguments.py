@@ -14,6 +14,7 @@ from typing import Any, NoReturn, get_type_hints
 from pydantic import TypeAdapter, ValidationError
 
 _PROBLEMS_MAX = 10
+_CHARACTERS_MAX = 4_000_000  # more than a model can write, and several times what a ledger record holds
 
 
 class InvalidCallError(Exception):
@@ -24,6 +25,8 @@ def parse_arguments(given: object) -> dict[str, Any]:
     """Return the arguments from a JSON text or a mapping. Providers send nothing for a tool without parameters."""
     if given is None or (isinstance(given, str) and not given.strip()):
         return {}
+    if isinstance(given, str) and len(given) > _CHARACTERS_MAX:
+        raise InvalidCallError(f"its arguments have {len(given)} characters, and the limit is {_CHARACTERS_MAX}")
     if isinstance(given, str):
         try:
             given = json.loads(given, parse_constant=_refuse_constant)

@@ -12,6 +12,7 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any
 
+from amends.integrations._modes import ASYNC, SYNC, Mode
 from amends.integrations.agents import ApprovalPending, Protection, Run, ToolCall
 from amends.integrations.tool_loop.arguments import InvalidCallError, Parameters, parse_arguments
 from amends.integrations.tool_loop.results import ToolResult, build_error, build_refusal, build_result
@@ -43,7 +44,7 @@ class _ValidCall:
 
 
 class Dispatcher:
-    """Calls the tools of one `protect` by name. An invalid call is answered without a record, so it is no failure."""
+    """Calls the tools of one `protect` by name. An invalid call is answered without a record."""
 
     def __init__(self, functions: Mapping[str, Callable[..., Any]], protection: Protection) -> None:
         self._functions = functions
@@ -52,27 +53,27 @@ class Dispatcher:
 
     def call(self, run: Run, calls: Iterable[Any], turn: str, *, parallel: bool) -> list[ToolResult]:
         """Answer the calls in this thread, or each in a thread of its own."""
-        checked = self._check_all(calls, turn)
+        checked = self._check_all(run, calls, turn)
         _refuse_coroutines_in_event_loop(checked)
         run.decline(*_find_left_out(run, checked))
         if not parallel or len(checked) < 2:
-            return [_make(run, each) for each in checked]
+            return [SYNC.bind(_make)(run, each) for each in checked]
         with ThreadPoolExecutor(_THREADS_MAX) as pool:
-            futures = [pool.submit(copy_context().run, _make, run, each) for each in checked]
+            futures = [pool.submit(copy_context().run, SYNC.bind(_make), run, each) for each in checked]
         return [future.result() for future in futures]
 
     async def call_async(self, run: Run, calls: Iterable[Any], turn: str, *, parallel: bool) -> list[ToolResult]:
         """Async version of `call`."""
-        checked = self._check_all(calls, turn)
+        checked = self._check_all(run, calls, turn)
         await run.decline_async(*_find_left_out(run, checked))
         if not parallel or len(checked) < 2:
-            return [await _make_async(run, each) for each in checked]
+            return [await _make(ASYNC, run, each) for each in checked]
         # An error that stops the run waits for the other calls, so that their outcomes are recorded.
-        tasks = [asyncio.create_task(_make_async(run, each)) for each in checked]
+        tasks = [asyncio.create_task(_make(ASYNC, run, each)) for each in checked]
         await asyncio.gather(*tasks, return_exceptions=True)
         return [task.result() for task in tasks]
 
-    def _check_all(self, calls: Iterable[Any], turn: str) -> list[_ValidCall | ToolResult]:
+    def _check_all(self, run: Run, calls: Iterable[Any], turn: str) -> list[_ValidCall | ToolResult]:
         checked: list[_ValidCall | ToolResult] = []
         uses = Counter[str]()
         for each in calls:
@@ -87,6 +88,7 @@ class Dispatcher:
             try:
                 call = ToolCall(name, self._check(name, arguments), own_id, turn=turn, can_pause=True)
             except InvalidCallError as reason:
+                run.note_invalid(str(name), turn)
                 checked.append(build_refusal(id, name, reason))
             else:
                 checked.append(_ValidCall(id, call, self._functions[name], self._parameters[name]))
@@ -105,34 +107,23 @@ def _find_left_out(run: Run, checked: list[_ValidCall | ToolResult]) -> set[str]
     return run.find_left_out([each.call.id or "" for each in checked if isinstance(each, _ValidCall)])
 
 
-def _make(run: Run, valid: _ValidCall | ToolResult) -> ToolResult:
+async def _make(mode: Mode, run: Run, valid: _ValidCall | ToolResult) -> ToolResult:
     if isinstance(valid, ToolResult):
         return valid
     try:
         with run.active():
-            reply = run.call(valid.call, valid.invoke)
+            reply = (
+                await run.call_async(valid.call, valid.invoke_async)
+                if mode.is_async
+                else run.call(valid.call, valid.invoke)
+            )
     except Exception as error:
-        return _answer_error(run, valid, error)
+        run.check()
+        if isinstance(error, ApprovalPending) and valid.call.id in run.waiting_calls:
+            raise
+        logger.info("%s raised %s, which the model is told", valid.call.name, type(error).__name__)
+        return build_error(valid.id, error)
     return build_result(valid.id, reply)
-
-
-async def _make_async(run: Run, valid: _ValidCall | ToolResult) -> ToolResult:
-    if isinstance(valid, ToolResult):
-        return valid
-    try:
-        with run.active():
-            reply = await run.call_async(valid.call, valid.invoke_async)
-    except Exception as error:
-        return _answer_error(run, valid, error)
-    return build_result(valid.id, reply)
-
-
-def _answer_error(run: Run, valid: _ValidCall, error: Exception) -> ToolResult:
-    run.check()
-    if isinstance(error, ApprovalPending) and valid.call.id in run.waiting_calls:
-        raise error
-    logger.info("%s raised %s, which the model is told", valid.call.name, type(error).__name__)
-    return build_error(valid.id, error)
 
 
 def _refuse_coroutines_in_event_loop(checked: list[_ValidCall | ToolResult]) -> None:

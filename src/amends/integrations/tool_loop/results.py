@@ -54,7 +54,7 @@ def build_error(id: str, error: Exception) -> ToolResult:
 
 def build_refusal(id: str, name: object, reason: object) -> ToolResult:
     """Return the result for a call that the model got wrong."""
-    return ToolResult(id, f"Error: {name} was not run: {reason}.", is_error=True)
+    return ToolResult(id, f"Error: {name!s:.200} was not run: {reason!s:.4000}.", is_error=True)
 
 
 def _to_json(value: Any) -> Any:

@@ -31,6 +31,7 @@ class Task:
     def __init__(self, run: Run, state: State, dispatcher: Dispatcher) -> None:
         self.run, self._state, self._dispatcher = run, state, dispatcher
         self._was_entered = self._is_open = self._is_finished = False
+        run.note_response(str(state.responses))
 
     @property
     def state(self) -> str:
@@ -39,7 +40,7 @@ class Task:
 
     @property
     def note(self) -> str:
-        """What was undone in the `previous` task, or "". Add it to the messages once the block is entered."""
+        """What was undone in the thread's last task, or "". Add it to the messages once the block is entered."""
         self._require_open("note", is_open=self._was_entered)
         return self.run.note
 
@@ -99,6 +100,7 @@ class Task:
         if results:
             self._is_finished = False
             self._state = replace(self._state, responses=self._state.responses + 1)
+            self.run.note_response(str(self._state.responses))
 
     def _require_open(self, member: str, *, is_open: bool) -> None:
         if not is_open:

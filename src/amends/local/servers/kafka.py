@@ -157,11 +157,6 @@ def start_kafka(
     return start_in_folder("Kafka", start, find_kafka_damage, data_dir, port, REMEDY)
 
 
-def why_no_apache_kafka() -> str | None:
-    """Return why `start_kafka(preference="apache")` would fail, or None."""
-    return kafka_jars.why_not()
-
-
 def _apache(apache: kafka_jars.ApacheKafka, *, quick_start: bool, setup: BrokerSetup) -> _Plan:
     def command(port: int, folder: Path) -> list[str]:
         data, settings = folder / "data", folder / "server.properties"

@@ -5,9 +5,10 @@ value's `Source`. Each source counts the signs of those above it, and adds its o
 
     Source          Further signs
     RETURN_VALUE    an exception; `is_error` or `isError` is true (MCP); `status` is "error" (LangChain)
-    AGENT_RESULT    `ok` or `success` is false; `error` is true, a text or an object, unless `ok` or `success` is true
-    READ_RESPONSE   any `error` or `errors`; `status` is "failed"; the body is `false`; names in any case; and the
-                    same signs, except `status`, in a list's items, in `result` and in JSON inside a string
+    AGENT_RESULT    `ok` or `success` is false; unless one of them is true, `status` is "failed", or `error` is true,
+                    a text or an object
+    READ_RESPONSE   any `error` or `errors`; the body is `false`; names in any case; and the same signs, except
+                    `status`, in a list's items, in `result` and in JSON inside a string
     WRITE_RESPONSE  `status` in those nested values too
     UNDO_RESPONSE   `status` says that the work is not finished, such as "pending"
 
@@ -126,6 +127,8 @@ def _error_for_model(value: object) -> str | None:
     error = _field(value, "error")
     if error is True or (isinstance(error, str | Mapping) and error):  # a number may be a measurement
         return "it returned an error field"
+    if isinstance(status := _field(value, _STATUS), str) and status.lower() in _FAILED:
+        return f'it returned status = "{status.lower()}"'
     return _denied_success(value)
 
 

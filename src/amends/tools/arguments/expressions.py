@@ -22,6 +22,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any, Final, cast
@@ -31,7 +32,7 @@ from jmespath.exceptions import JMESPathError
 from jmespath.parser import ParsedResult
 
 from amends.schemas._record import Record
-from amends.schemas.contract import COMPARE, Contract
+from amends.schemas.contract import COMPARE, READS, Contract, Reads, guess_reads
 from amends.schemas.payload.codec import (
     Cut,
     Opaque,
@@ -164,6 +165,16 @@ def _leading_fields(children: list[dict[str, Any]]) -> Iterator[str]:
             yield child["value"]
         if not plain:
             return
+
+
+def with_parsed_reads(contract: Contract) -> Contract:
+    """Return the contract with the attributes that tell processors, which parse no expression, what each one reads."""
+    stated = {}
+    for text in filter(None, (contract.existed_when, *(contract.undo.arguments.values() if contract.undo else ()))):
+        roots, guess = {path[0] for path in paths_read(text) if path}, guess_reads(text)
+        if (reads := Reads(guess.input or roots == {"input"}, "output" in roots, "captured" in roots)) != guess:
+            stated[READS + text] = " ".join(root for root, is_read in reads._asdict().items() if is_read)
+    return replace(contract, attributes={**contract.attributes, **stated}) if stated else contract
 
 
 def needs_outcome(contract: Contract) -> bool:

@@ -34,16 +34,17 @@ def find_generated_id(
     undo = contract.undo
     if undo is None or contract.restores == COMPARE:
         return ""
-    if undo.arguments:
-        found = _ids_among(arguments, undo.arguments)
-    elif contract.captures or undo.idempotency is Idempotency.NATURAL or not needs_outcome(contract):
+    try:
+        if undo.arguments:
+            found = _ids_among(arguments, undo.arguments)
+        elif contract.captures or undo.idempotency is Idempotency.NATURAL or not needs_outcome(contract):
+            return ""
+        else:  # the undo takes the whole step, so its target can only be presumed
+            own = output.get("id") if isinstance(output, dict) else output if _is_bare_id(output) else None
+            found = [str(value) for value in (own, *(ids or {}).values()) if type(value) in (str, int)]
+        named = set(map(str.casefold, map(str, _without_amounts(input) if found else ())))
+    except ValueError:  # `str` refuses an integer of thousands of digits, which is no id
         return ""
-    else:  # the undo takes the whole step, so its target can only be presumed
-        own = output.get("id") if isinstance(output, dict) else output if _is_bare_id(output) else None
-        found = [str(value) for value in (own, *(ids or {}).values()) if type(value) in (str, int)]
-    if not found:
-        return ""
-    named = set(map(str.casefold, map(str, _without_amounts(input))))
     generated = [value for value in found if value.casefold() not in named]
     return id_digest("\n".join(generated)) if generated else ""
 

@@ -39,7 +39,15 @@ from amends.schemas.payload.codec import (
 from amends.schemas.payload.encrypted import ENCRYPTED
 from amends.schemas.payload.values import is_plain
 from amends.schemas.serialization.codec import encode
-from amends.tools.arguments.expressions import MISSING, WHOLE_STEP, Missing, Resolved, Unresolved, resolve
+from amends.tools.arguments.expressions import (
+    MISSING,
+    WHOLE_STEP,
+    Missing,
+    Resolved,
+    Unresolved,
+    resolve,
+    with_parsed_reads,
+)
 from amends.tools.arguments.injected import is_context
 from amends.tools.arguments.secrets import redact_secrets, revealed, secret_strings, unmasked
 from amends.tools.arguments.unset_fields import encode_unset_fields
@@ -195,7 +203,7 @@ class Tool:
     def _seal(self) -> None:
         contract = self._build_contract()
         validation.check_whole(self, contract)
-        self._contract_bytes = encode(contract)
+        self._contract_bytes = encode(contract := with_parsed_reads(contract))
         self._contract = contract
 
     def _build_contract(self) -> Contract:

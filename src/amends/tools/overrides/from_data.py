@@ -45,7 +45,7 @@ from amends.schemas.contract import (
 )
 from amends.schemas.payload.encrypted import ENCRYPTED
 from amends.tools.arguments.amounts import AMOUNT_OPTIONS, amount_expressions
-from amends.tools.arguments.expressions import WHOLE_STEP, paths_read
+from amends.tools.arguments.expressions import WHOLE_STEP, paths_read, with_parsed_reads
 from amends.tools.definition.accepted_undos import warn_of_unconfirmed_undo
 from amends.tools.definition.expression_checks import find_resource_error
 from amends.tools.definition.handlers import Role
@@ -130,7 +130,7 @@ def contract_from(
     _check_whole(where, contract, spec, shape)
     if contract.undo is not None and contract.undo.kind != PYTHON:
         warn_of_unconfirmed_undo(contract, None)
-    return contract
+    return with_parsed_reads(contract)
 
 
 def _as_json(where: str, description: object) -> Any:

@@ -47,11 +47,6 @@ class CallbackToken(Record):
     generation: int | None = None
     owner: str = ""  # the owner id of the undo attempt
 
-    @property
-    def is_undo(self) -> bool:
-        """Whether a user's `read` function, which receives the token, must answer for an undo instead of a call."""
-        return self.generation is not None
-
 
 def write_token(token: CallbackToken, secret: str) -> str:
     """Return `token` as a signed, URL-safe string."""

@@ -7,11 +7,12 @@ import pytest
 from tests.support.fake_framework import Agent, Ask, FakeAdapter
 
 from amends.integrations import ApprovalPending, EarlierTaskOpen, RolledBack
-from amends.integrations.agents import Run, ToolCall
+from amends.integrations.agents import ToolCall
+from amends.integrations.agents.run.context import RunContext
 from amends.integrations.tool_loop import protect
 from amends.producers import ProducerSettings, look_up
 from amends.schemas.commands import Phase
-from amends.testing import Sandbox
+from amends.testing import AgentKilled, Sandbox
 from amends.tools import AmendsError, contract
 
 
@@ -154,7 +155,7 @@ def test_a_call_that_arrives_after_the_end_of_a_turn_leaves_the_task_paused(desk
 @pytest.fixture
 def checkpoints(monkeypatch):
     """Treat each sub-agent as one that a resume continues, which only LangGraph can do."""
-    monkeypatch.setattr(Run, "_is_checkpointed", True)
+    monkeypatch.setattr(RunContext, "would_restart", False)
 
 
 def test_the_next_task_is_told_that_a_paused_task_is_in_effect(desk):
@@ -190,6 +191,8 @@ def test_a_sub_agent_whose_call_was_approved_is_left_alone_after_a_crash(desk, b
     box.decide(box.incidents()[0], "approve")
     killed = tools.task(resume=paused.state).__enter__()
     killed.call_tools(calls)
+    with suppress(AgentKilled):
+        box.runtime._strike(None, "the worker was killed")
     last = answer(tools, "Goodbye.", resume=killed)
     assert (desk.seats, desk.paid, box.phase(last.run.workflow_id)) == (["1A"], [5], Phase.SUCCEEDED)
 

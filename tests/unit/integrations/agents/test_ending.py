@@ -19,8 +19,11 @@ def records(script):
         ("-car:a +car:b", []),
         ("+car:b -car:a", ["car:a"]),
         ("-car:a -car:a -car:a +car:b", []),
-        ("-car:a -car:b +car:c", ["car:b"]),
-        ("-car:a -car:b +car:b", ["car:a"]),
+        ("-car:a -car:b +car:c", []),
+        ("-car:a -car:b +car:b", []),
+        ("-car:a -car:b", ["car:b"]),
+        ("-car:a +car:b -car:a", ["car:a"]),
+        ("-car:a -taxi:a +taxi:b", []),
         ("+car:b -car:a +car:b", ["car:a"]),
         ("-car:a +flight", ["car:a"]),
         ("-car:a +taxi", []),
@@ -29,7 +32,7 @@ def records(script):
         ("-plain -mail", []),
     ],
 )
-def test_each_failure_needs_a_later_success_of_its_own(script, left):
+def test_each_failure_needs_a_later_try_of_its_own(script, left):
     found = find_unrecovered(list(records(script)), {"mail"}, {"car": {"taxi"}})
     assert [call._digest for call in found] == left
 

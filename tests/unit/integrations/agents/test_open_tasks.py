@@ -54,14 +54,16 @@ def answer(tools, text, *seats, after=None, thread="chat"):
     return task
 
 
-def test_of_two_messages_that_both_find_the_task_open_one_continues_it(desk, box, monkeypatch):
+@pytest.mark.parametrize("can_acquire", [True, False], ids=["alone", "beside 0.4.0"])
+def test_of_two_messages_that_both_find_the_task_open_one_continues_it(desk, box, monkeypatch, can_acquire):
+    box.runtime.can_acquire = can_acquire
     tools = desk.protect()
     first = answer(tools, "More?", "1A")
     ledger, both_have_read, refused = type(box.runtime.ledger), threading.Barrier(2), threading.Event()
     write = ledger.write
 
     def write_together(self, event, *more, **options):
-        if "continued_by" in event.attributes:
+        if event.attributes.keys() & {"continued_by", "paused_by"} and "silent_since" not in event.attributes:
             both_have_read.wait(60)
         return write(self, event, *more, **options)
 
@@ -83,7 +85,8 @@ def test_of_two_messages_that_both_find_the_task_open_one_continues_it(desk, box
     assert (len(desk.seats), box.phase(first.run.workflow_id), box.incidents()) == (2, Phase.SUCCEEDED, [])
 
 
-def test_the_claim_of_a_process_that_died_lapses(desk, box, monkeypatch):
+def test_beside_0_4_the_claim_of_a_process_that_died_lapses(desk, box, monkeypatch):
+    box.runtime.can_acquire = False
     tools = desk.protect()
     first = answer(tools, "More?", "1A")
     with monkeypatch.context() as patch:

@@ -154,18 +154,17 @@ def test_a_new_task_cannot_do_what_a_running_tasks_rollback_would_revert(box, mo
     assert sorted(desk.seats) == ["1A", "2B"]
 
 
-def test_a_task_that_has_succeeded_in_the_meantime_is_no_obstacle(box):
+def test_a_call_of_a_task_that_has_succeeded_in_the_meantime_is_not_repeated(box):
     desk = Desk()
     first = desk.tools.task(thread="chat").__enter__()
     first.call_tools([("hold", {"seat": "1A"}, "call_1")])
-    with desk.tools.task(thread="chat") as second:
+    with pytest.raises(EarlierTaskOpen, match="Don't send it") as raised, desk.tools.task(thread="chat") as second:  # noqa: PT012
         second.call_tools([("hold", {"seat": "2B"}, "call_2")])
         first.finish("Done.")
         first.__exit__(None, None, None)
         second.call_tools([("hold", {"seat": "1A"}, "call_3")])
-        second.finish("Done.")
     box.advance("2m")
-    assert sorted(desk.seats) == ["1A", "2B"]
+    assert (sorted(desk.seats), raised.value.retry_safe) == (["1A"], False)
 
 
 @pytest.mark.parametrize(("place", "warnings"), [("1A", 1), ("2B", 0)])

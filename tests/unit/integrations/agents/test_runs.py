@@ -119,7 +119,10 @@ def test_an_exception_propagates_and_rolls_back(world, invoke):
     [
         ({}, [ask("car", "full"), ask("car")], ["car Rome"]),
         ({}, [ask("car", "full", turn="1"), ask("car", turn="1")], []),
-        ({}, [ask("flight"), Ask("car", {"wrong": 1})], ["flight Rome"]),
+        ({}, [ask("flight"), Ask("car", {"wrong": 1})], []),
+        ({}, [Ask("car", {"wrong": 1}), ask("flight")], ["flight Rome"]),
+        ({}, [Ask("car", {"wrong": 1}, turn="1"), ask("flight", turn="1")], []),
+        ({"optional": ["car"]}, [ask("flight"), Ask("car", {"wrong": 1})], ["flight Rome"]),
         ({"optional": ["car"]}, [ask("flight"), ask("car", "full")], ["flight Rome"]),
         ({"requires": ["car"]}, [ask("flight")], []),
         ({"requires": ["car"]}, [ask("car")], ["car Rome"]),

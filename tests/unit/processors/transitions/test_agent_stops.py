@@ -35,3 +35,30 @@ def test_a_long_reason_for_a_pause_is_truncated():
     status = ledger.of(WorkflowEcho)[-1]
     assert (status.story, len(status.story)) == (f"paused: {status.attributes[PAUSED]}", STORED_TEXT_MAX)
     assert status.story.endswith("x…")
+
+
+PAUSE = {"attributes": {PAUSED: "consent"}, "lease_ms": 3_600_000}
+
+
+@pytest.mark.parametrize(
+    ("last", "after_ms", "terms", "owner"),
+    [
+        ({}, 0, {}, "first"),
+        ({}, 16_000, {}, "second"),
+        ({}, 0, {"silent_since": "1"}, "first"),
+        ({}, 0, {"silent_since": "2"}, "second"),
+        ({"error": Failure("CancelledError", "")}, 0, {}, "second"),
+        (PAUSE, 0, {"paused_by": "first"}, "second"),
+        (PAUSE, 0, {"paused_by": "an earlier run"}, "first"),
+        (PAUSE, 16_000, {}, "first"),
+    ],
+)
+def test_a_started_that_acquires_takes_only_a_workflow_whose_owner_is_gone(last, after_ms, terms, owner):
+    ledger = Ledger()
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, instance="first", lease_ms=30_000))
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.HEARTBEAT, instance="first", **last))
+    ledger.wait(after_ms)
+    attributes = {"on_existing": "acquire", **terms}
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, instance="second", attributes=attributes))
+    assert ledger.of(WorkflowEcho)[-1].owner == owner
+    assert (ledger.workflow.header.armed_offset == 1) is (owner == "first")  # a refusal renews no lease

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 
 from amends.processors.model.state import Step
-from amends.schemas.contract import COMPARE, HANDLER, NO_BEFORE_IMAGE, Contract
+from amends.schemas.contract import COMPARE, HANDLER, NO_BEFORE_IMAGE, Contract, find_reads
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, newly_made
 
@@ -18,7 +18,8 @@ def is_overwrite(step: Step, contract: Contract) -> bool:
         return False
     if contract.restores == COMPARE or (step.flow is not None and step.flow.touches):
         return True
-    return contract.undo is not None and any("captured" in text for text in contract.undo.arguments.values())
+    texts = () if contract.undo is None else contract.undo.arguments.values()
+    return any("captured" in text and find_reads(contract, text).captured for text in texts)
 
 
 def may_be_same_record(one: Step, our_contract: Contract | None, other: Step, their_contract: Contract | None) -> bool:
@@ -65,7 +66,8 @@ def record_address(step: Step, contract: Contract | None) -> frozenset[str]:
     """Return the plain values that the step's undo takes from the call's input."""
     if contract is None or contract.undo is None or step.undo_arguments is None:
         return frozenset()
-    names = tuple(name for name, text in contract.undo.arguments.items() if text.startswith("input."))
+    texts = contract.undo.arguments.items()
+    names = tuple(name for name, text in texts if "input" in text and find_reads(contract, text).input)
     return _plain_values(step.undo_arguments, names) if names else frozenset()
 
 

@@ -20,7 +20,7 @@ from numbers import Number
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import ATTEMPT_SUCCEEDED, NOWHERE, PRESENT, UNDO_NOTHING, UNDONE, Danger, Step
 from amends.processors.model.step_queries import call_status, generated_target
-from amends.schemas.contract import Contract, Idempotency, UndoTerms
+from amends.schemas.contract import Contract, Idempotency, UndoTerms, find_reads
 from amends.schemas.facts import Origin
 from amends.schemas.keys import retried_step
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
@@ -48,7 +48,7 @@ def find_sharing(workflow: WorkflowView, step: Step, contract: Contract | None) 
         if not _goes_first(other, step) or (is_new and other.origin is Origin.EXISTED):
             continue
         if not _was_gone_before(other, step):
-            is_one = is_natural or _are_tries_of_one_call(step, other) or _is_one_thing(step, contract.undo)
+            is_one = is_natural or _are_tries_of_one_call(step, other) or _is_one_thing(step, contract, contract.undo)
             return Sharing.NOTHING_TO_UNDO if is_one else Sharing.DOUBTFUL, other
         if not is_natural:
             found = Sharing.DOUBTFUL, other
@@ -78,10 +78,10 @@ def _are_tries_of_one_call(one: Step, other: Step) -> bool:
     return not ours.isdisjoint(theirs)
 
 
-def _is_one_thing(step: Step, terms: UndoTerms) -> bool:
+def _is_one_thing(step: Step, contract: Contract, terms: UndoTerms) -> bool:
     """Whether the undo's arguments name one thing that the service made, rather than a change to it."""
-    texts = terms.arguments.values()
-    if any(text.startswith("input") for text in texts) and not any(map(_is_own_id, texts)):
+    of_outcome = [t for t in terms.arguments.values() if "input" not in t or not find_reads(contract, t).input]
+    if len(of_outcome) < len(terms.arguments) and not any(map(_is_own_id, of_outcome)):
         return False
     try:
         arguments = decode_payload(step.undo_arguments or b"{}")
@@ -94,8 +94,7 @@ def _is_one_thing(step: Step, terms: UndoTerms) -> bool:
 
 
 def _is_own_id(expression: str) -> bool:
-    field = expression.rpartition(".")[2].lower()
-    return expression == "output" or (not expression.startswith("input") and field in OWN_ID_NAMES)
+    return expression == "output" or expression.rpartition(".")[2].lower() in OWN_ID_NAMES
 
 
 def _is_amount(value: object) -> bool:

@@ -23,7 +23,7 @@ from amends.processors.model.state import (
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.steps.call_attempts import without_incident
 from amends.processors.steps.undo_attempts import close_undo_incidents, with_undo_dead
-from amends.schemas.contract import Contract
+from amends.schemas.contract import Contract, find_reads
 from amends.schemas.facts import Origin
 from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
 
@@ -90,5 +90,8 @@ def _may_be_anothers(step: Step, contract: Contract | None) -> bool:
     """Whether the effect's origin is unclear, or only the lost response would have shown that it existed before."""
     if step.origin is Origin.UNCLEAR:
         return True
-    would_show = step.shared_key or step.finds_existing or (contract is not None and "output" in contract.existed_when)
+    is_in_output = (
+        contract is not None and contract.existed_when != "" and find_reads(contract, contract.existed_when).output
+    )
+    would_show = step.shared_key or step.finds_existing or is_in_output
     return would_show and not step.may_repeat and call_status(step) is not PRESENT

@@ -136,7 +136,9 @@ class Scope:
             return self.events.admit(effect)
         if type(effect) is AwaitStatus:
             status = self.status.latest
-            return LATER if status is None else status if status.own else self._wait_result(effect, status)
+            if status is None:
+                return LATER
+            return status if status.own and not status.is_foreign else self._wait_result(effect, status)
         if type(effect) is AwaitPendingWrites:
             return LATER if self.events.outbox else True
         if type(effect) is AwaitProcessed:

@@ -63,7 +63,6 @@ from amends.schemas.facts import (
 )
 from amends.schemas.keys import retried_step, salt_of
 from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT
-from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 
 logger = logging.getLogger(__name__)
 
@@ -158,7 +157,7 @@ class EventTracker:
         if event.status is not STARTED:
             announced = self._announced.pop(event.attempt, [])
             notices = [build_withdrawal(each) for each in announced if event.status in WITHOUT_EFFECT]
-        elif not (self._opening.observe or self._terms.is_upgrading or event.call_id.endswith(UNDONE_BY_RELATIVE)):
+        elif not (self._opening.observe or self._terms.is_upgrading):
             notices = self._tree_undos.build_announcements(event)
             if event.attempt in self._announced:
                 self._announced[event.attempt] = notices
@@ -304,11 +303,6 @@ class EventTracker:
                 self.outbox = Outbox(self._send, self._status.changed.announce)
         self.outbox.put(event)
 
-    def position_queued(self, started: StepEvent) -> None:
-        """Order a queued STARTED after every acknowledged event. Later calls wait for it, so they come after it."""
-        with self._lock:
-            self.call_log.record_position(started, self.acknowledged_to + 1)
-
     def withdraw(self, ended: StepEvent) -> None:
         """Queue the NOT_EXECUTED event of a running attempt. It also replaces the outcome that its flow writes."""
         self.queue(ended)
@@ -436,6 +430,8 @@ class EventTracker:
                 return
             self.call_log.salt = salt_of(record.scope)
             status.apply(record)
+            if record.owner == self._opening.instance and record.answers_offset != status.started_offset:
+                self._heartbeats.sent_at_ms = clock.elapsed_ms() - self._terms.lease_ms  # answer the run that asked
             self.others.observe_status(record.answers_offset, resumed=status.is_resumed())
         status.notify()
 

@@ -139,6 +139,8 @@ class Heartbeats:
         status, started_offset = self._status.latest, self._status.started_offset
         if not self.alive or started_offset is None:
             return []
+        if status is None and self._opening.acquires:
+            return []  # it would show a dead owner as alive
         if status is None:
             return [unanswered_heartbeat(self._terms, self._opening.instance, wall_ms)]
         running = status.phase in (Phase.RUNNING, Phase.FINISHING) or status.stopped

@@ -98,6 +98,7 @@ class StatusTracker:
     def _build_view(self, record: WorkflowEcho) -> StatusView:
         if self._known_epoch is None:
             self._known_epoch = record.epoch
+        is_foreign = record.owner not in ("", self._opening.instance)
         return StatusView(
             record.workflow_offset,
             record.epoch,
@@ -112,8 +113,8 @@ class StatusTracker:
             approvals=record.approvals,
             spared=frozenset(record.spared),
             own=bool(record.scope) and record.scope.removesuffix(SALT_SUFFIX) == self._opening.mark,
-            superseded=record.answers_offset != self.started_offset
-            and record.owner not in ("", self._opening.instance),
+            superseded=is_foreign and record.answers_offset != self.started_offset,
+            is_foreign=is_foreign,
             parent_id=record.parent_workflow_id,
             parent_offset=record.parent_workflow_offset,
             abandoned=frozenset(steps_in(record.attributes, ABANDONED) if record.attributes else ()),

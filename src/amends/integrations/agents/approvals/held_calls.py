@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Collection, Generator, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.approvals.requests import (
@@ -17,10 +17,12 @@ from amends.integrations.agents.approvals.requests import (
     find_list,
     find_requests,
     judge_request,
+    list_steps,
 )
 from amends.integrations.agents.conversation.call_ids import digest
-from amends.integrations.agents.conversation.notes import save_notes
-from amends.producers import workflow
+from amends.integrations.agents.conversation.note_writer import save_notes
+from amends.integrations.agents.conversation.open_tasks import fail_task
+from amends.integrations.agents.options import Settings
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
     NEWEST,
@@ -34,9 +36,6 @@ from amends.producers.extension.model import (
 from amends.schemas.commands import Phase
 from amends.schemas.rules.approvals import ApprovalState, build_withdrawal
 from amends.tools.errors import NotApproved, WorkflowTurned
-
-if TYPE_CHECKING:
-    from amends.integrations.agents.options import Settings
 
 Held = Mapping[HeldStep, ApprovalRequest]
 
@@ -102,13 +101,13 @@ class HeldCalls:
 
     def load(self, history: History) -> None:
         """Learn the calls that waited when the workflow was last paused. Blocks."""
-        listed = find_list(history)
-        found = read_requests(self._ledger, listed.steps(), {self._handle.config.workflow_id: history})
+        offset, listed = find_list(history)
+        found = read_requests(self._ledger, list_steps(listed), {self._handle.config.workflow_id: history})
         self._recorded = {each.step: each for each in found}
         self._undecided = {each.step for each in found if self._judge(each).state == "pending"}
-        self._declined, self._has_list = set(listed.declined), listed.offset >= 0
+        self._declined, self._has_list = set(listed.declined), offset >= 0
         for id, own_id, is_confirmed, steps in listed.calls:
-            if held := {step: self._recorded[step].describe() for step in steps if step in self._recorded}:
+            if held := {each.step: each.describe() for each in found if each.step in steps}:
                 self._inherited[id] = HeldCall(own_id, is_confirmed, held, listed.digests.get(id, ""))
 
     @property
@@ -227,10 +226,8 @@ class HeldCalls:
         status = self._ledger.last_status(id)
         if status is None or status.phase is not Phase.RUNNING:  # a run that was killed could not update the list
             return
-        runtime = self._settings.of_workflow.get("runtime")
-        resumed = workflow(id, on_existing="resume_only", undo_abandoned=True, detached=True, runtime=runtime)
-        with suppress(WorkflowTurned), resumed:  # its pause may have expired
-            resumed.fail("the call that waited for its approval was declined", within=self._settings.report_within)
+        with suppress(WorkflowTurned):  # its pause may have expired
+            fail_task(id, "the call that waited for its approval was declined", self._settings, None)
 
 
 def _identify(call: ToolCall | None) -> str:

@@ -6,19 +6,17 @@ and the step that made the request, which may belong to a child workflow. The la
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal, NamedTuple
 
+from amends.integrations.agents.conversation.notes import Note, WaitingCalls, read_note
 from amends.producers.extension.model import History, StatusView
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.keys import incident_id
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT, ApprovalState, is_withdrawal
-
-_AWAITS = "awaits_approvals"
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,40 +86,22 @@ class HeldCall(NamedTuple):
     digest: str = ""
 
 
-class PauseList(NamedTuple):
-    """The list that a pause has written.
-
-    Attributes:
-        calls: The model's id, the `own_id`, `is_confirmed` and the steps of each call that waits.
-        declined: The `own_id` of each call that has been declined. A framework may make such a call again.
-        digests: The `digest` of each call that waits, by the model's id.
-    """
-
-    offset: int
-    calls: list[tuple[str, str, bool, list[HeldStep]]]
-    declined: list[str]
-    digests: dict[str, str]
-
-    def steps(self) -> list[HeldStep]:
-        """Return the steps of all calls."""
-        return [step for *_, steps in self.calls for step in steps]
-
-
-def build_list(calls: Mapping[str, HeldCall], declined: Iterable[str]) -> dict[str, str]:
-    """Return the attributes of the heartbeat that holds a `PauseList`."""
-    entries = [[id, call.own_id, call.is_confirmed, list(call.steps)] for id, call in calls.items()]
+def build_list(calls: Mapping[str, HeldCall], declined: Iterable[str]) -> Note:
+    """Return the note that lists the calls which wait."""
+    entries = [(id, call.own_id, call.is_confirmed, [step[:4] for step in call.steps]) for id, call in calls.items()]
     digests = {id: call.digest for id, call in calls.items()}
-    return {_AWAITS: json.dumps({"calls": entries, "declined": sorted(declined), "digests": digests})}
+    return Note(awaits_approvals=WaitingCalls(entries, sorted(declined), digests))
 
 
-def find_list(history: History) -> PauseList:
-    """Return the latest list, or an empty one with the offset -1."""
-    for offset, event in reversed(history):
-        if isinstance(event, WorkflowEvent) and _AWAITS in event.attributes:
-            stored = json.loads(event.attributes[_AWAITS])
-            calls = [(each[0], each[1], each[2], [HeldStep(*step[:4]) for step in each[3]]) for each in stored["calls"]]
-            return PauseList(offset, calls, stored["declined"], stored.get("digests", {}))
-    return PauseList(-1, [], [], {})
+def find_list(history: History) -> tuple[int, WaitingCalls]:
+    """Return the latest list and its offset, or an empty list and -1."""
+    lists = ((offset, read_note(event).awaits_approvals) for offset, event in reversed(history))
+    return next(((offset, each) for offset, each in lists if each is not None), (-1, WaitingCalls([], [])))
+
+
+def list_steps(listed: WaitingCalls) -> list[HeldStep]:
+    """Return the steps of all calls in a list."""
+    return [HeldStep(*step) for *_, steps in listed.calls for step in steps]
 
 
 def find_requests(history: History) -> dict[str, tuple[int, StepEvent]]:

@@ -16,6 +16,7 @@ from amends.integrations.agents.approvals.requests import (
     find_list,
     find_requests,
     judge_request,
+    list_steps,
 )
 from amends.producers import Runtime
 from amends.producers.extension import SharedCondition, check_id, clock, recording_runtime
@@ -120,10 +121,10 @@ class _Watch:
             self._observe(status)
             first = status.workflow_offset
             history = filter_by_run(ledger.history(id, first, NEWEST), first)
-            listed = find_list(history)
+            listed_at, listed = find_list(history)
             # A call that is waiting in place is on no list yet.
-            later = [step for step, (offset, _) in find_requests(history).items() if offset > listed.offset]
-            steps = [*listed.steps(), *(HeldStep(id, first, step) for step in later)]
+            later = [step for step, (offset, _) in find_requests(history).items() if offset > listed_at]
+            steps = [*list_steps(listed), *(HeldStep(id, first, step) for step in later)]
             self._recorded = read_requests(ledger, steps, {id: history})
             for child in {each.step.workflow_id for each in self._recorded} - {id}:
                 following.callback(ledger.follow(child, self._observe))

@@ -20,10 +20,8 @@ import threading
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from amends.integrations.agents.conversation.notes import Note, read_note
 from amends.schemas.facts import StepEvent, WorkflowEvent
-
-OWNERS = "call_id_owners"
-"""The attribute of a heartbeat that lists the digests of ids and of their owners, as `id:owner` with spaces between."""
 
 _OWNERS_PER_EVENT = 500
 _UNKNOWN = "earlier"  # the owner of an id that a response before the resume has used
@@ -46,7 +44,7 @@ class CallIds:
                 self._recorded.add(event.call_id)
             elif isinstance(event, WorkflowEvent):
                 self._recorded.add((event.child_workflow_id or "").removeprefix(f"{event.workflow_id}/"))
-                for entry in event.attributes.get(OWNERS, "").split():
+                for entry in read_note(event).call_id_owners.split():
                     id, _, owner = entry.partition(":")
                     self._owners.setdefault(id, owner)
 
@@ -70,12 +68,12 @@ class CallIds:
                 return None if owner == _UNKNOWN else owner
         return None
 
-    def take_unsaved(self) -> list[dict[str, str]]:
-        """Return the attributes of the heartbeats that save the owners added since the last time."""
+    def take_unsaved(self) -> list[Note]:
+        """Return the notes that save the owners added since the last time."""
         with self._lock:
             entries, self._unsaved = self._unsaved, []
         starts = range(0, len(entries), _OWNERS_PER_EVENT)
-        return [{OWNERS: " ".join(entries[start : start + _OWNERS_PER_EVENT])} for start in starts]
+        return [Note(call_id_owners=" ".join(entries[start : start + _OWNERS_PER_EVENT])) for start in starts]
 
     def _was_recorded(self, id: str) -> bool:
         derived = f"{id}#", f"{id}/"  # further steps of the call, its alternatives and its children

@@ -7,7 +7,8 @@ from typing import Any
 
 from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.conversation.call_ids import CallIds, digest
-from amends.integrations.agents.conversation.notes import save_notes
+from amends.integrations.agents.conversation.note_writer import save_notes
+from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.toolbox import KnownTool
 from amends.producers.extension import WorkflowHandle
 
@@ -44,8 +45,8 @@ class CallNames:
         self.save()
         return part
 
-    def save(self, *more: dict[str, str], is_last: bool = False) -> None:
-        """Record which response has used each id, and then `more` attributes, for a process that resumes the run."""
+    def save(self, *more: Note, is_last: bool = False) -> None:
+        """Record which response has used each id, and then `more` notes, for a process that resumes the run."""
         save_notes(self.handle, lambda: (*self.ids.take_unsaved(), *more), is_last=is_last)
 
 

@@ -24,7 +24,7 @@ from weakref import WeakValueDictionary
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
 from amends.integrations.agents.conversation.turns import REASON
-from amends.integrations.agents.errors import EarlierTaskOpen
+from amends.integrations.agents.errors import EarlierTaskOpen, build_busy_error
 from amends.integrations.agents.identity import IdForm
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
@@ -75,6 +75,8 @@ class EarlierTasks:
         self._watched: dict[str, TaskEvents | None] = {}  # the tasks that were running, and may yet be stopped
         self._running_statuses: dict[str, WorkflowEcho] = {}  # possibly old, but they show where the events begin
         self._undone: list[str] = []
+        self._overlapping: set[str] = set()  # the thread's tasks that were in the middle of a run during this one
+        self._has_warned = False
         self.paused_calls = PausedCalls()
         self._settling = threading.Lock()
         self._is_closed = False
@@ -107,6 +109,12 @@ class EarlierTasks:
         for id in dict.fromkeys([*self._statuses, *list_unfinished(self._thread), previous_id]):
             if id is not None and id != self._id:
                 self._settle(id, None)
+        self._overlapping.update(self._watched)
+        # A framework that has saved nothing of a failed task does not name it. One without calls says nothing.
+        ended = (each for each in self._statuses.values() if each and (each.steps or each.phase is Phase.SUCCEEDED))
+        latest = max(ended, key=lambda each: each.started_at_ms, default=None)
+        if latest is not None and latest.phase in TURNED_PHASES and latest.workflow_id not in self._undone:
+            self._undone.append(latest.workflow_id)
 
     def watch(self, id: str) -> None:
         """Have `settle_running` deal with another workflow too."""
@@ -123,11 +131,25 @@ class EarlierTasks:
                 if id in self._watched:
                     self._read_running(id)
 
+    def check_overlap(self, *, refuses: bool) -> None:
+        """Before an effect, warn once if another task of the thread is running or, if the run `refuses`, raise."""
+        running = sorted(self._overlapping.intersection(self._watched))
+        if refuses and (busy := self.find_unfinished(running)) is not None:
+            raise build_busy_error(busy)
+        if running and not refuses and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "workflow %r acts while the thread's task %r is running, and neither model sees the other's calls. To "
+                'take one message at a time, pass overlap="refuse" to protect().',
+                self._id,
+                running[0],
+            )
+
     def _read_running(self, id: str) -> None:
         status = self._statuses.get(id) or self._running_statuses.get(id) or self._ledger.last_status(id)
         if status is not None and not status.parent_workflow_id:
             self._running_statuses[id] = status
-            self.paused_calls.read(self._ledger, status, is_running=True)
+            self.paused_calls.read(self._ledger, status, "running", overlaps=True)
 
     def find_unfinished(self, ids: Collection[str]) -> str | None:
         """Return one of these tasks that is still open after `settle`, allowing a moment for a cancellation."""
@@ -151,9 +173,11 @@ class EarlierTasks:
                 return _PAUSED
         if not self._undone:
             return ""
-        is_whole = all((seen := self._statuses[id]) and seen.phase is Phase.COMPENSATED for id in self._undone)
+        statuses = [status for id in self._undone if (status := self._statuses[id]) is not None]
+        is_whole = all(status.phase is Phase.COMPENSATED for status in statuses)
         what = "Its actions have been undone." if is_whole else "Some of its actions may not have been undone."
-        return f"An earlier {_FAILED} {what}"
+        tools = ", ".join(dict.fromkeys(step.tool_name for status in statuses for step in reversed(status.steps)))
+        return f"An earlier {_FAILED} {what} It had called {tools or 'no tool'}. Other tasks are unaffected."
 
     def _read_status(self, id: str) -> WorkflowEcho | None:
         if id not in self._statuses:
@@ -174,6 +198,7 @@ class EarlierTasks:
                 id,
                 self._id,
             )
+        overlaps = state is None or id in self._overlapping
         if state not in (TaskState.OVER, TaskState.LEFT_OPEN):
             state, events = self._wait_for(id, events)
             if state is TaskState.OVER and (status := self._statuses[id]) and status.phase in TURNED_PHASES:
@@ -183,8 +208,11 @@ class EarlierTasks:
             return
         self._watched.pop(id, None)
         self.paused_calls.forget(id)
-        if state is TaskState.LEFT_OPEN and (status := self._statuses[id]) and PAUSED in status.attributes:
-            self.paused_calls.read(self._ledger, status)
+        if (status := self._statuses[id]) is not None and not status.parent_workflow_id:
+            if state is TaskState.LEFT_OPEN and PAUSED in status.attributes:
+                self.paused_calls.read(self._ledger, status, "paused", overlaps=overlaps)
+            elif overlaps and status.phase in (Phase.FINISHING, Phase.SUCCEEDED):  # this run's model has not seen it
+                self.paused_calls.read(self._ledger, status, "finished", overlaps=True)
         if state is TaskState.OVER:
             _forget(self._thread, id)
 

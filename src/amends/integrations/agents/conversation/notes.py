@@ -1,35 +1,117 @@
-"""Leaves notes in a workflow for the process that resumes it."""
+"""The notes that a run leaves in its workflow for the process that resumes it. No I/O.
+
+A note is the attributes of a heartbeat. Each field of `Note` that is set is one attribute of the same name: a text as
+it is, and any other value as JSON. Releases since 0.3.0 have written these attributes, so none of them may change.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import json
+from collections.abc import Iterable
+from typing import NamedTuple
 
-from amends.producers.extension import WorkflowHandle, clock
-from amends.producers.extension.model import workflow_event
-from amends.schemas._record import replace
-from amends.schemas.commands import Phase
-from amends.schemas.facts import WorkflowStatus
-from amends.tools.errors import AmendsError
+import msgspec
+
+from amends.schemas.contract import Effect
+from amends.schemas.facts import WorkflowEvent
 
 
-def save_notes(
-    handle: WorkflowHandle | None, build: Callable[[], Iterable[dict[str, str]]], *, is_last: bool = False
-) -> None:
-    """Queue a heartbeat for each set of attributes from `build`, if the workflow can be resumed. Never waits.
+class CallWithoutStep(NamedTuple):
+    """A call that counts for the verdict although it was rejected, or answered with another agent's result."""
 
-    Nothing is written once the run has ended, because a heartbeat would end its pause. `is_last` exempts the notes that
-    belong to that end, which a garbage collection defers together with the last heartbeat.
+    tool: str
+    succeeded: bool
+    effect: Effect
+    digest: str
+    step_id: str
+    call_id: str
+
+
+class SavedCall(NamedTuple):
+    """A `DoneCall`, without its arguments and its result."""
+
+    tool: str
+    key: str
+    maker: str
+    is_in_doubt: bool = False
+    is_vague: bool = False
+    is_unshared: bool = False
+
+
+class OpenChildren(msgspec.Struct):
+    """The children that a run has left unfinished.
+
+    Attributes:
+        paused: The workflow ids of its paused sub-agents.
+        stopped: For the workflow id of each cancelled child, the id of the call that ran it.
     """
-    if handle is None or not handle.is_enforced:
-        return
-    try:
-        if not is_last:
-            handle.require_open()
-    except AmendsError:
-        return
-    config, status = handle.config, handle.status
-    if status is None or status.phase is not Phase.RUNNING:
-        return
-    for attributes in build():
-        beat = workflow_event(config, status, WorkflowStatus.HEARTBEAT, clock.wall_ms(), instance=config.instance)
-        handle.queue(replace(beat, attributes=attributes))
+
+    paused: list[str]
+    stopped: dict[str, str | None]
+
+
+class WaitingCalls(msgspec.Struct):
+    """The calls that wait for an operator.
+
+    Attributes:
+        calls: The model's id, the `own_id`, `is_confirmed` and the steps of each `HeldCall`.
+        declined: The `own_id` of each call that has been declined. A framework may make such a call again.
+        digests: The `digest` of each call that waits, by the model's id.
+    """
+
+    calls: list[tuple[str, str, bool, list[tuple[str, int, str, str]]]]
+    declined: list[str]
+    digests: dict[str, str] = {}
+
+
+class Note(msgspec.Struct, omit_defaults=True):
+    """One note.
+
+    Attributes:
+        kept_open: The pause that follows waits for the thread's next message.
+        answered: A message or a pause that the task has dealt with, so that it must not arrive again.
+        continued_by: The unique name of a claim to the paused task (see `open_tasks`).
+        only_if_kept: That claim is void unless the task is kept open.
+        call_id_owners: The digests of tool-call ids and of their responses, as `id:owner` with spaces between.
+        calls_done: Calls that the task's other agents must not repeat. A call's last entry is the valid one.
+        changed_step: A step that a sub-agent has affected.
+        change: What it has done to that step.
+        open_children: Replaces the earlier list.
+        awaits_approvals: Replaces the earlier list.
+    """
+
+    kept_open: bool = False
+    answered: str = ""
+    continued_by: str = ""
+    only_if_kept: bool = False
+    call_id_owners: str = ""
+    call_without_step: CallWithoutStep | None = None
+    calls_done: tuple[SavedCall, ...] = ()
+    changed_step: str = ""
+    change: str = ""
+    open_children: OpenChildren | None = None
+    awaits_approvals: WaitingCalls | None = None
+
+    def to_attributes(self) -> dict[str, str]:
+        """Return the attributes of the heartbeat."""
+        values = {name: getattr(self, name) for name in _IS_TEXT}
+        return {name: each if _IS_TEXT[name] else _to_json(each) for name, each in values.items() if each}
+
+
+_IS_TEXT = {field.name: field.type is str for field in msgspec.structs.fields(Note)}
+
+
+def _to_json(value: object) -> str:
+    return json.dumps(value, default=msgspec.structs.asdict)
+
+
+def read_note(event: object) -> Note:
+    """Return the note in an event, which is empty if there is none."""
+    stored = event.attributes.items() if isinstance(event, WorkflowEvent) else ()
+    fields = {name: text if _IS_TEXT[name] else json.loads(text) for name, text in stored if name in _IS_TEXT}
+    return msgspec.convert(fields, Note)
+
+
+def read_notes(events: Iterable[object]) -> list[Note]:
+    """Return the notes in a workflow's events, oldest first."""
+    return [read_note(event) for event in events if isinstance(event, WorkflowEvent) and event.attributes]

@@ -1,4 +1,4 @@
-"""Finds and claims the task that a thread has kept open. `turns` has the rules.
+"""Finds the task that a thread has kept open, and ends tasks that no run has open.
 
 If the `keep_open` rule returns `True`, the run returns its result or raises its exception, and nothing is undone. The
 workflow is paused, operators see why, and `last_run.kept_open` is true. The thread's next message continues the same
@@ -22,30 +22,40 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
+from typing import NamedTuple
 from uuid import uuid4
 
 from amends.integrations.agents.conversation.earlier_tasks import list_unfinished
+from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState
-from amends.integrations.agents.conversation.turns import CLAIM, ONLY_IF_KEPT, Turns
-from amends.integrations.agents.errors import EarlierTaskOpen
+from amends.integrations.agents.errors import build_answered_error, build_busy_error, with_advice
 from amends.integrations.agents.identity import IdForm
-from amends.producers.extension import clock
-from amends.producers.extension.model import NEWEST, Acknowledged, HistoryGone, Ledger, filter_by_run, not_written
+from amends.integrations.agents.options import Settings
+from amends.producers import Runtime, Story, workflow
+from amends.producers.extension import Exclusive, clock, configure
+from amends.producers.extension.model import NEWEST, Acknowledged, HistoryGone, filter_by_run, not_written
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.tools.errors import Rejected
 
 
-class OpenTasks:
-    """Reads and claims paused tasks, before a run has a workflow of its own. Its methods block.
+class KeptTask(NamedTuple):
+    """A task that is kept open. `paused_by` names its pause, which only one run can end."""
 
-    Attributes:
-        running: The workflows that `claim_kept` has found in the middle of a run.
+    workflow_id: str
+    task: str
+    paused_by: str
+
+
+class OpenTasks:
+    """Reads paused tasks, before a run has a workflow of its own. Its methods block.
+
+    Args:
+        running: Receives the workflows that `find_kept` finds in the middle of a run.
     """
 
-    def __init__(self, ledger: Ledger) -> None:
-        self._ledger = ledger
-        self.running: list[str] = []
+    def __init__(self, runtime: Runtime, running: list[str]) -> None:
+        self._ledger, self._must_claim, self._running = runtime.ledger, not runtime.can_acquire, running
 
     def search(self, thread: str, form: IdForm, agent: str, *, is_only_source: bool = False) -> dict[str, str]:
         """Return the task id for each open workflow of this agent and thread that is recent, or that ran here.
@@ -62,30 +72,34 @@ class OpenTasks:
             if status.phase is Phase.RUNNING and status.agent_id == agent and form.matches(status.workflow_id)
         }
 
-    def claim_kept(self, tasks: Mapping[str, str]) -> tuple[str, str] | None:
-        """Claim the first of these workflows that is kept open, and return its id and its task id.
+    def find_kept(self, tasks: Mapping[str, str], message: str) -> KeptTask | None:
+        """Return the first of these workflows that is kept open.
 
         Raises:
+            Rejected: One of them has answered `message` in one of its turns.
             EarlierTaskOpen: Another message has claimed it.
             LedgerUnavailable, LedgerUncertain: The ledger cannot be read or written.
         """
+        phases = (Phase.RUNNING, Phase.FINISHING, Phase.SUCCEEDED) if message else (Phase.RUNNING,)
         for id, task in tasks.items():
             status = self._ledger.last_status(id)
-            if status is None or status.phase is not Phase.RUNNING or status.parent_workflow_id:
+            if status is None or status.phase not in phases or status.parent_workflow_id:
                 continue
             try:
-                turns, events = self._read(status)
+                events = self._read(status, TaskEvents(status.workflow_offset))
             except HistoryGone:  # it cannot be resumed, so a new task begins and its model is told
                 continue
-            if turns.is_kept:
-                self._claim(status, turns, events.next_offset, must_be_kept=True)
-                return id, task
-            if events.judge() in (TaskState.RUNNING, TaskState.SILENT) and not status.vacant_since_ms:
-                self.running.append(id)
+            if message in events.answered:
+                raise build_answered_error(id, "message")
+            if status.phase is Phase.RUNNING and events.is_kept:
+                return KeptTask(id, task, self._name_pause(status, events, must_be_kept=True))
+            is_in_run = status.phase is Phase.RUNNING and not status.vacant_since_ms
+            if is_in_run and events.judge() in (TaskState.RUNNING, TaskState.SILENT):
+                self._running.append(id)
         return None
 
-    def claim_to_end(self, id: str, *, must_be_kept: bool) -> None:
-        """Claim a paused task for the application. One that has failed is left for the resume to report.
+    def find_pause(self, id: str, *, must_be_kept: bool) -> str:
+        """Name the pause of a task that the application ends. One that has failed is left for the resume to report.
 
         Raises:
             EarlierTaskOpen: A run is continuing the task.
@@ -95,58 +109,54 @@ class OpenTasks:
         if status is not None and status.phase in (Phase.FINISHING, Phase.SUCCEEDED):
             what = "there is nothing to accept" if must_be_kept else "the application cannot roll it back"
             how = "succeeded" if status.phase is Phase.SUCCEEDED else "reported its success"
-            raise _build_rejection(
-                f"workflow {id!r} has already {how}, so {what}. Nothing was changed.",
+            raise with_advice(
+                Rejected(f"workflow {id!r} has already {how}, so {what}. Nothing was changed."),
                 f"An operator can undo it with `amends workflows undo {shlex.quote(id)} --reason TEXT`.",
             )
         if status is None or status.phase is not Phase.RUNNING:
-            return
-        turns, events = self._read(status)
-        if not turns.is_paused:
+            return ""
+        events = self._read(status, TaskEvents(status.workflow_offset))
+        if events.pause_reason is None:
             raise build_busy_error(id)
-        if must_be_kept and not turns.is_kept:
-            raise _build_rejection(
-                f"workflow {id!r} was not accepted, because its run waits at an interrupt or for an approval.",
-                "Resume the run or roll the task back.",
+        if must_be_kept and not events.is_kept:
+            why = f"workflow {id!r} was not accepted, because its run waits at an interrupt or for an approval."
+            raise with_advice(Rejected(why), "Resume the run or roll the task back.")
+        return self._name_pause(status, events, must_be_kept=must_be_kept)
+
+    def _read(self, status: WorkflowEcho, events: TaskEvents) -> TaskEvents:
+        history = self._ledger.history(status.workflow_id, events.next_offset, NEWEST)
+        events.add(filter_by_run(history, status.workflow_offset))
+        return events
+
+    def _name_pause(self, status: WorkflowEcho, events: TaskEvents, *, must_be_kept: bool) -> str:
+        """Return the owner of a pause. Beside 0.4.0, whose processors accept every resume, first win a claim to it."""
+        if self._must_claim:
+            id, claim = status.workflow_id, uuid4().hex
+            event = WorkflowEvent(
+                id,
+                status.epoch,
+                WorkflowStatus.HEARTBEAT,
+                agent_id=status.agent_id,
+                workflow_offset=status.workflow_offset,
+                instance=claim,
+                timestamp_ms=clock.wall_ms(),
+                attributes=Note(continued_by=claim, only_if_kept=must_be_kept).to_attributes(),
             )
-        self._claim(status, turns, events.next_offset, must_be_kept=must_be_kept)
-
-    def _read(self, status: WorkflowEcho) -> tuple[Turns, TaskEvents]:
-        first = status.workflow_offset
-        history = filter_by_run(self._ledger.history(status.workflow_id, first, NEWEST), first)
-        events = TaskEvents(first)
-        events.add(history)
-        return Turns(event for _, event in history), events
-
-    def _claim(self, status: WorkflowEcho, turns: Turns, next_offset: int, *, must_be_kept: bool) -> None:
-        id, claim = status.workflow_id, uuid4().hex
-        event = WorkflowEvent(
-            id,
-            status.epoch,
-            WorkflowStatus.HEARTBEAT,
-            agent_id=status.agent_id,
-            workflow_offset=status.workflow_offset,
-            instance=claim,
-            timestamp_ms=clock.wall_ms(),
-            attributes={CLAIM: claim, ONLY_IF_KEPT: "true"} if must_be_kept else {CLAIM: claim},
-        )
-        if not isinstance(write := self._ledger.write(event), Acknowledged):
-            raise not_written(f"claim to the open task {id!r}", write, "HEARTBEAT", "The task is still open.")
-        since = filter_by_run(self._ledger.history(id, next_offset, write.offset), status.workflow_offset)
-        turns.add(event for _, event in since)
-        if turns.claim != claim:
-            raise build_busy_error(id)
+            if not isinstance(write := self._ledger.write(event), Acknowledged):
+                raise not_written(f"claim to the open task {id!r}", write, "HEARTBEAT", "The task is still open.")
+            if self._read(status, events).claim != claim:
+                raise build_busy_error(id)
+        return events.owner
 
 
-def _build_rejection(message: str, what_to_do: str) -> Rejected:
-    error = Rejected(message)
-    error.what_to_do = what_to_do  # the usual advice is about a tool call
-    return error
+def fail_task(id: str, reason: str, settings: Settings, exclusive: Exclusive | None) -> Story:
+    """Resume a task only to fail it, and wait up to `report_within` for its rollback. Blocks.
 
-
-def build_busy_error(id: str) -> EarlierTaskOpen:
-    """Return the error for a request that meets another run of its thread."""
-    return EarlierTaskOpen(
-        f"the thread's task {id!r} is still answering another message, and a task that can be kept open takes one "
-        "message at a time. Nothing ran."
-    )
+    Raises:
+        AmendsError: As on entering a `workflow`.
+    """
+    options = {**settings.of_workflow, "on_existing": "resume_only", "parent": None, "detached": True}
+    resumed = workflow(id, undo_abandoned=True, **options)
+    configure(resumed, exclusive=exclusive)
+    with resumed:
+        return resumed.fail(reason, within=settings.report_within)

@@ -1,4 +1,7 @@
-"""Keeps a new task from making a call that the rollback of its thread's paused or running task would revert.
+"""Keeps a new task from repeating a call of its thread's other tasks, or making one that their rollback would revert.
+
+A task that was running when the new one began overlaps it, even if it has succeeded since. The new task's model has
+not seen its calls, so an equal call is taken for a duplicate.
 
 A paused task is rolled back when its pause expires, and a running one can still fail. If a newer task had set the same
 value or held the same seat in the meantime, that rollback would take its work back without a word. So the newer task
@@ -17,34 +20,38 @@ from __future__ import annotations
 
 import functools
 import logging
-import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
-from amends.integrations.agents.errors import EarlierTaskOpen
+from amends.integrations.agents.errors import EarlierTaskOpen, with_advice
+from amends.integrations.agents.toolbox import declares_effects
 from amends.producers.extension.model import NEWEST, TURNED_PHASES, HistoryGone, Ledger, filter_by_run
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.contract import COMPARE, HANDLER, Contract, Effect
+from amends.schemas.contract import ALLOW, COMPARE, HANDLER, Contract, Effect
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload, encode_payload
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
+from amends.tools.arguments.expressions import paths_read
 from amends.tools.runner import BoundCall
 
 logger = logging.getLogger(__name__)
 
-_INPUT = re.compile(r"\binput\b(?:\.(\w+))?")
-_OUTPUT = re.compile(r"\boutput\b")
+Progress = Literal["running", "paused", "finished"]
 
 
 @dataclass(frozen=True, slots=True)
 class _EarlierCall:
     task: str
-    is_running: bool
+    progress: Progress
+    overlaps: bool
     tool: str
     arguments: Mapping[str, Any]
     target: list[Any]
+
+    def has(self, tool: str, arguments: Mapping[str, Any], names: Iterable[str]) -> bool:
+        return tool == self.tool and all(arguments.get(name) == self.arguments.get(name) for name in names)
 
 
 class PausedCalls:
@@ -57,11 +64,12 @@ class PausedCalls:
     def __init__(self) -> None:
         self.how_to_name = ""
         self._calls: dict[str, list[_EarlierCall]] = {}  # by task
+        self._paused: set[str] = set()
         self._reported: set[tuple[str, str]] = set()  # each is a task and a tool of the new task
         self._reported_unchecked: set[tuple[str, str]] = set()
 
-    def read(self, ledger: Ledger, task: WorkflowEcho, *, is_running: bool = False) -> None:
-        """Read the calls of an open task and of its child workflows that have not been rolled back. Blocks."""
+    def read(self, ledger: Ledger, task: WorkflowEcho, progress: Progress, *, overlaps: bool) -> None:
+        """Read the calls of a task and of its child workflows that have not been rolled back. Blocks."""
         statuses, seen = [task], {task.workflow_id}
         calls: list[_EarlierCall] = []
         for status in statuses:  # The list grows.
@@ -85,8 +93,10 @@ class PausedCalls:
                 with suppress(UnreadablePayload):
                     arguments = decode_payload(step.input_payload or b"{}")
                     target = _find_target(step, arguments)
-                    calls.append(_EarlierCall(task.workflow_id, is_running, step.tool_name, arguments, target))
+                    calls.append(_EarlierCall(task.workflow_id, progress, overlaps, step.tool_name, arguments, target))
         self._calls[task.workflow_id] = calls
+        if progress == "paused":
+            self._paused.add(task.workflow_id)
 
     def forget(self, task: str) -> None:
         """Drop the calls of a task that has ended."""
@@ -99,9 +109,15 @@ class PausedCalls:
             return None
         earlier = [each for calls in list(self._calls.values()) for each in calls]
         arguments = decode_payload(encode_payload(dict(call.arguments)))
-        names = _find_target_names(tool.contract, arguments.keys() - set(tool.shape.secrets))
-        for each in earlier if names is not None else ():
-            if each.tool == tool.name and all(arguments.get(name) == each.arguments.get(name) for name in names or ()):
+        contract, visible = tool.contract, arguments.keys() - set(tool.shape.secrets)
+        is_once = declares_effects(contract) and contract.duplicates != ALLOW and not contract.repeatable
+        for each in earlier if is_once else ():
+            if each.overlaps and each.has(tool.name, arguments, visible):
+                return _build_duplicate_error(each)
+        earlier = [each for each in earlier if each.progress != "finished"]
+        names = _find_target_names(contract, visible)
+        for each in earlier:
+            if names is not None and each.has(tool.name, arguments, names):
                 return _build_error(each)
         for each in earlier if tool.contract.effect is not Effect.NONE else ():
             is_on_target = each.target and all(value in arguments.values() for value in each.target)
@@ -121,7 +137,7 @@ class PausedCalls:
     def _warn_of_unchecked(self, tool: str) -> None:
         if self.how_to_name:
             _warn_of_generated_id(tool, self.how_to_name)
-        for task in list(self._calls):
+        for task in list(self._paused):
             if (task, tool) not in self._reported and (task, tool) not in self._reported_unchecked:
                 self._reported_unchecked.add((task, tool))
                 logger.warning(
@@ -142,15 +158,23 @@ def _warn_of_generated_id(tool: str, how_to_name: str) -> None:
     )
 
 
+def _build_duplicate_error(earlier: _EarlierCall) -> EarlierTaskOpen:
+    error = EarlierTaskOpen(
+        f"{earlier.tool} was not called, because the thread's {earlier.progress} task {earlier.task!r} has just made "
+        "the same call, so this request looks like a duplicate."
+    )
+    return with_advice(error, "Don't send it again: that task gives the answer.")
+
+
 def _build_error(earlier: _EarlierCall) -> EarlierTaskOpen:
-    task, state = earlier.task, "running" if earlier.is_running else "paused"
+    task, state = earlier.task, earlier.progress
     error = EarlierTaskOpen(
         f"{earlier.tool} was not called, because the thread's {state} task {task!r} has made that call too, and a "
         "rollback of that task would revert both."
     )
     error.what_to_do = (
         "Send the request again when that task has ended."
-        if earlier.is_running
+        if state == "running"
         else f"Resume that task or end it with `protection.roll_back({task!r})`, and send the request again."
     )
     return error
@@ -171,8 +195,8 @@ def _find_target_names(contract: Contract, names: set[str]) -> set[str] | None:
         return None
     if contract.restores in (COMPARE, HANDLER):
         return names
-    expressions = " ".join(contract.undo.arguments.values())
-    if _OUTPUT.search(expressions):
+    paths = [path for text in contract.undo.arguments.values() for path in paths_read(text)]
+    if any(path[:1] == ("output",) for path in paths):
         return None
-    used = set(_INPUT.findall(expressions))
+    used = {"".join(path[1:2]) for path in paths if path[:1] == ("input",)}
     return names if not used or "" in used else used & names

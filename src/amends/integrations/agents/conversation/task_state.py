@@ -9,12 +9,17 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
+from amends.integrations.agents.conversation.notes import Note, read_note
 from amends.producers.extension.model import TURNED_PHASES, History, is_rollback_over
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.contract import Effect
 from amends.schemas.facts import PAUSED, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import DEFAULT, FailedBy, Policy, UnreadablePolicy, decode_policy
 from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
+from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, RESUME
+
+CLAIM_LASTS_MS = 30_000
+"""A claim lapses, because its process may have died before it resumed the task."""
 
 
 class TaskState(Enum):
@@ -45,15 +50,33 @@ class TaskEvents:
     Attributes:
         next_offset: Where to continue reading them.
         owner: The instance that started or last resumed the task.
+        pause_reason: Why that run has paused the task, or None.
+        is_kept: Whether that pause waits for the thread's next message.
+        turn: How many later messages have continued the task.
+        claim: The claim that may resume the paused task, or "" (see `open_tasks`).
+        answered: The messages and pauses that the task has dealt with.
     """
 
     def __init__(self, workflow_offset: int) -> None:
         self.workflow_offset = self.next_offset = workflow_offset
-        self.owner = ""
+        self.owner = self.claim = ""
+        self.pause_reason: str | None = None
+        self.turn = self._claimed_at_ms = 0
+        self.answered: set[str] = set()
+        self._asking: dict[str, WorkflowEvent] = {}  # by instance, each STARTED that may have been refused
         self._policy = DEFAULT
         self._lease_ms: int | None = None
         self._last: WorkflowEvent | None = None  # the owner's latest event that sets a lease or reports a failure
-        self._is_task = self._has_effects = self._is_alive = False
+        self._is_task = self._has_effects = self._is_alive = self._is_announced = False
+
+    @property
+    def is_kept(self) -> bool:
+        return self._is_announced and self.pause_reason is not None
+
+    @property
+    def next_turn(self) -> int:
+        """The `turn` of a run that takes the task now. A claim has counted itself."""
+        return self.turn + (self.is_kept and not self.claim)
 
     def add(self, history: History) -> None:
         """Add the events from `next_offset` on. An agent's event that was not there the first time shows it alive."""
@@ -72,12 +95,33 @@ class TaskEvents:
         if offset == self.workflow_offset:
             self._is_task, self._policy = UNDO_ABANDONED in event.attributes, _read_policy(event)
         if event.status is WorkflowStatus.STARTED:
-            if offset == self.workflow_offset or event.attributes.get("on_existing") == "resume":
-                self.owner, self._lease_ms, self._last = event.instance, event.lease_ms, event
-        elif event.status is WorkflowStatus.CHILD_STARTED:
-            self._has_effects = True
-        elif event.instance == self.owner and (event.lease_ms is not None or event.status is WorkflowStatus.FAILED):
-            self._last = event
+            if offset == self.workflow_offset or event.attributes.get(ON_EXISTING) == RESUME:
+                self._change_owner(event)
+            elif event.instance != self.owner and event.attributes.get(ON_EXISTING) == ACQUIRE:
+                self._asking[event.instance] = event
+            return
+        if (accepted := self._asking.pop(event.instance, None)) is not None:  # a refused run writes nothing else
+            self.turn = self.next_turn
+            self._change_owner(accepted)
+        self._has_effects |= event.status is WorkflowStatus.CHILD_STARTED
+        if (note := read_note(event)).continued_by:
+            self._add_claim(note, event.timestamp_ms)
+        elif event.instance == self.owner:
+            self.answered.update(filter(None, [note.answered]))
+            self._is_announced |= note.kept_open
+            self.pause_reason = event.attributes.get(PAUSED, self.pause_reason)
+            if event.lease_ms is not None or event.status is WorkflowStatus.FAILED:
+                self._last = event
+
+    def _change_owner(self, started: WorkflowEvent) -> None:
+        self.owner, self._lease_ms, self._last = started.instance, started.lease_ms, started
+        self.pause_reason, self.claim, self._is_announced = None, "", False
+
+    def _add_claim(self, note: Note, at_ms: int) -> None:
+        is_claimable = self.is_kept if note.only_if_kept else self.pause_reason is not None
+        if is_claimable and (not self.claim or at_ms - self._claimed_at_ms > CLAIM_LASTS_MS):
+            self.turn += not self.claim
+            self.claim, self._claimed_at_ms = note.continued_by, at_ms
 
     def judge(self) -> TaskState:
         """Return the state of the task, whose status record shows it as running."""

@@ -26,20 +26,17 @@ that only makes the MCP call, as in a tool loop. The steps of your own function 
 
 from __future__ import annotations
 
-import functools
-import json
 import logging
 import secrets
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Mapping
 from importlib import import_module
 from typing import Any
 
-from amends.integrations.agents.adapter import ToolCall
-from amends.integrations.agents.delegation import is_from_framework
+from amends.integrations._patching import patch
 from amends.integrations.agents.errors import NotProtected
 from amends.integrations.agents.invocation import ToolInvocation
+from amends.integrations.agents.mcp_calls.request import Request
 from amends.producers.extension import WorkflowHandle, find_handle, find_interceptor
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.errors import OutsideWorkflow
@@ -68,19 +65,19 @@ def record_mcp_calls() -> None:
     with _lock:
         if _is_installed:
             return
-        if (original := getattr(session, "send_request", None)) is None:
+        if not hasattr(session, "send_request"):
             raise NotProtected(
                 "amends needs mcp.ClientSession.send_request, which this version of the mcp package lacks. The tested "
                 "range is mcp>=1.24,<3."
             )
 
-        @functools.wraps(original)
-        async def send_request(self: Any, request: Any, *arguments: Any, **keywords: Any) -> Any:
+        async def send_request(original: Any, self: Any, request: Any, *arguments: Any, **keywords: Any) -> Any:
             if getattr(getattr(request, "root", request), "method", None) != "tools/call":
                 return await original(self, request, *arguments, **keywords)
             return await _send(Request(request, lambda each: original(self, each, *arguments, **keywords)))
 
-        session.send_request, _is_installed = send_request, True
+        patch((session, "send_request", send_request))
+        _is_installed = True
 
 
 def tool_began(invocation: ToolInvocation) -> None:
@@ -100,53 +97,6 @@ def tool_ended(invocation: ToolInvocation) -> None:
             "undone with its task. Import mcp before the agent runs.",
             invocation.call.name,
         )
-
-
-class Request:
-    """A client's `tools/call`, which can be sent several times with different additions to its `_meta`."""
-
-    def __init__(self, request: Any, send: Callable[[Any], Awaitable[Any]]) -> None:
-        self._request, self._send = request, send
-        self._inner = getattr(request, "root", request)  # version 1 wraps each request
-        params = self._inner.params.model_dump(by_alias=True, mode="json", exclude_none=True)
-        self.tool: str = params["name"]
-        self.arguments: dict[str, Any] = params.get("arguments") or {}
-        self.meta: dict[str, Any] = params.get("_meta") or {}
-        self.is_task = "task" in params
-
-    async def send(self, added: Mapping[str, str] | None = None) -> Any:
-        """Send the call, and return the client's result or raise its error."""
-        if not added:
-            return await self._send(self._request)
-        params, meta = self._inner.params, {**self.meta, **added}
-        params = params.model_copy(update={"meta": getattr(params, "Meta", dict)(**meta)})
-        inner = self._inner.model_copy(update={"params": params})
-        return await self._send(inner if self._inner is self._request else type(self._request)(inner))
-
-    def has_name_of(self, call: ToolCall) -> bool:
-        """Return whether the model's call has this tool's name, to which frameworks may add the server's."""
-        return _letters(call.name).endswith(_letters(self.tool))
-
-    def has_arguments_of(self, call: ToolCall) -> bool:
-        """Return whether the model's call has these arguments. Frameworks add and drop those that are None."""
-        own, given = ({k: v for k, v in each.items() if v is not None} for each in (self.arguments, call.arguments))
-        return own == given
-
-    def is_all_of(self, invocation: ToolInvocation) -> bool:
-        """Return whether the model's tool is one that a framework has built to send this call and do nothing else."""
-        call, function = invocation.call, invocation.function
-        if function is None:
-            return self.has_name_of(call)
-        # CrewAI cuts a long name short.
-        return is_from_framework(function) and (self.has_name_of(call) or self.has_arguments_of(call))
-
-    @staticmethod
-    def build_result(value: Any, *, is_error: bool = False) -> Any:
-        """Return a result for a call that the server has not answered."""
-        text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-        result = {"content": [{"type": "text", "text": text}], "isError": is_error}
-        structured = {"structuredContent": value} if isinstance(value, dict) else {}
-        return import_module("mcp.types").CallToolResult.model_validate({**result, **structured})
 
 
 async def _send(request: Request) -> Any:
@@ -193,7 +143,3 @@ def _find_caller() -> tuple[WorkflowHandle | None, ToolInvocation | None]:
 
 def _is_source(request: Request, invocation: ToolInvocation) -> bool:
     return request.has_name_of(invocation.call) and request.has_arguments_of(invocation.call)
-
-
-def _letters(name: str) -> str:
-    return "".join(filter(str.isalnum, name)).lower()

@@ -10,14 +10,16 @@ import weakref
 from collections.abc import AsyncIterator, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from amends.integrations.agents.errors import ErrorText, NotProtected, NotRun, ToolError
 from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.journal import CALLED_AS, declared_effect
 from amends.integrations.agents.mcp_calls import handshake
 from amends.integrations.agents.mcp_calls.handshake import PREFIX, Plan, Report, Status
+from amends.integrations.agents.mcp_calls.request import Request
 from amends.integrations.agents.observer import note_event
+from amends.integrations.agents.toolbox import declares_effects
 from amends.integrations.propagation.log_limit import RateLimitedWarnings
 from amends.integrations.propagation.sending import Caller
 from amends.integrations.propagation.settings import load_service_settings
@@ -28,9 +30,6 @@ from amends.producers.extension.model import Call
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.tools.errors import AmendsError
-
-if TYPE_CHECKING:
-    from amends.integrations.agents.mcp_calls.client_hook import Request
 
 __all__ = ["PREFIX", "ProxiedCall", "ask_for_plan", "warn"]
 
@@ -190,14 +189,17 @@ class ProxiedCall:
             contract = replace(contract, attributes={**contract.attributes, CALLED_AS: invocation.call.name})
         arguments = request.arguments if plan.step_input is None else plan.step_input
         self._contract, call = contract, Call(contract, b"", arguments)
-        # Only the model's id marks a repeat. An equal call with another id reaches the server, as it does in the proxy.
-        call_id = None if invocation is None else invocation.name_inner_call(self._handle.digest(call))
+        if invocation is not None:
+            # An overwrite may have to restore a value, and a SQL statement may be a query.
+            is_once = declares_effects(contract) and not contract.captures and plan.step_input is None
+            call = invocation.name_inner_call(call, self._handle.digest(call), is_found_by_arguments=is_once)
         step = recorder.step(
             contract.tool_name,
             arguments,
             contract=contract,
-            call_id=call_id,
-            repeatable=call_id is None,
+            call_id=call.call_id,
+            tool_call_id=call.tool_call_id,
+            repeatable=None if call.tool_call_id else call.call_id is None,
             reuse=True,
             captured=plan.captured,
         )

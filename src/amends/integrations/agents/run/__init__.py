@@ -1,40 +1,55 @@
-"""One invocation of a protected agent: its tool calls here, and its workflow's `start` and `end` in those modules."""
+"""One invocation of a protected agent, as an adapter sees it.
+
+`states` has its states. `start` and `end` open and close its workflow, `approvals` handles the calls that wait for an
+operator, and `context` holds what these share.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator, Iterable
+import logging
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Collection, Generator, Iterable
 from contextlib import AbstractContextManager, suppress
+from dataclasses import replace
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations.agents import streams
-from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.adapter import Adapter, Answer, ToolCall
 from amends.integrations.agents.approvals.held_calls import ApprovalPending
-from amends.integrations.agents.calls import position
-from amends.integrations.agents.errors import RepeatedWorkflowId
-from amends.integrations.agents.run.end import RunEnd
-from amends.integrations.agents.run.start import REPEATED_ID
-from amends.integrations.agents.toolbox import Route, Toolbox
-from amends.schemas.contract import Effect
-from amends.tools.calling.blocks import Binding
+from amends.integrations.agents.approvals.interrupts import parse_answer
+from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
+from amends.integrations.agents.calls import build_reply
+from amends.integrations.agents.errors import REPEATED_ID, RepeatedWorkflowId
+from amends.integrations.agents.invocation import ToolInvocation
+from amends.integrations.agents.options import Settings
+from amends.integrations.agents.run import approvals
+from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.run.end import end as end_run
+from amends.integrations.agents.run.start import start as start_run
+from amends.integrations.agents.run.states import Kind, Request, State
+from amends.integrations.agents.toolbox import Toolbox
+from amends.producers import Outcome, Story
 from amends.tools.errors import AmendsError
+
+logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
 
-class Run(RunEnd):
+class Run:
     """One invocation of a protected agent. An adapter uses it with `with` or `async with`, or through `stream`.
 
     Attributes:
-        workflow_id: The id of the run's workflow.
-        report: What the rollback did, or None if there was none.
-        paused: Whether the run ended in a pause, from which it can be resumed.
-        kept_open: Whether that pause comes from the `keep_open` option, so that the thread's next message continues it.
-        task: The task id for the framework to store. Read it after the start, which may continue an earlier task.
         is_sub_agent: Whether the run is that of an inner agent without a `protect` of its own.
-        note: What was undone in the thread's previous task, for the model. Empty if nothing was.
     """
+
+    def __init__(
+        self, protection: object, adapter: Adapter, settings: Settings, toolbox: Toolbox, request: Request
+    ) -> None:
+        self._context = RunContext(self, protection, adapter, settings, toolbox, request)
+        self._reports, self.is_sub_agent = self._context.reports, self._context.is_sub_agent
 
     def __repr__(self) -> str:
         return f"<Run {self.workflow_id!r}: {self.outcome or 'not ended'}>"
@@ -42,142 +57,95 @@ class Run(RunEnd):
     def __deepcopy__(self, memo: object) -> Self:
         return self  # frameworks copy their configuration and state
 
-    def active(self) -> AbstractContextManager[None]:
-        """Return a context manager for code that belongs to the run. Tasks started in it inherit the run."""
-        return _Active(self, Binding(self._open().runner))
+    @property
+    def workflow_id(self) -> str:
+        """The id of the run's workflow."""
+        return self._context.workflow.id
 
-    # --- during the run ---------------------------------------------------------------------------------------------
+    @property
+    def task(self) -> str | None:
+        """The task id for the framework to store. Read it after the start, which may choose another task."""
+        return self._context.task
 
-    def call(self, call: ToolCall, invoke: Callable[[dict[str, Any]], Any]) -> Any:
-        """Record a tool call and make it with `invoke`, which takes the arguments and may be called more than once.
+    @property
+    def note(self) -> str:
+        """What was undone in the thread's previous task, for the model. Empty if nothing was."""
+        self._reports.has_read_note = True
+        return self._context.note
 
-        Returns what `invoke` returned, or an `Answer` for the adapter to convert. Exceptions from `invoke` propagate,
-        unless recovery was tried.
+    @property
+    def outcome(self) -> Outcome | None:
+        """The workflow's outcome, or None until the run has ended."""
+        return self._context.workflow.outcome
+
+    @property
+    def report(self) -> Story | None:
+        """What the rollback did, or None if there was none."""
+        return self._context.report
+
+    @property
+    def paused(self) -> bool:
+        """Whether the run ended in a pause, from which it can be resumed."""
+        return self._context.is_paused
+
+    @property
+    def kept_open(self) -> bool:
+        """Whether that pause comes from the `keep_open` option, so that the thread's next message continues it."""
+        return self._context.state is State.KEPT_OPEN
+
+    @property
+    def stopped(self) -> AmendsError | None:
+        """The error that stops the run, such as a ledger failure. Every later call raises it, and so does the end."""
+        return self._context.stopped
+
+    # --- the start and the end --------------------------------------------------------------------------------------
+
+    def follow(self, previous: str) -> None:
+        """Name the thread's previous task before the start, if that was not known to `Protection.run`."""
+        self._context.previous = previous
+
+    def discard_pause(self, *, is_interrupted: bool) -> None:
+        """Report, before the start, that the framework discards a pause of the previous task, which is then undone.
+
+        A task that is kept open is continued instead, unless the framework `is_interrupted`.
+        """
+        self._reports.discards_pause = True
+        self._reports.discards_kept_task = is_interrupted or self._context.settings.keep_open is None
+
+    def start(self) -> None:
+        """Open the workflow. A new task first waits for the rollback of its thread's stopped and dead tasks.
+
+        If the thread's task was kept open, the run continues it, and takes its `workflow_id` and `task`.
 
         Raises:
-            ApprovalPending: The call waits for an operator. Unless the run has `stopped`, the adapter pauses it, and
-                makes the call again or declines it when the run is resumed.
-            AmendsError: The run must stop. See `stopped`.
+            AlreadyRunning: Another run owns the task.
+            Rejected: The task has succeeded, or has already answered this message or pause.
+            EarlierTaskOpen: Such a rollback has not finished in time, or the thread is answering another message.
+            RolledBack: The run to resume has been rolled back.
+            AmendsError: As on entering a `workflow`.
         """
-        id, call = call.id or "", self._admit(call)
-        if self._is_edited(id, call):
-            self._withdraw_edited(id)
-        if self._must_settle_before(call):
-            self._settle_running_tasks()
-        try:
-            return self._check_waiting(id, call) or self._open().make(call, invoke)
-        except ApprovalPending as pending:
-            self._hold(id, call, pending)
-            raise
+        complete(start_run(self._context, SYNC))
 
-    async def call_async(self, call: ToolCall, invoke: Callable[[dict[str, Any]], Awaitable[Any]]) -> Any:
-        """Async version of `call`."""
-        id, call = call.id or "", self._admit(call)
-        if self._is_edited(id, call):
-            await asyncio.to_thread(self._withdraw_edited, id)
-        if self._must_settle_before(call):
-            await asyncio.to_thread(self._settle_running_tasks)
-        try:
-            return self._check_waiting(id, call) or await self._open().make_async(call, invoke)
-        except ApprovalPending as pending:
-            self._hold(id, call, pending)
-            raise
+    async def start_async(self) -> None:
+        """Async version of `start`."""
+        await start_run(self._context, ASYNC)
 
-    def _admit(self, call: ToolCall) -> ToolCall:
-        """Return the call with an id that no other response of the workflow has used."""
-        self.skipped(call.id, call.name)
-        if self._has_repeated_id and self._may_have_effects(call):
-            why = REPEATED_ID.format(self.workflow_id, "has succeeded")
-            self._open().stop(RepeatedWorkflowId(f"{why} {call.name} was not called."))
-        return self._names.rename(self._limit_pausing(call))
+    def end(self, error: BaseException | None = None) -> None:
+        """End the run, with the exception that the framework raised, if any. The caller re-raises that exception.
 
-    def _must_settle_before(self, call: ToolCall) -> bool:
-        is_possible = bool(self._stopped_children) or (self._earlier is not None and self._earlier.has_running)
-        return is_possible and self._may_have_effects(call) and self._has_unsettled(call.id)
-
-    def _may_have_effects(self, call: ToolCall) -> bool:
-        with suppress(AmendsError):  # `Calls` reports a contract that does not fit
-            known = self._toolbox.find(call)
-            return known.route is Route.DELEGATING or known.entry.effect is not Effect.NONE
-        return False
-
-    def check(self) -> None:
-        """Raise the error that stops the run, if there is one."""
-        if self.stopped is not None:
-            raise self.stopped
-
-    def saw(self, id: str | None, name: str = "") -> None:
-        """Report that the transcript shows a local call of this run. The run fails if it never passed the hook."""
-        if id:
-            self._seen[id] = name
-        else:
-            self._seen_names.append(name)
-
-    def skipped(self, id: str | None, name: str = "") -> None:
-        """Report a call that the framework answered without running a tool."""
-        self.note_progress()
-        self._passed_names.append(name)
-        if id:
-            self._passed.add(id)
-
-    def pause(self, reason: str = "") -> None:
-        """Report that the run ends in an interrupt or waits for an approval."""
-        self._pause_reason = reason or "interrupt"
-
-    def give_up(self, reason: str) -> None:
-        """Report that the framework ends the run unfinished without raising, as at a step limit. The run then fails."""
-        self._gave_up = self._gave_up or reason
-
-    def note_progress(self) -> None:
-        """Report that the framework has accepted the input and begins to work, at the latest before a model request.
-
-        If the adapter `reports_progress`, a resumed run that raises before this point leaves its task paused.
+        Raises:
+            RolledBack: The run has failed by its rule, or was rolled back by another party.
+            AmendsError: The error that stopped the run, or `NotProtected`.
         """
-        self._has_progressed = True
+        complete(end_run(self._context, SYNC, error))
 
-    def note_cancellation(self) -> None:
-        """Report that the caller has cancelled the run, if the framework ends it with an ordinary exception then."""
-        self._is_cancelled = True
+    async def end_async(self, error: BaseException | None = None) -> None:
+        """Async version of `end`."""
+        await end_run(self._context, ASYNC, error)
 
-    def forbid_keeping(self, reason: str) -> None:
-        """Report why no later message could continue this task, although the run has a thread."""
-        self._why_not_continuable = reason
-
-    def note_unsaved(self, remedy: str) -> None:
-        """Report that no stored state will name this task if the run raises, and what the user can do about that.
-
-        Another process then finds the task only while its status record is recent, so it is not kept open for longer.
-        Before the start, this also makes the run read all recent status records in its search for such a task. An
-        empty `remedy` withdraws the report.
-        """
-        self._remedy_for_unsaved = remedy
-
-    def note_generated_thread(self, how_to_name: str) -> None:
-        """Report, before the start, that the thread's id is new and not the application's, and how to give it one."""
-        self._how_to_name = how_to_name
-
-    def finish(self, result: T) -> T:
-        """Report the framework's final result, and return it."""
-        self._result = result
-        return result
-
-    def stream(
-        self, open: Callable[[], Iterable[T]], *, is_final: Callable[[T], bool] | None = None
-    ) -> Generator[T, None, None]:
-        """Yield the items of `open()`, starting the run at the first step.
-
-        At an item that `is_final`, the rest is read and the run ends before anything more is yielded. Closing the
-        stream earlier is a cancellation.
-        """
-        return streams.stream(self, open, is_final)
-
-    def stream_async(
-        self, open: Callable[[], AsyncIterable[T]], *, is_final: Callable[[T], bool] | None = None
-    ) -> AsyncGenerator[T, None]:
-        """Async version of `stream`."""
-        return streams.stream_async(self, open, is_final)
-
-    # --- with and async with ----------------------------------------------------------------------------------------
+    def active(self) -> AbstractContextManager[None]:
+        """Return a context manager for code that belongs to the run. Tasks started in it inherit the run."""
+        return self._context.active()
 
     def __enter__(self) -> Self:
         self.start()
@@ -203,26 +171,217 @@ class Run(RunEnd):
         self._scope.__exit__(None, None, None)
         await self.end_async(error)
 
+    def stream(
+        self, open: Callable[[], Iterable[T]], *, is_final: Callable[[T], bool] | None = None
+    ) -> Generator[T, None, None]:
+        """Yield the items of `open()`, starting the run at the first step.
 
-class _Active:
-    """A reusable context manager that puts code in a run."""
+        At an item that `is_final`, the rest is read and the run ends before anything more is yielded. Closing the
+        stream earlier is a cancellation.
+        """
+        return streams.stream(self, open, is_final)
 
-    def __init__(self, run: Run, binding: Binding) -> None:
-        self._run, self._binding = run, binding
+    def stream_async(
+        self, open: Callable[[], AsyncIterable[T]], *, is_final: Callable[[T], bool] | None = None
+    ) -> AsyncGenerator[T, None]:
+        """Async version of `stream`."""
+        return streams.stream_async(self, open, is_final)
 
-    def __enter__(self) -> None:
-        self._binding.__enter__()
-        self._token = position.set((self._run, None))
+    # --- calls ------------------------------------------------------------------------------------------------------
 
-    def __exit__(self, *_: object) -> None:
-        with suppress(ValueError):  # the garbage collector closes an abandoned coroutine in another context
-            position.reset(self._token)
-        self._binding.__exit__()
+    def call(self, call: ToolCall, invoke: Callable[[dict[str, Any]], Any]) -> Any:
+        """Record a tool call and make it with `invoke`, which takes the arguments and may be called more than once.
 
+        Returns what `invoke` returned, or an `Answer` for the adapter to convert. Exceptions from `invoke` propagate,
+        unless recovery was tried.
 
-def find_run(toolbox: Toolbox) -> Run | None:
-    """Return the innermost run around the caller that uses `toolbox`."""
-    run: Run | None = (position.get() or (None,))[0]
-    while run is not None and run._toolbox is not toolbox:
-        run = run._outer
-    return run
+        Raises:
+            ApprovalPending: The call waits for an operator. Unless the run has `stopped`, the adapter pauses it, and
+                makes the call again or declines it when the run is resumed.
+            AmendsError: The run must stop. See `stopped`.
+        """
+        return build_reply(complete(self._call(SYNC, call, invoke)))
+
+    async def call_async(self, call: ToolCall, invoke: Callable[[dict[str, Any]], Awaitable[Any]]) -> Any:
+        """Async version of `call`."""
+        return build_reply(await self._call(ASYNC, call, invoke))
+
+    async def _call(self, mode: Mode, call: ToolCall, invoke: Callable[..., Any]) -> ToolInvocation | Answer:
+        run, id = self._context, call.id or ""
+        self.skipped(call.id, call.name)
+        if run.kind is Kind.REPEATED_ID and self._may_have_effects(call):
+            why = REPEATED_ID.format(self.workflow_id, "has succeeded")
+            run.open_calls().stop(RepeatedWorkflowId(f"{why} {call.name} was not called."))
+        # A child must not pause by itself, because the tool that runs it would take the pause for an answer.
+        call = run.names.rename(replace(call, can_pause=False) if run.is_in_tool else call)
+        if approvals.is_edited(run, id, call):
+            with suppress(AmendsError):  # it has stopped the run, so the call raises it
+                await mode.blocking(approvals.decline, run, id, is_replaced=True)
+        may_be_unsettled = run.children.stopped or (run.earlier is not None and run.earlier.has_running)
+        if may_be_unsettled and self._may_have_effects(call) and run.has_unsettled(call.id):
+            await mode.blocking(run.settle)
+        try:
+            return approvals.check_waiting(run, id, call) or await run.open_calls().make(mode, call, invoke)
+        except ApprovalPending as pending:
+            approvals.hold(run, id, call, pending)
+            raise
+
+    def _may_have_effects(self, call: ToolCall) -> bool:
+        with suppress(AmendsError):  # `Calls` reports a contract that does not fit
+            return self._context.toolbox.find(call).may_have_effects()
+        return False
+
+    def check(self) -> None:
+        """Raise the error that stops the run, if there is one."""
+        if (stopped := self.stopped) is not None:
+            raise stopped
+
+    # --- what the adapter reports -----------------------------------------------------------------------------------
+
+    def saw(self, id: str | None, name: str = "") -> None:
+        """Report that the transcript shows a local call of this run. The run fails if it never passed the hook."""
+        self._reports.seen.append((id, name))
+
+    def skipped(self, id: str | None, name: str = "") -> None:
+        """Report a call that the framework answered without running a tool."""
+        self.note_progress()
+        self._reports.passed.append((id, name))
+
+    def note_invalid(self, name: str, turn: str | None = None) -> None:
+        """Report a call whose arguments the framework rejected before its hook. `turn` is as in `ToolCall`."""
+        self._context.open_calls().note_invalid(name, turn)
+
+    def pause(self, reason: str = "") -> None:
+        """Report that the run ends in an interrupt or waits for an approval."""
+        self._reports.pause_reason = reason or "interrupt"
+
+    def give_up(self, reason: str) -> None:
+        """Report that the framework ends the run unfinished without raising, as at a step limit. The run then fails."""
+        self._reports.gave_up = self._reports.gave_up or reason
+
+    def finish(self, result: T, *, unanswered: str = "") -> T:
+        """Report the framework's final result, and return it.
+
+        Args:
+            unanswered: The last tool, if the model has not answered after its result and it is not marked as final.
+                The run then fails.
+        """
+        self._reports.result = result
+        if unanswered:
+            self.give_up(
+                f"the run ended before the model had answered the result of {unanswered}. If that tool ends the task, "
+                "mark it as final in your framework, or pass a `succeeded` rule"
+            )
+        return result
+
+    def note_progress(self) -> None:
+        """Report that the framework has accepted the input and begins to work, at the latest before a model request.
+
+        If the adapter `reports_progress`, a resumed run that raises before this point leaves its task paused.
+        """
+        self._reports.has_progressed = True
+
+    def note_response(self, turn: str | None) -> None:
+        """Report the model's latest response, as in `ToolCall.turn`. Before the start, report the one to be resumed.
+
+        A resume is rejected if the task has since paused at a later response.
+        """
+        self._reports.response = turn
+        if self._context.state is State.NEW:
+            self._reports.resumed_response = turn
+
+    def note_cancellation(self) -> None:
+        """Report that the caller has cancelled the run, if the framework ends it with an ordinary exception then."""
+        self._reports.is_cancelled = True
+
+    def forbid_keeping(self, reason: str) -> None:
+        """Report why no later message could continue this task, although the run has a thread."""
+        self._reports.why_not_continuable = reason
+
+    def note_unsaved(self, remedy: str) -> None:
+        """Report that no stored state will name this task if the run raises, and what the user can do about that.
+
+        Another process then finds the task only while its status record is recent, so it is not kept open for longer.
+        Before the start, this also makes the run read all recent status records in its search for such a task. An
+        empty `remedy` withdraws the report.
+        """
+        self._reports.remedy_for_unsaved = remedy
+
+    def note_generated_thread(self, how_to_name: str) -> None:
+        """Report, before the start, that the thread's id is new and not the application's, and how to give it one."""
+        self._reports.how_to_name = how_to_name
+
+    def note_checkpoints(self) -> None:
+        """Report, after the start, that resuming this run's parent continues this run from where it stopped.
+
+        Only then does a child pause its parent for an operator. Any other child would do its work a second time.
+        """
+        run, outer, call = self._context, self._context.outer, self._context.outer_call
+        is_resumable = outer is not None and not outer.would_restart and isinstance(outer.adapter, type(run.adapter))
+        if is_resumable and run.is_child and call is not None:
+            self._reports.is_checkpointed = True
+            run.open_calls().parent_pauses = not call.may_wait
+
+    # --- approvals --------------------------------------------------------------------------------------------------
+
+    @property
+    def approvals(self) -> tuple[ApprovalRequest, ...]:
+        """The requests for an operator's approval that the run waits for. `wait_for_approvals` gives their states."""
+        calls = () if self._context.has_ended and not self.paused else self.waiting_calls.values()
+        return tuple(dict.fromkeys(request for call in calls for request in call.steps.values()))
+
+    @property
+    def waiting_calls(self) -> dict[str, HeldCall]:
+        """The calls that wait for an operator, by tool-call id, including those from before a resume."""
+        return {} if self._context.held is None else self._context.held.calls()
+
+    @property
+    def waits_in_place(self) -> bool:
+        """Whether an undecided call stops this run even if the adapter could pause it."""
+        return approvals.waits_in_place(self._context)
+
+    def needs_approval(self, call: ToolCall) -> bool:
+        """Return whether the contract of a call's own tool asks for an operator's approval."""
+        return approvals.needs_approval(self._context, call)
+
+    def decline(self, *ids: str) -> None:
+        """Decline those of the calls with these tool-call ids that wait for an operator. Blocks.
+
+        A call's request is withdrawn, even if it has been granted, and a sub-agent that made it is rolled back. If the
+        call is made again, the model is told that it was declined.
+
+        Raises:
+            AmendsError: The run must stop. See `stopped`.
+        """
+        approvals.decline(self._context, *ids)
+
+    async def decline_async(self, *ids: str) -> None:
+        """Async version of `decline`."""
+        if not self.waiting_calls.keys().isdisjoint(ids):
+            await asyncio.to_thread(self.decline, *ids)
+
+    def find_left_out(self, kept: Collection[str] = ()) -> set[str]:
+        """Return the ids of the waiting calls that the run goes on without, given those that it still has.
+
+        A run that begins again instead of resuming leaves nothing out, because its model may yet repeat a call.
+        """
+        return self.waiting_calls.keys() - set(kept) if self._context.is_resuming else set()
+
+    def take_answer(self, id: str, answer: object) -> None:
+        """Apply the application's answer to a call's interrupt, before the framework makes the call again. Blocks.
+
+        True, "yes" or "approve" leaves the call to the operator's decision, and False, "no" or "reject" declines it.
+        After None or any other answer, the call pauses the run again.
+        """
+        if (held := self._context.held) is None or self._context.is_in_tool or id not in self.waiting_calls:
+            return
+        continues = parse_answer(answer)
+        if continues is False:
+            self.decline(id)
+        elif continues is None:
+            held.postpone(id)
+            if answer is not None:
+                logger.warning(
+                    'workflow %r stays paused, because the answer to an approval is neither "approve" nor "reject"',
+                    self.workflow_id,
+                )

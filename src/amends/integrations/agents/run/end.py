@@ -21,22 +21,20 @@ that are gone. The same applies to any other run that was rolled back.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import logging
-from collections import Counter
 
+from amends.integrations._modes import Mode
 from amends.integrations.agents.adapter import Verdict
-from amends.integrations.agents.conversation.notes import save_notes
-from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after
-from amends.integrations.agents.ending import Ending, find_missing, find_unrecovered, why_failed
-from amends.integrations.agents.errors import NotProtected, RolledBack, build_bare_report
-from amends.integrations.agents.identity import task_workflow_id
-from amends.integrations.agents.run.approvals import RunApprovals
-from amends.integrations.agents.run.start import REPEATED_ID
+from amends.integrations.agents.conversation.notes import Note
+from amends.integrations.agents.conversation.turns import REASON, ask_rule, may_keep_after, name_pause
+from amends.integrations.agents.ending import Ending, find_missing, find_replaced, find_unrecovered, why_failed
+from amends.integrations.agents.errors import REPEATED_ID, NotProtected, RolledBack, build_bare_report
+from amends.integrations.agents.run import approvals
+from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.run.states import Kind, State
 from amends.integrations.agents.subagents.credits import find_credits
-from amends.integrations.agents.subagents.reporting import report_changes
-from amends.producers import Story, Succeeded
+from amends.producers import Story, Succeeded, Unconfirmed
 from amends.producers.extension import why_cannot_pause
 from amends.producers.extension.model import TURNED_PHASES
 from amends.schemas.commands import Phase
@@ -47,167 +45,119 @@ from amends.tools.errors import AlreadyRunning, WorkflowTurned
 
 logger = logging.getLogger(__name__)
 
-# The sub-agent's calls would be undone when its pause expires, long after the run has been reported as a success.
-_PAUSED_SUB_AGENT = "the run ended while a sub-agent was still paused"
+Cause = BaseException | str | None
+"""The exception that a run ends with, why it has failed without one, or None if it succeeds or pauses."""
+
 # Less than the 15 minutes for which `Ledger.recent_statuses` finds a task.
 _UNSAVED_PAUSE = "10m"
 
 
-class RunEnd(RunApprovals):
-    """The part of a `Run` that ends its workflow."""
+async def end(run: RunContext, mode: Mode, error: BaseException | None) -> None:
+    """See `Run.end`."""
+    if run.state is State.RUNNING:
+        run.move(State.ENDING)
+        await _End(run, error).finish(mode)
 
-    def end(self, error: BaseException | None = None) -> None:
-        """End the run, with the exception that the framework raised, if any. The caller re-raises that exception.
 
-        Raises:
-            RolledBack: The run has failed by its rule, or was rolled back by another party.
-            AmendsError: The error that stopped the run, or `NotProtected`.
-        """
-        if self._has_ended or self._calls is None:
-            return
-        cause: BaseException | str | None = self._find_cause(error)
+class _End:
+    """The end of one run. `error` is the framework's exception."""
+
+    def __init__(self, run: RunContext, error: BaseException | None) -> None:
+        self._run, self._error, self._calls = run, error, run.open_calls()
+        self._reports, self._settings, self._workflow = run.reports, run.settings, run.workflow
+        self._remark = ""  # for the caller, on why the task was not kept open or is kept open for a short time
+
+    async def finish(self, mode: Mode) -> None:
+        run, workflow, settings = self._run, self._workflow, self._settings
+        cause: Cause = self._find_cause()
         try:
-            if self._needs_verdict(cause):
-                try:
-                    if self._stopped_children and self._has_unsettled():  # the next task would not find them
-                        self._settle_running_tasks()
-                    if cause is None:
-                        self._drop_unmade_calls()
-                        self._calls.resolve()
-                    cause = self._decide(cause)
-                except Exception as own:  # from the ledger or the user's rule
-                    cause = own
-            if self._is_failure(cause):
-                self.report = self._workflow.fail(cause or "", within=self._settings.report_within)
+            if self._is_judged() and (cause is None or self._may_keep_open(cause)):
+                cause = await self._find_verdict(mode, cause)
+            if isinstance(cause, str | Exception) and self._is_judged():
+                run.report = await mode.either(workflow.fail, workflow.fail_async, cause, within=settings.report_within)
         except BaseException as interruption:
             cause = interruption
-        leaving = cause if isinstance(cause, BaseException) else None
         try:
-            self._workflow.__exit__(type(leaving) if leaving else None, leaving, None)
-            if self._was_kept_too_late():
-                cause = self._lose_kept_task(cause, self._look_up())
+            await mode.exit(workflow, cause if isinstance(cause, BaseException) else None)
+            if run.state is State.KEPT_OPEN and workflow.status() in TURNED_PHASES:
+                run.move(State.ENDED)
+                run.report = await mode.blocking(run.look_up_report) or Story(
+                    "The rollback has not finished.", complete=False
+                )
+                cause = cause or "it was rolled back while the agent was running"
+            elif isinstance(workflow.outcome, Unconfirmed) and self._calls.handle is not None:
+                cause = cause or self._calls.handle.find_takeover()
         except WorkflowTurned as turned:
-            cause = self._turned(turned, self._look_up())
+            run.report = await mode.blocking(run.look_up_report) or build_bare_report(turned)
+            cause = "its success was not accepted"
         except AlreadyRunning as taken:
             cause = taken
         finally:
+            if run.state is State.ENDING or (run.is_paused and isinstance(cause, AlreadyRunning)):
+                run.move(State.ENDED)
             self._notify()
-        if credits := self._conclude(cause, error):
-            self._credit_parent(credits)
+        self._raise_for(cause)
+        if cause is None and self._is_judged() and (credits := self._hand_over()):
+            await mode.blocking(self._credit_parent, credits)
 
-    async def end_async(self, error: BaseException | None = None) -> None:
-        """Async version of `end`."""
-        if self._has_ended or self._calls is None:
-            return
-        cause: BaseException | str | None = self._find_cause(error)
-        try:
-            if self._needs_verdict(cause):
-                try:
-                    if self._stopped_children and self._has_unsettled():
-                        await asyncio.to_thread(self._settle_running_tasks)
-                    if cause is None:
-                        await self._drop_unmade_calls_async()
-                        await self._calls.resolve_async()
-                    cause = self._decide(cause)
-                except Exception as own:  # from the ledger or the user's rule
-                    cause = own
-            if self._is_failure(cause):
-                self.report = await self._workflow.fail_async(cause or "", within=self._settings.report_within)
-        except BaseException as interruption:
-            cause = interruption
-        leaving = cause if isinstance(cause, BaseException) else None
-        try:
-            await self._workflow.__aexit__(type(leaving) if leaving else None, leaving, None)
-            if self._was_kept_too_late():
-                cause = self._lose_kept_task(cause, await asyncio.to_thread(self._look_up))
-        except WorkflowTurned as turned:
-            cause = self._turned(turned, await asyncio.to_thread(self._look_up))
-        except AlreadyRunning as taken:
-            cause = taken
-        finally:
-            self._notify()
-        if credits := self._conclude(cause, error):
-            await asyncio.to_thread(self._credit_parent, credits)
+    # --- exceptions and pauses --------------------------------------------------------------------------------------
 
-    def _conclude(self, cause: BaseException | str | None, error: BaseException | None) -> list[str]:
-        """Raise what the caller must get. After a success, return the tools whose calls count for the parent."""
-        self._raise_for(cause, error)
-        if cause is not None:
-            return []
-        self._hand_over_calls()
-        return self._find_credits()
-
-    def _hand_over_calls(self) -> None:
-        """Let the task's other agents recognise repeats of the calls of a sub-agent that has succeeded."""
-        if self._is_judged():
-            calls = self._open()
-            report_changes(calls.journal.changes, calls.handle, calls.ancestors, has_succeeded=True)
-        if self._outer is None or self._outer._has_ended or not self._is_judged():
-            return
-        own, parent = self._open().repeats, self._outer._open()
-        if self._is_child:
-            parent.repeats.compare_child(own)
-        if self.is_sub_agent:
-            own.hand_over()
-        save_notes(parent.handle, parent.repeats.take_unsaved)
-
-    def _find_credits(self) -> list[str]:
-        """Return the tools of a sub-agent's calls that count for its parent."""
-        outer, outermost, toolbox = self._outer, self._settings.outermost, self._toolbox
-        if outer is None or outermost is None or outer._has_ended or not self._is_judged():
-            return []
-        calls, parent_calls = self._open().journal.calls(), outer._open().journal.calls()
-        has_rule = outermost.succeeded is not None or outermost.keep_open is not None
-        return find_credits(calls, parent_calls, toolbox.required(), toolbox.alternatives(), has_rule=has_rule)
-
-    def _credit_parent(self, tools: list[str]) -> None:
-        assert self._outer is not None
-        child = hashlib.sha256(self.workflow_id.encode()).hexdigest()[:16]
-        turn = None if self._outer_call is None else self._outer_call.call.turn
-        with self._outer.active():
-            for number, tool in enumerate(tools):
-                self._outer._open().credit(tool, f"{CREDIT_PREFIX}{child}/{number}", turn)
-
-    def _find_cause(self, error: BaseException | None) -> BaseException | None:
+    def _find_cause(self) -> BaseException | None:
         """Return the exception that ends the workflow, and pause the workflow if the run can be resumed."""
-        self._has_ended = True
-        if self._earlier is not None and not self._stopped_children:  # those are settled before the verdict
-            self._earlier.close()
-        if error is not None and self._adapter.judge_error(error) is Verdict.CONTROL:
-            self._pause_reason, error = self._pause_reason or "interrupt", None
+        run, error, reason = self._run, self._error, self._reports.pause_reason
+        if run.earlier is not None and not run.children.stopped:  # those are settled before the verdict
+            run.earlier.close()
+        if error is not None and run.adapter.judge_error(error) is Verdict.CONTROL:
+            self._reports.pause_reason, error = reason or "interrupt", None
         elif error is not None and self._is_rejected_resume(error):
-            error.add_note(f"amends: nothing has run, so workflow {self.workflow_id!r} is still paused.")
-            self._pause_reason, error = "its last resume was rejected", None
-        if error is not None and not isinstance(error, Exception):
-            cause: BaseException | None = error
-        else:
-            cause = self.stopped or error or self._find_bypass() or self._find_unreported_pause()
-        cause = self._fail_if_overdue(cause)
-        awaits_operator = self._awaits_operator(cause)
-        would_pause = awaits_operator or (cause is None and self._pause_reason is not None)
-        if would_pause and (why := self._why_cannot_pause()):
+            error.add_note(f"amends: nothing has run, so workflow {run.workflow.id!r} is still paused.")
+            self._reports.pause_reason, error = "its last resume was rejected", None
+        if error is None or isinstance(error, Exception):
+            error = run.stopped or error or self._find_bypass() or approvals.find_unreported_pause(run)
+        cause, reason = approvals.fail_if_overdue(run, error), self._reports.pause_reason
+        awaits_operator = approvals.awaits_operator(run, cause)
+        if (awaits_operator or (cause is None and reason is not None)) and (why := self._why_cannot_pause()):
             cause, awaits_operator = ValueError(f"{why}. The run has failed instead of pausing."), False
-        if not (awaits_operator and self._hold_in_parent()):
-            self._stop_parent(cause)
+        if not (awaits_operator and approvals.hold_in_parent(run)):
+            run.stop_parent(cause)
         if awaits_operator:
-            self._pause_reason = "waiting for an operator's approval"
+            reason = "waiting for an operator's approval"
         elif isinstance(cause, Exception):
-            self._pause_reason = None
-        if self._has_repeated_id and cause is not None:
+            reason = None
+        if run.kind is Kind.REPEATED_ID and cause is not None:
             self._workflow.leave_open(self._settings.pause)  # the earlier task's success must not be contradicted
-            return cause
-        is_stopped = not (cause is None or isinstance(cause, Exception))
-        if (is_stopped or self._pause_reason is not None) and self._runtime is not None:
-            self._runtime.run_outside_collection(self._save_for_resume)
-        if is_stopped and self._outer is not None and self._is_child and self._open().is_enforced:
-            self._outer._stopped_children[self.workflow_id] = self._outer_call.call.id if self._outer_call else None
-        if self._pause_reason is not None:
-            self.paused = True
-            if self._outer is not None and self.is_sub_agent:
-                self._outer._paused_sub_agents[self.workflow_id] = self.task
-            self._abandon_unreported()
-            self._workflow.pause(self._pause_reason, lasting=self._settings.pause)
+        else:
+            self._prepare_resume(reason, is_stopped=not isinstance(cause, Exception | None))
         return cause
+
+    def _prepare_resume(self, pause_reason: str | None, *, is_stopped: bool) -> None:
+        """Leave a run that was cancelled or is paused in a state from which it can be resumed."""
+        run, is_pausing = self._run, pause_reason is not None
+        if (is_stopped or is_pausing) and (runtime := run.find_runtime()) is not None:
+            runtime.run_outside_collection(
+                lambda: self._save_for_resume(is_pausing=is_pausing, has_answered=is_pausing)
+            )
+        if is_stopped and run.outer is not None and run.is_child and self._calls.is_enforced:
+            run.outer.children.stopped[run.workflow.id] = run.outer_call.call.id if run.outer_call else None
+        if pause_reason is not None:
+            run.move(State.PAUSED)
+            if run.outer is not None and run.is_sub_agent:
+                run.outer.children.paused[run.workflow.id] = run.task
+            self._abandon_unreported()
+            self._workflow.pause(pause_reason, lasting=self._settings.pause)
+
+    def _save_for_resume(self, *, is_pausing: bool, has_answered: bool) -> None:
+        """Record what a process that resumes the run cannot learn from its steps. Never waits."""
+        run, reports = self._run, self._reports
+        notes = run.children.build_notes(is_pausing=is_pausing)
+        if has_answered and run.message:
+            notes.append(Note(answered=run.message))
+        if has_answered and run.kind is Kind.RESUME and reports.resumed_response not in (None, reports.response):
+            notes.append(Note(answered=name_pause(run.names.message, reports.resumed_response)))
+        run.names.save(*notes, is_last=True)
+        self._calls.index.save(is_last=True)
+        if run.held is not None:
+            run.held.save()
 
     def _why_cannot_pause(self) -> str:
         lasting = self._settings.pause  # the default is shortened instead
@@ -215,169 +165,189 @@ class RunEnd(RunApprovals):
 
     def _is_rejected_resume(self, error: BaseException) -> bool:
         """Return whether the framework has raised before it did anything, and so still waits at its interrupt."""
-        is_untouched = self._was_interrupted and self._adapter.reports_progress and not self._has_progressed
-        return is_untouched and isinstance(error, Exception) and self.stopped is None and not self._is_cancelled
+        run, reports = self._run, self._reports
+        was_interrupted = run.found_pause is not None and not run.found_pause.startswith(REASON)
+        is_untouched = was_interrupted and run.adapter.reports_progress and not reports.has_progressed
+        return is_untouched and isinstance(error, Exception) and run.stopped is None and not reports.is_cancelled
 
     def _find_bypass(self) -> NotProtected | None:
-        names = {name or id for id, name in self._seen.items() if id not in self._passed}
-        names.update(Counter(self._seen_names) - Counter(self._passed_names))
-        if not names:
+        if not (names := self._reports.find_bypassed()):
             return None
         error = NotProtected(
-            f"{self._adapter.name} ran {', '.join(sorted(names))} without calling the hook of amends, so these calls "
-            "may not be recorded and cannot be undone. Check that no other hook or middleware replaces it."
+            f"{self._run.adapter.name} ran {', '.join(names)} without calling the hook of amends, so these calls may "
+            "not be recorded and cannot be undone. Check that no other hook or middleware replaces it."
         )
-        if self._open().is_enforced:
+        if self._calls.is_enforced:
             return error
         logger.warning("%s", error)
         return None
 
+    # --- the verdict ------------------------------------------------------------------------------------------------
+
     def _is_judged(self) -> bool:
-        return not self.paused and not self._has_repeated_id and self._open().is_enforced
-
-    def _is_failure(self, cause: BaseException | str | None) -> bool:
-        return isinstance(cause, str | Exception) and self._is_judged()
-
-    def _needs_verdict(self, cause: object) -> bool:
-        return self._is_judged() and (cause is None or self._may_keep_open(cause))
+        return not self._run.is_paused and self._run.kind is not Kind.REPEATED_ID and self._calls.is_enforced
 
     def _may_keep_open(self, cause: object) -> bool:
         """Return whether the `keep_open` rule is asked about this ending."""
-        handle = self._open().handle
-        status = None if handle is None else handle.status
-        if self._settings.keep_open is None or self._is_cancelled or self._options.get("parent"):
+        status = None if self._calls.handle is None else self._calls.handle.status
+        if self._settings.keep_open is None or self._reports.is_cancelled or self._run.options.get("parent"):
             return False
         is_own = status is None or (status.phase is Phase.RUNNING and not status.parent_id and not status.superseded)
         return is_own and isinstance(cause, BaseException | None) and may_keep_after(cause)
 
-    def _decide(self, cause: BaseException | str | None) -> BaseException | str | None:
-        """Keep the task open or judge it. Return the exception that the run ends with, or why it has failed."""
-        error = cause if isinstance(cause, Exception) else None
-        ending, rule = self._build_ending(error), self._settings.keep_open
+    async def _find_verdict(self, mode: Mode, cause: Cause) -> Cause:
+        run = self._run
+        try:
+            if run.children.stopped and run.has_unsettled():  # the next task would not find them
+                await mode.blocking(run.settle, before_effect=False)
+            if cause is None:
+                if run.held is not None and (run.held.has_earlier_requests or run.held.calls()):
+                    await mode.blocking(approvals.drop_unmade_calls, run)
+                await self._calls.resolve(mode)
+            return self._decide(cause if isinstance(cause, Exception) else None)
+        except Exception as own:  # from the ledger or the user's rule
+            return own
+
+    def _decide(self, error: Exception | None) -> Cause:
+        """Keep the task open or judge it."""
+        run, toolbox, rule, calls = self._run, self._run.toolbox, self._settings.keep_open, self._calls.journal.calls()
+        is_clean = all(call.succeeded for call in calls)
+        unrecovered = () if is_clean else find_unrecovered(calls, toolbox.optional(), toolbox.alternatives())
+        missing = tuple(find_missing(calls, toolbox.required())) if self._settings.requires else ()
+        result, gave_up = self._reports.result, self._explain_giving_up() if error is None else ""
+        has_reader = error is None and result is not None and (rule or self._settings.succeeded)
+        text = run.adapter.final_text(result) if has_reader else ""
+        ending = Ending(result, calls, unrecovered, gave_up, error, text, missing)
         if rule is not None and self._may_keep_open(error):
             reason, broken = ask_rule(rule, ending)
             error = error if broken is None else broken
             if reason and (obstacle := self._find_obstacle()):
-                logger.warning("workflow %r cannot be kept open, so it ends now: %s", self.workflow_id, obstacle)
-                self._not_kept = f" It could not be kept open: {obstacle}."
+                logger.warning("workflow %r cannot be kept open, so it ends now: %s", run.workflow.id, obstacle)
+                self._remark = f" It could not be kept open: {obstacle}."
             elif reason:
-                self._save_for_resume()
+                self._save_for_resume(is_pausing=False, has_answered=error is None)
                 self._abandon_unreported()
-                self._keep_open(reason, None if error is None else self._shorten_pause())
+                run.keep_open(reason, None if error is None else self._shorten_pause())
                 return error
-        return self._judge(ending) if error is None else error
-
-    def _shorten_pause(self) -> str | None:
-        """Return a shorter pause for a task that has raised, if a late rollback could meet a task that missed it."""
-        if not self._remedy_for_unsaved or duration_ms(self._settings.pause) <= duration_ms(_UNSAVED_PAUSE):
-            return None
-        self._pause_note = (
-            f" No stored message names it, so its pause lasts only {_UNSAVED_PAUSE}. For the whole pause, "
-            f"{self._remedy_for_unsaved}."
-        )
-        return _UNSAVED_PAUSE
-
-    def _find_obstacle(self) -> str:
-        """Return why no later message could find this task, or ""."""
-        if self._why_not_continuable:
-            return self._why_not_continuable
-        if self._paused_sub_agents:
-            return "a sub-agent is still paused, and a new message would not resume it"
-        if not self._thread or not self.task:
-            return "the run has no thread, so no message could continue it"
-        if task_workflow_id(self._settings.workflow_id, self._thread, self.task, "") != self.workflow_id:
-            return "its id does not follow from its thread and its task, so no message could find it"
-        return self._why_cannot_pause()
-
-    def _was_kept_too_late(self) -> bool:
-        return self.kept_open and self._workflow.status() in TURNED_PHASES
-
-    def _lose_kept_task(self, cause: BaseException | str | None, report: Story | None) -> BaseException | str:
-        self.paused = self.kept_open = False
-        self.report = report or Story("The rollback has not finished.", complete=False)
-        return "it was rolled back while the agent was running" if cause is None else cause
-
-    def _build_ending(self, error: Exception | None) -> Ending:
-        toolbox, settings, calls = self._toolbox, self._settings, self._open().journal.calls()
-        is_clean = all(call.succeeded for call in calls)
-        unrecovered = () if is_clean else find_unrecovered(calls, toolbox.optional(), toolbox.alternatives())
-        missing = tuple(find_missing(calls, toolbox.required())) if settings.requires else ()
-        has_reader = error is None and self._result is not None and (settings.keep_open or settings.succeeded)
-        text = self._adapter.final_text(self._result) if has_reader else ""
-        return Ending(
-            self._result, calls, unrecovered, self._explain_giving_up() if error is None else "", error, text, missing
-        )
-
-    def _explain_giving_up(self) -> str:
-        """Return why the run is unfinished. A sub-agent that has only read answers its caller all the same."""
-        if self._paused_sub_agents:
-            return self._gave_up or _PAUSED_SUB_AGENT
-        if not self._gave_up or not self.is_sub_agent or self._has_children or self._is_resumed():
-            return self._gave_up
-        is_required = self._outer_call is not None and self._toolbox.find(self._outer_call.call).is_required
-        has_effects = any(call._effect is not Effect.NONE for call in self._open().journal.calls())
-        return self._gave_up if is_required or has_effects else ""
-
-    def _judge(self, ending: Ending) -> str | None:
-        """Apply the end-of-run rule, and return why the run has failed."""
-        rule = self._settings.succeeded
-        verdict = None if rule is None else rule(ending)
-        if rule is not None and not isinstance(verdict, bool):
-            raise TypeError(f"the `succeeded` rule must return True or False, not a {type(verdict).__name__}")
-        if why := why_failed(ending, ending.missing, verdict):
-            return why
+        if error is not None or (why := why_failed(ending, self._settings.succeeded)):
+            return error or why
+        if not is_clean and self._settings.succeeded is None and (replaced := find_replaced(calls, toolbox.optional())):
+            logger.warning(
+                "workflow %r succeeds although %s failed, because a later try with other arguments has succeeded. "
+                "If each call was needed, say so with `requires` or `succeeded`.",
+                run.workflow.id,
+                " and ".join(replaced),
+            )
+        if run.message and run.kind is Kind.NEXT_TURN:
+            run.names.save(Note(answered=run.message))
         self._abandon_unreported()
         return None
 
+    def _explain_giving_up(self) -> str:
+        """Return why the run is unfinished. A sub-agent that has only read answers its caller all the same."""
+        run, reason = self._run, self._reports.gave_up or self._calls.explain_invalid_call()
+        if run.children.paused:  # its calls would be undone when its pause expires, long after a reported success
+            return reason or "the run ended while a sub-agent was still paused"
+        if not reason or not run.is_sub_agent or run.children.has_any or run.is_resumed:
+            return reason
+        is_required = run.outer_call is not None and run.toolbox.find(run.outer_call.call).is_required
+        has_effects = any(call._effect is not Effect.NONE for call in self._calls.journal.calls())
+        return reason if is_required or has_effects else ""
+
+    def _find_obstacle(self) -> str:
+        """Return why no later message could find this task, or ""."""
+        run = self._run
+        if self._reports.why_not_continuable:
+            return self._reports.why_not_continuable
+        if run.children.paused:
+            return "a sub-agent is still paused, and a new message would not resume it"
+        if not run.request.thread or not run.task:
+            return "the run has no thread, so no message could continue it"
+        if run.name_task(run.task) != run.workflow.id:
+            return "its id does not follow from its thread and its task, so no message could find it"
+        return self._why_cannot_pause()
+
+    def _shorten_pause(self) -> str | None:
+        """Return a shorter pause for a task that has raised, if a late rollback could meet a task that missed it."""
+        remedy = self._reports.remedy_for_unsaved
+        if not remedy or duration_ms(self._settings.pause) <= duration_ms(_UNSAVED_PAUSE):
+            return None
+        self._remark = (
+            f" No stored message names it, so its pause lasts only {_UNSAVED_PAUSE}. For the whole pause, {remedy}."
+        )
+        return _UNSAVED_PAUSE
+
     def _abandon_unreported(self) -> None:
-        for step_id in sorted(self._open().journal.unreported_steps()):
+        for step_id in sorted(self._calls.journal.unreported_steps()):
             self._workflow.abandon(step_id)
 
-    def _turned(self, error: WorkflowTurned, report: Story | None) -> str:
-        self.report = report or build_bare_report(error)
-        return "its success was not accepted"
+    # --- afterwards -------------------------------------------------------------------------------------------------
 
     def _notify(self) -> None:
-        if self._earlier is not None:
-            self._earlier.close()
-        if self._earlier is not None and isinstance(self.outcome, Succeeded):
-            self._earlier.forget()
-            for child in sorted(self._unlisted_children):
+        run, id = self._run, self._workflow.id
+        if run.earlier is not None:
+            run.earlier.close()
+        if run.earlier is not None and isinstance(self._workflow.outcome, Succeeded):
+            run.earlier.forget()
+            if run.note and not self._reports.has_read_note:
+                logger.warning("workflow %r has succeeded, but its model was never given this note: %s", id, run.note)
+            for child in sorted(run.children.unlisted):
                 logger.warning(
                     "workflow %r has succeeded without continuing its unfinished child %r. That child is rolled back "
                     "when its lease or pause expires, which can revert later work on the same records.",
-                    self.workflow_id,
+                    id,
                     child,
                 )
         if self._settings.on_end is not None:
             try:
-                self._settings.on_end(self)
+                self._settings.on_end(run.run)
             except Exception:  # it must not hide the outcome
-                logger.exception("on_end raised an exception for workflow %r", self.workflow_id)
+                logger.exception("on_end raised an exception for workflow %r", id)
 
-    def _raise_for(self, cause: BaseException | str | None, error: BaseException | None) -> None:
-        """Raise what the caller must get, unless that is the framework's own `error`."""
-        report = self.report
-        is_turned = isinstance(cause, WorkflowTurned) and cause.workflow_id == self.workflow_id
-        if report is not None and (isinstance(cause, str) or is_turned):
-            if self._settings.raises or error is not None:
+    def _raise_for(self, cause: Cause) -> None:
+        """Raise what the caller must get, unless that is the framework's own error."""
+        run, report, id = self._run, self._run.report, self._workflow.id
+        if report is not None and (
+            isinstance(cause, str) or (isinstance(cause, WorkflowTurned) and cause.workflow_id == id)
+        ):
+            if self._settings.raises or self._error is not None:
                 why = cause if isinstance(cause, str) else "it was rolled back while the agent was running"
                 raise RolledBack(
-                    f"workflow {self.workflow_id!r} failed: {why}.{self._not_kept}\n{report}",
+                    f"workflow {id!r} failed: {why}.{self._remark}\n{report}",
                     report=report,
-                    result=self._result,
-                    workflow_id=self.workflow_id,
+                    result=self._reports.result,
+                    workflow_id=id,
                     phase=self._workflow.status().value,
                 )
         elif isinstance(cause, BaseException):
-            if self._may_repeat_id and isinstance(cause, AlreadyRunning) and not cause.step:
-                cause.add_note(f"amends: {REPEATED_ID.format(self.workflow_id, 'is not resumed')}")
+            if run.may_repeat_id and isinstance(cause, AlreadyRunning) and not cause.step:
+                cause.add_note(f"amends: {REPEATED_ID.format(id, 'is not resumed')}")
             if report is not None:
-                cause.add_note(f"amends: workflow {self.workflow_id!r} failed.{self._not_kept} {report}")
-            if self.kept_open:
+                cause.add_note(f"amends: workflow {id!r} failed.{self._remark} {report}")
+            if run.state is State.KEPT_OPEN:
                 cause.add_note(
-                    f"amends: workflow {self.workflow_id!r} is still open, and nothing was undone. The thread's next "
-                    f"message continues it. If its pause expires first, it is rolled back.{self._pause_note}"
+                    f"amends: workflow {id!r} is still open, and nothing was undone. The thread's next message "
+                    f"continues it. If its pause expires first, it is rolled back.{self._remark}"
                 )
-            if cause is not error:
+            if cause is not self._error:
                 raise cause
+
+    def _hand_over(self) -> list[str]:
+        """Give the calls of a run that has succeeded to its parent, and return the tools that count there."""
+        outer, outermost, toolbox = self._run.outer, self._settings.outermost, self._run.toolbox
+        self._calls.index.hand_over(is_parent_running=outer is not None and not outer.has_ended)
+        if outer is None or outermost is None or outer.has_ended:
+            return []
+        calls, parent_calls = self._calls.journal.calls(), outer.open_calls().journal.calls()
+        has_rule = outermost.succeeded is not None or outermost.keep_open is not None
+        return find_credits(calls, parent_calls, toolbox.required(), toolbox.alternatives(), has_rule=has_rule)
+
+    def _credit_parent(self, tools: list[str]) -> None:
+        outer, call = self._run.outer, self._run.outer_call
+        assert outer is not None
+        child = hashlib.sha256(self._workflow.id.encode()).hexdigest()[:16]
+        with outer.active():
+            for number, tool in enumerate(tools):
+                outer.open_calls().credit(
+                    tool, f"{CREDIT_PREFIX}{child}/{number}", None if call is None else call.call.turn
+                )

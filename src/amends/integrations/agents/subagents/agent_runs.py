@@ -7,9 +7,9 @@ from typing import Any
 from weakref import WeakSet
 
 from amends.integrations.agents.adapter import Adapter
-from amends.integrations.agents.calls import position
 from amends.integrations.agents.protection import Protection, find_parent
 from amends.integrations.agents.run import Run
+from amends.integrations.agents.run.context import list_enclosing
 
 
 class AgentRuns:
@@ -44,7 +44,5 @@ class AgentRuns:
         Raises:
             NotProtected: The agent has a protection of its own, and the caller is not in its run.
         """
-        run: Run | None = (position.get() or (None,))[0]
-        while run is not None and run not in self._runs:
-            run = run._outer
+        run: Run | None = next((each.run for each in list_enclosing() if each.run in self._runs), None)
         return run or (None if self.own is None else self.own.current())

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from amends.integrations._patching import patch
 from amends.integrations.outgoing.boto.calls import Response, build_call, find_tool, locate
 from amends.integrations.outgoing.boto.hooks import EXCHANGE, call_with_hooks
 from amends.integrations.outgoing.boto.item_locks import locking_items_async
@@ -19,7 +20,6 @@ from amends.integrations.outgoing.boto.locations import Sender, current_sender, 
 from amends.integrations.outgoing.boto.origins import review_in_thread
 from amends.integrations.outgoing.clients.layers import handled_above
 from amends.integrations.outgoing.clients.outside_workflows import plan_only_in_workflow
-from amends.integrations.outgoing.clients.patching import patch
 from amends.integrations.outgoing.steps import make_call_async
 from amends.integrations.outgoing.transfer import Trace, tracing
 from amends.schemas.contract import Effect

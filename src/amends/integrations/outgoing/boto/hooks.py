@@ -12,11 +12,11 @@ import importlib.util
 from collections.abc import Callable
 from typing import Any
 
+from amends.integrations._patching import patch
 from amends.integrations.outgoing.boto.calls import Exchange, send_as_step
 from amends.integrations.outgoing.boto.coverage import find_unclassified_policy
 from amends.integrations.outgoing.boto.outcomes import had_no_effect
 from amends.integrations.outgoing.clients.layers import handled_above
-from amends.integrations.outgoing.clients.patching import patch
 
 EXCHANGE = "amends"  # the key in botocore's request context
 

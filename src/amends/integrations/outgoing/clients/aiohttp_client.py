@@ -19,9 +19,9 @@ import aiohttp
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
+from amends.integrations._patching import patch
 from amends.integrations.outgoing import bodies
 from amends.integrations.outgoing.clients.layers import is_handled_above
-from amends.integrations.outgoing.clients.patching import patch
 from amends.integrations.outgoing.clients.tries import counting_try
 from amends.integrations.outgoing.planning import READS, plan_call_in_workflow
 from amends.integrations.outgoing.responses import Response

@@ -13,7 +13,8 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
-from amends.integrations.outgoing.clients.patching import patch
+from amends.integrations._modes import ASYNC, SYNC, Mode
+from amends.integrations._patching import patch
 from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call, make_call_async
@@ -27,11 +28,11 @@ def install(library: str) -> Callable[[], None]:
     """Patch the library of this name."""
     httpx = importlib.import_module(library)
     return patch(
-        (httpx.Client, "send", partial(_send, httpx)),
-        (httpx.Client, "_send_single_request", partial(_send_hop, httpx)),
+        (httpx.Client, "send", partial(SYNC.bind(_send), httpx)),
+        (httpx.Client, "_send_single_request", partial(SYNC.bind(_send_hop), httpx)),
         (httpx.HTTPTransport, "handle_request", _count_try),
-        (httpx.AsyncClient, "send", partial(_send_async, httpx)),
-        (httpx.AsyncClient, "_send_single_request", partial(_send_hop_async, httpx)),
+        (httpx.AsyncClient, "send", partial(ASYNC.bind(_send), httpx)),
+        (httpx.AsyncClient, "_send_single_request", partial(ASYNC.bind(_send_hop), httpx)),
         (httpx.AsyncHTTPTransport, "handle_async_request", _count_try),
     )
 
@@ -66,18 +67,12 @@ class _Transfer:
     def get(self, url: str, headers: Mapping[str, str]) -> Any:
         parsed = self._httpx.URL(url).copy_with(userinfo=self._request.url.userinfo or None)
         request = self._httpx.Request("GET", parsed, headers=headers, extensions=self._request.extensions)
-        send = partial(self._client.send, request, **self._options)
-        if isinstance(self._client, self._httpx.AsyncClient):
-            return self._get_async(send)
-        try:
-            return self.describe(send())
-        except self._httpx.HTTPStatusError as error:  # from an event hook
-            return self.describe(error)
+        return (ASYNC if isinstance(self._client, self._httpx.AsyncClient) else SYNC).bind(self._get)(request)
 
-    async def _get_async(self, send: Callable[[], Any]) -> Response | None:
+    async def _get(self, mode: Mode, request: Any) -> Response | None:
         try:
-            return self.describe(await send())
-        except self._httpx.HTTPStatusError as error:
+            return self.describe(await mode.result(self._client.send(request, **self._options)))
+        except self._httpx.HTTPStatusError as error:  # from an event hook
             return self.describe(error)
 
     def describe(self, result: Any, trace: Trace | None = None) -> Response | None:
@@ -106,73 +101,39 @@ class _Transfer:
         return rebuilt
 
 
-def _send(httpx: Any, original: Any, client: Any, request: Any, **options: Any) -> Any:
+async def _send(mode: Mode, httpx: Any, original: Any, client: Any, request: Any, **options: Any) -> Any:
     send = partial(original, client, **options)
-    call = plan_call(_Transfer(httpx, client, request, send, options))
+    call = plan_call(_Transfer(httpx, client, request, send, options), asynchronous=mode.is_async)
     token = _passed.set((request, options.get("stream", False)))
     try:
-        return send(request) if call is None else make_call(call)
+        return await (mode.result(send(request)) if call is None else mode.either(make_call, make_call_async, call))
     finally:
         _passed.reset(token)
 
 
-async def _send_async(httpx: Any, original: Any, client: Any, request: Any, **options: Any) -> Any:
-    send = partial(original, client, **options)
-    call = plan_call(_Transfer(httpx, client, request, send, options), asynchronous=True)
-    token = _passed.set((request, options.get("stream", False)))
-    try:
-        return await (send(request) if call is None else make_call_async(call))
-    finally:
-        _passed.reset(token)
-
-
-def _send_hop(httpx: Any, original: Any, client: Any, request: Any) -> Any:
-    def send(request: Any) -> Any:
-        current_trace().hops += 1
-        transfer = _Transfer(httpx, client, request, send)
-        hop = begin_hop(transfer)
-        if hop is None:
-            response = original(client, request)
-        else:
-            with ending(hop) as end:
-                response = original(client, transfer.changed(hop.headers))
-                end(response.status_code, response.headers)
-        current_trace().statuses.append(response.status_code)
-        return response
-
-    def send_and_read(request: Any) -> Any:
-        response = send(request)
-        if not _passed.get()[1]:  # the client would read it anyway
-            response.read()
-        return response
-
-    call = None if _is_decided(request) else plan_call(_Transfer(httpx, client, request, send_and_read))
-    return send(request) if call is None else make_call(call)
-
-
-async def _send_hop_async(httpx: Any, original: Any, client: Any, request: Any) -> Any:
+async def _send_hop(mode: Mode, httpx: Any, original: Any, client: Any, request: Any) -> Any:
     async def send(request: Any) -> Any:
         current_trace().hops += 1
         transfer = _Transfer(httpx, client, request, send)
-        hop = await begin_hop_async(transfer)
+        hop = await mode.either(begin_hop, begin_hop_async, transfer)
         if hop is None:
-            response = await original(client, request)
+            response = await mode.result(original(client, request))
         else:
             with ending(hop) as end:
-                response = await original(client, transfer.changed(hop.headers))
+                response = await mode.result(original(client, transfer.changed(hop.headers)))
                 end(response.status_code, response.headers)
         current_trace().statuses.append(response.status_code)
         return response
 
-    async def send_and_read(request: Any) -> Any:
+    async def send_and_read(_: Mode, request: Any) -> Any:
         response = await send(request)
         if not _passed.get()[1]:  # the client would read it anyway
-            await response.aread()
+            await mode.either(response.read, response.aread)
         return response
 
-    is_decided = _is_decided(request)
-    call = None if is_decided else plan_call(_Transfer(httpx, client, request, send_and_read), asynchronous=True)
-    return await (send(request) if call is None else make_call_async(call))
+    whole = _Transfer(httpx, client, request, mode.bind(send_and_read))
+    call = None if _is_decided(request) else plan_call(whole, asynchronous=mode.is_async)
+    return await (send(request) if call is None else mode.either(make_call, make_call_async, call))
 
 
 def _is_decided(request: Any) -> bool:

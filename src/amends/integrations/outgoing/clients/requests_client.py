@@ -11,8 +11,8 @@ from requests.adapters import HTTPAdapter
 from requests.structures import CaseInsensitiveDict
 from urllib3.exceptions import MaxRetryError
 
+from amends.integrations._patching import patch
 from amends.integrations.outgoing.clients.layers import handled_above
-from amends.integrations.outgoing.clients.patching import patch
 from amends.integrations.outgoing.clients.urllib3_client import build_response, is_connect_error
 from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response, is_refusal

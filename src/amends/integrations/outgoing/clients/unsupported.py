@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from importlib.machinery import PathFinder
 from typing import Any
 
+from amends.integrations._patching import patch
 from amends.integrations.outgoing.boto.coverage import find_unclassified_policy
 from amends.integrations.outgoing.clients.layers import is_handled_above
-from amends.integrations.outgoing.clients.patching import patch
 from amends.integrations.outgoing.planning import READS, is_own_request
 from amends.integrations.outgoing.registry import active
 from amends.integrations.outgoing.routing import parse_target

@@ -12,9 +12,9 @@ from urllib.parse import urlsplit, urlunsplit
 import urllib3
 from urllib3 import exceptions
 
+from amends.integrations._patching import patch
 from amends.integrations.outgoing import bodies
 from amends.integrations.outgoing.clients.layers import handled_above, is_handled_above
-from amends.integrations.outgoing.clients.patching import patch
 from amends.integrations.outgoing.clients.tries import counting_try
 from amends.integrations.outgoing.planning import plan_call_in_workflow
 from amends.integrations.outgoing.responses import Response

@@ -14,9 +14,9 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import urlsplit
 from urllib.request import AbstractHTTPHandler, OpenerDirector, Request
 
+from amends.integrations._patching import patch
 from amends.integrations.outgoing.bodies import FORM, PARSED_BYTES_MAX, decompress, is_worth_buffering
 from amends.integrations.outgoing.clients.layers import handled_above
-from amends.integrations.outgoing.clients.patching import patch
 from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call

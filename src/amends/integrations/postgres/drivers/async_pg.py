@@ -10,7 +10,7 @@ from asyncpg.connection import Connection
 from asyncpg.cursor import BaseCursor
 from asyncpg.prepared_stmt import PreparedStatement
 
-from amends.integrations.outgoing.clients.patching import patch
+from amends.integrations._patching import patch
 from amends.integrations.postgres import recording
 from amends.integrations.postgres.link import Action, Link
 

@@ -11,7 +11,7 @@ import psycopg
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-from amends.integrations.outgoing.clients.patching import patch
+from amends.integrations._patching import patch
 from amends.integrations.postgres import recording
 from amends.integrations.postgres.link import Action, Flow, Link
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import psycopg2
 from psycopg2 import extensions, extras
 
-from amends.integrations.outgoing.clients.patching import patch
+from amends.integrations._patching import patch
 from amends.integrations.postgres import recording
 from amends.integrations.postgres.link import Action, Flow, Link
 

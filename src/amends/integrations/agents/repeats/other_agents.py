@@ -23,13 +23,12 @@ from typing import Any
 
 from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.conversation.call_ids import digest
+from amends.integrations.agents.conversation.notes import Note, SavedCall, read_notes
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.toolbox import KnownTool, Route, declares_effects
-from amends.schemas.facts import WorkflowEvent
 
 logger = logging.getLogger(__name__)
 
-_DONE = "calls_done"  # the attribute of a heartbeat that lists calls for a process that resumes the workflow
 _CALLS_PER_EVENT = 50
 
 
@@ -154,17 +153,17 @@ class Repeats:
             if each.holder == self._id and self._parent is not None:
                 each.holder, each.is_saved = self._parent._id, False
 
-    def take_unsaved(self) -> list[dict[str, str]]:
-        """Return the attributes of the heartbeats that save this run's calls since the last time."""
+    def take_unsaved(self) -> list[Note]:
+        """Return the notes that save this run's calls since the last time."""
         entries = []
         for calls in (self._calls, self._unshared):
             for each in tuple(calls):
                 if each.holder == self._id and not each.is_saved and all(one.succeeded for one in each.records):
                     each.is_saved = True
                     flags = each.is_in_doubt, self._is_vague(each), calls is self._unshared
-                    entries.append([each.tool, each.find_key(), each.maker, *flags])
+                    entries.append(SavedCall(each.tool, each.find_key(), each.maker, *flags))
         starts = range(0, len(entries), _CALLS_PER_EVENT)
-        return [{_DONE: json.dumps(entries[start : start + _CALLS_PER_EVENT])} for start in starts]
+        return [Note(calls_done=tuple(entries[start : start + _CALLS_PER_EVENT])) for start in starts]
 
     def _is_vague(self, call: DoneCall) -> bool:
         arguments = call.arguments or {}
@@ -173,13 +172,11 @@ class Repeats:
 
     def load(self, history: Iterable[object]) -> None:
         """Learn the calls that earlier processes have saved. A call's last entry replaces its earlier ones."""
-        entries: dict[tuple[str, str, str], list[bool]] = {}
-        for event in history:
-            if isinstance(event, WorkflowEvent) and _DONE in event.attributes:
-                for tool, key, maker, *flags in json.loads(event.attributes[_DONE]):
-                    entries.pop((tool, key, maker), None)
-                    entries[tool, key, maker] = [*flags, False, False]
-        for (tool, key, maker), (is_in_doubt, is_vague, is_unshared, *_) in entries.items():
+        entries: dict[tuple[str, str, str], SavedCall] = {}
+        for saved in (each for note in read_notes(history) for each in note.calls_done):
+            entries.pop(saved[:3], None)
+            entries[saved[:3]] = saved
+        for tool, key, maker, is_in_doubt, is_vague, is_unshared in entries.values():
             call = DoneCall(tool, maker, self._id, key=key, is_in_doubt=is_in_doubt, is_vague=is_vague, is_saved=True)
             (self._unshared if is_unshared else self._calls).append(call)
 

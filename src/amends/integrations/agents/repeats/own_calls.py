@@ -13,19 +13,19 @@ Otherwise it does not run, because it may be a charge. If the result may be out 
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from amends.integrations.agents.subagents.child_steps import ChildStep, ChildSteps
+from amends.integrations.agents.conversation.notes import Note
 from amends.producers.extension.model import Call, Effect, Raised, ReadImage
 from amends.schemas import contract as terms
-from amends.schemas.facts import Origin, StepEvent, StepStatus
+from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import canonical_digest, decode_payload, encode_after_image
 from amends.schemas.payload.placeholders import UnreadablePayload
-from amends.schemas.rules.data_flow import UndoTargetIds, deciding, newly_made, target_of, values_in
+from amends.schemas.rules.data_flow import deciding, newly_made, target_of, values_in
+from amends.tools.arguments.expressions import paths_read
 
-_STEP, _CHANGE = "changed_step", "change"  # the attributes of a heartbeat that saves a change
 _OVERWRITTEN, _UNDONE, _IN_DOUBT = "overwritten", "undone", "in doubt"
 
 
@@ -50,24 +50,14 @@ class Attempt:
             return {}
         return arguments if isinstance(arguments, dict) else {}
 
-    def find_ids(self, names: Iterable[str]) -> tuple[str, ...]:
-        """Return the digests by which this call can name the target of an undo whose arguments have these `names`."""
-        return (*self.started.uses, *values_in(self.read_arguments(), names))
-
-    def find_target(self) -> UndoTargetIds:
-        """Return the target of this call's undo. The call must have an undo and an outcome."""
-        undo, outcome = self.contract.undo, self.outcome
-        assert undo is not None
-        assert outcome is not None
-        arguments = outcome.undo_arguments or self.started.undo_arguments or b"{}"
-        return target_of(arguments, undo.arguments, newly_made(outcome.makes, self.started.uses))
-
     def is_undone_by(self, other: Attempt) -> bool:
         """Return whether `other` calls the `agent_tool` of this call's undo on its whole target."""
         undo, outcome = self.contract.undo, self.outcome
         if undo is None or outcome is None or undo.agent_tool != other.contract.tool_name:
             return False
-        return self.find_target().is_named_by(other.find_ids(deciding(undo.arguments)))
+        arguments = outcome.undo_arguments or self.started.undo_arguments or b"{}"
+        target = target_of(arguments, undo.arguments, newly_made(outcome.makes, self.started.uses))
+        return target.is_named_by((*other.started.uses, *values_in(other.read_arguments(), deciding(undo.arguments))))
 
 
 class Changes:
@@ -76,7 +66,6 @@ class Changes:
     def __init__(self) -> None:
         self._attempts: dict[str, Attempt] = {}
         self._changes: dict[str, str] = {}  # by step id
-        self.of_children = ChildSteps()
 
     def begin(self, event: StepEvent, contract: terms.Contract) -> None:
         """Add an attempt from its STARTED event."""
@@ -91,11 +80,10 @@ class Changes:
         """Forget an attempt that was not made."""
         self._attempts.pop(attempt, None)
 
-    def load(self, attributes: Mapping[str, str]) -> None:
-        """Apply a heartbeat, which may hold a note from `apply` or a child's step."""
-        self.of_children.load(attributes)
-        if _STEP in attributes:
-            self._changes[attributes[_STEP]] = attributes.get(_CHANGE, _IN_DOUBT)
+    def load(self, note: Note) -> None:
+        """Apply a note, which may be one from `apply`."""
+        if note.changed_step:
+            self._changes[note.changed_step] = note.change or _IN_DOUBT
 
     def take_unreported(self, *, again: bool) -> list[Attempt]:
         """Return the new attempts that may have had an effect and, with `again`, the earlier ones that have an undo."""
@@ -105,8 +93,8 @@ class Changes:
             each.is_reported = True
         return [each for each in found if each.outcome is None or each.outcome.status is not StepStatus.FAILED]
 
-    def apply(self, other: Attempt, *, is_kept: bool) -> Iterator[tuple[dict[str, str], bool]]:
-        """Note a sub-agent's attempt. For each step that it changes, yield a note and whether it has undone the step.
+    def apply(self, other: Attempt, *, is_kept: bool) -> Iterator[Note]:
+        """Note a sub-agent's attempt. Yield a note for each step that it changes.
 
         Args:
             is_kept: The attempt remains in effect unless this workflow is rolled back.
@@ -117,8 +105,7 @@ class Changes:
             step, before = each.started.step_id, self._changes.get(each.started.step_id)
             if each.started.timestamp_ms > other.started.timestamp_ms:
                 continue
-            is_undone = each.is_undone_by(other)
-            if is_kept and other.succeeded and (is_undone or other.is_undone_by(each)):
+            if is_kept and other.succeeded and (each.is_undone_by(other) or other.is_undone_by(each)):
                 change = _UNDONE
             elif before == _UNDONE:
                 change = _IN_DOUBT if each.started.call_digest == other.started.call_digest else before
@@ -130,33 +117,7 @@ class Changes:
                 continue
             if change != before:
                 self._changes[step] = change
-                yield {_STEP: step, _CHANGE: change}, is_undone and change == _UNDONE
-
-    def find_undoable(self, before: Attempt | None = None) -> list[Attempt]:
-        """Return the calls that an `agent_tool` can undo and has not undone, or had not `before` an attempt."""
-        found: list[Attempt] = []
-        for each in tuple(self._attempts.values()):
-            if each is before:
-                break
-            if each.outcome is None or not each.succeeded:
-                continue
-            undone = {one.find_target().names: one for one in found if one.is_undone_by(each)}  # the latest of each
-            found = [one for one in found if one not in undone.values()]
-            undo, is_own = each.contract.undo, each.outcome.origin is not Origin.EXISTED
-            if undo is not None and undo.agent_tool and is_own and not undone:
-                found.append(each)
-        return [each for each in found if self._changes.get(each.started.step_id) != _UNDONE]
-
-    def list_for_parent(self, epoch: int) -> list[ChildStep]:
-        """Return the steps of this workflow, which has succeeded in `epoch`, and of its children."""
-        steps = list(self.of_children.all())
-        for each in self.find_undoable():
-            started, undo, target = each.started, each.contract.undo, each.find_target()
-            assert undo is not None
-            position = started.workflow_id, started.workflow_offset, epoch, started.step_id, started.timestamp_ms
-            digests = sorted(deciding(undo.arguments)), sorted(target.names), sorted(target.hints)
-            steps.append(ChildStep(*position, undo.agent_tool, *digests))
-        return steps
+                yield Note(changed_step=step, change=change)
 
     def has_tool(self, name: str) -> bool:
         """Return whether this tool has been called."""
@@ -202,7 +163,7 @@ def _with_id(call: Call, call_id: str) -> Call:
 
 def _sets_value(contract: terms.Contract) -> bool:
     """Return whether a call writes the same value whatever was there, unlike a debit."""
-    is_from_input = bool(contract.writes) and "captured" not in contract.writes and "output" not in contract.writes
+    is_from_input = bool(contract.writes) and all(path[:1] == ("input",) for path in paths_read(contract.writes))
     return is_from_input or contract.call.idempotency is terms.Idempotency.NATURAL
 
 

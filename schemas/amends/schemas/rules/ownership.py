@@ -1,0 +1,29 @@
+"""How a protected agent's run takes a workflow without taking it from a live owner.
+
+A STARTED with `on_existing=resume` always takes the workflow over, which a redelivered job needs. A protected run
+writes `on_existing=acquire` instead, and the processor accepts that only in these cases:
+
+| The workflow | The STARTED is accepted if |
+|---|---|
+| is paused | `paused_by` names the scope that paused it, so that it cannot take a later pause |
+| was cancelled, is vacant, or has been silent for half its lease | always |
+| is in any state, and the STARTED has `silent_since` | no agent has written at or after that offset |
+
+A refused STARTED renews no lease. Its status record names the owner, who answers with a heartbeat. The newcomer waits
+`ANSWER_MS`, at most half a lease, and writes a second STARTED with the offset of its first as `silent_since`. So a run
+whose owner was killed continues within seconds, and one whose owner is alive is refused.
+
+Silence can mislead, as when the owner is frozen. An owner that has been replaced therefore stops at its next call, and
+its successor waits for the outcome of a call in progress.
+
+Processors of 0.4.0 and older refuse `acquire`, so agents write `resume` while `RECORDS_OF` names such a release.
+"""
+
+from __future__ import annotations
+
+ON_EXISTING = "on_existing"
+RESUME, ACQUIRE = "resume", "acquire"
+PAUSED_BY = "paused_by"
+SILENT_SINCE = "silent_since"
+
+ANSWER_MS = 3_000

@@ -1,0 +1,95 @@
+"""Gives a message that arrives twice one task.
+
+amends cannot tell a message that is delivered again from one that the user has typed again. If the application names
+the message with `answering`, the task's id is derived from that name, and a further delivery meets the first one:
+
+| The first delivery | The further delivery |
+|---|---|
+| is running | raises `AlreadyRunning` |
+| has succeeded or is paused | raises `Rejected` |
+| was cancelled or killed | rolls it back, and then runs |
+| has failed and was undone | runs |
+| is still being rolled back | raises `EarlierTaskOpen`, and can be sent again |
+| has failed, and something was not undone | raises `RolledBack` |
+
+A message is remembered for as long as `look_up` finds its task. One that continued a task that was kept open is
+remembered until the thread's next task begins. The lookup of a new id reads one partition of `amends.workflows`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+
+from amends.integrations.agents.conversation.turns import REASON
+from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build_answered_error
+from amends.producers import Story
+from amends.producers.extension.model import TURNED_PHASES, Ledger, build_workflow_story
+from amends.schemas.commands import Phase
+from amends.schemas.facts import PAUSED
+
+current_message: ContextVar[str] = ContextVar("amends_message", default="")
+"""The digest of the message that the code is answering, or ""."""
+
+
+@contextmanager
+def answering(message_id: object) -> Iterator[None]:
+    """Name the message that the protected agent in this block answers, so that it has its effects only once.
+
+    A further delivery of the message to the same thread raises `AlreadyRunning` or `Rejected` before any effect, unless
+    the first delivery has failed and was undone. Start one task in the block, and read its stream inside the block.
+    Resumes and sub-agents are unaffected.
+
+    Args:
+        message_id: A text, number or UUID that is the same for each delivery, such as the id that the client gave the
+            message.
+
+    Raises:
+        ValueError: `message_id` is None or empty.
+    """
+    if message_id is None or not str(message_id).strip():
+        raise ValueError(f"answering() needs the id of a message, not {message_id!r}.")
+    token = current_message.set(_digest(str(message_id)))
+    try:
+        yield
+    finally:
+        with suppress(ValueError):  # a server may run each step of a generator in another context
+            current_message.reset(token)
+
+
+def name_tasks(message: str) -> Iterator[str]:
+    """Yield the task id of each try at a message."""
+    return (_digest(f"{number}/{message}") for number in itertools.count())
+
+
+def find_next_task(ledger: Ledger, message: str, name: Callable[[str], str], end_dead: Callable[[str], Story]) -> str:
+    """Return the id of the first try at a message that has not begun or is kept open. Blocks.
+
+    Args:
+        name: Returns the workflow id of a task.
+        end_dead: Rolls back a running workflow, and raises `AlreadyRunning` if its owner is alive.
+
+    Raises:
+        AmendsError: An earlier try stands in the way, as in the table above.
+    """
+    tasks = name_tasks(message)
+    while (status := ledger.last_status(id := name(task := next(tasks)))) is not None:
+        if status.attributes.get(PAUSED, "").startswith(REASON):
+            break
+        if PAUSED in status.attributes or status.phase in (Phase.FINISHING, Phase.SUCCEEDED):
+            raise build_answered_error(id, "message")
+        report = build_workflow_story(status) if status.phase in TURNED_PHASES else end_dead(id)
+        if not report.complete:
+            raise EarlierTaskOpen(f"workflow {id!r}, an earlier try at this message, is still being rolled back.")
+        if not report.is_undone:
+            why = "has failed and was not entirely undone, so another try could repeat its effects. Nothing ran."
+            text = f"workflow {id!r}, an earlier try at this message, {why}\n{report}"
+            raise RolledBack(text, report=report, workflow_id=id, phase=status.phase.value)
+    return task
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:32]

@@ -1,0 +1,265 @@
+"""What the parts of a run share: its state, its workflow, and its place among other runs."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import AbstractContextManager, suppress
+from typing import Any
+from uuid import uuid4
+
+from amends.integrations.agents.adapter import Adapter
+from amends.integrations.agents.approvals.held_calls import HeldCalls
+from amends.integrations.agents.calls import Calls, position
+from amends.integrations.agents.conversation.call_names import CallNames
+from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
+from amends.integrations.agents.conversation.messages import current_message, name_tasks
+from amends.integrations.agents.conversation.notes import Note
+from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected
+from amends.integrations.agents.identity import IdForm, find_id_form, join_id, task_workflow_id
+from amends.integrations.agents.invocation import ToolInvocation
+from amends.integrations.agents.options import Settings
+from amends.integrations.agents.run.children import Children
+from amends.integrations.agents.run.reports import Reports
+from amends.integrations.agents.run.states import NEXT, Kind, Request, State
+from amends.integrations.agents.toolbox import Toolbox
+from amends.producers import Runtime, Story, look_up, workflow
+from amends.producers.extension import Exclusive, configure, recording_runtime
+from amends.producers.extension.model import Tracking, build_workflow_story
+from amends.tools.calling.blocks import Binding, find_owner
+from amends.tools.definition.durations import Duration
+from amends.tools.errors import AmendsError, Fault, LedgerUnavailable, NotApproved
+
+logger = logging.getLogger(__name__)
+
+
+class RunContext:
+    """The inside of a `Run`.
+
+    Attributes:
+        run, protection: The `Run` and its `Protection`, which the layers above define.
+        outer, outer_call: The run and the tool call in which this run was created.
+        is_child: Whether its workflow is a child of the outer run's.
+        message: The digest of the message that it answers, or "".
+        calls, held, earlier: Its calls, those that wait for an operator, and its thread's other tasks. The start sets
+            them, and the last two only if the workflow is recorded.
+        found_pause: The reason for the interrupt at which it has found its task, or None.
+    """
+
+    def __init__(
+        self, run: Any, protection: Any, adapter: Adapter, settings: Settings, toolbox: Toolbox, request: Request
+    ) -> None:
+        self.run, self.protection = run, protection
+        self.adapter, self.settings, self.toolbox, self.request = adapter, settings, toolbox, request
+        self.state, self.kind = State.NEW, Kind.RESUME if request.resuming else Kind.FIRST
+        self.reports, self.children, self.names = Reports(), Children(), CallNames()
+        self.calls: Calls | None = None
+        self.held: HeldCalls | None = None
+        self.earlier: EarlierTasks | None = None
+        self.report: Story | None = None
+        self.found_pause: str | None = None
+        self.task, self.previous, self.note = request.task, request.previous, ""
+        outer, call = position.get() or (None, None)
+        self.outer_call: ToolInvocation | None = call
+        self.outer: RunContext | None = outer
+        self.options = dict(settings.of_workflow)
+        self.is_sub_agent = settings.outermost is not None
+        self.is_child = outer is not None and not self.options.get("detached") and "parent" not in self.options
+        self.message = current_message.get() if outer is None and not request.resuming else ""
+        self.workflow = self.build_workflow(self._choose_id())
+
+    def _choose_id(self) -> str:
+        """Return the workflow's id, decide what happens if it is in use, and tell the outer run of it."""
+        request, outer, call, chosen = self.request, self.outer, self.outer_call, self.settings.workflow_id
+        given, own = request.workflow_id, task_workflow_id(chosen, request.thread, request.task, uuid4().hex)
+        if call is not None:
+            call.has_delegated = True
+            call.children += 1
+        if outer is not None and self.is_sub_agent and request.resuming:  # a tool may answer its sub-agent's pause
+            given = given or outer.children.find_paused(request.task)
+        if self.message and chosen is not None and self.message not in self.name_task(self.message):
+            logger.warning("answering() has no effect, because the `workflow_id` option leaves out the task's id.")
+            self.message = ""
+        if self.message:
+            self.task = next(name_tasks(self.message))
+            self.options["on_existing"], own = "refuse", self.name_task(self.task)
+        elif given is None and chosen is None and outer is not None and self.is_child:
+            if call is not None and call.call.id:
+                own = outer.names.name_child(call.call, outer.toolbox.find(call.call), call.children)
+            own = join_id(outer.workflow.id, own)
+            self.options["on_existing"], self.previous = "resume", None  # the parent decides whether it can be resumed
+        elif request.resuming:
+            self.options["on_existing"] = "resume_only"
+        elif request.task is not None and not isinstance(chosen, str):
+            self.options.setdefault("on_existing", "resume")
+        if outer is not None:
+            outer.children.add(given or own)
+        if call is not None and self.is_sub_agent:
+            call.sub_agents.add(given or own)
+        return given or own
+
+    def name_task(self, task: str) -> str:
+        """Return the workflow id of one of the thread's tasks."""
+        return task_workflow_id(self.settings.workflow_id, self.request.thread, task, "")
+
+    def build_workflow(self, id: str, paused_by: str | None = None) -> workflow:
+        """Return a workflow with the run's options. With `paused_by`, it only ends that pause."""
+        gate = None if self.is_sub_agent else self.toolbox.build_gate()
+        options = self.options if paused_by is None else {**self.options, "on_existing": "resume_only"}
+        built = workflow(id, undo_abandoned=True, gate=gate, **options)
+        exclusive = Exclusive(paused_by or self.request.paused_by, awaits_status=bool(self.message))
+        configure(built, tracking=Tracking.UNLESS_ABANDONED, exclusive=exclusive, shortens_waits=True)
+        return built
+
+    def move(self, state: State) -> None:
+        """Enter one of the next states."""
+        assert state in NEXT.get(self.state, ()), f"a run cannot go from {self.state.name} to {state.name}"
+        self.state = state
+
+    # --- what follows from the above --------------------------------------------------------------------------------
+
+    @property
+    def is_paused(self) -> bool:
+        return self.state in (State.PAUSED, State.KEPT_OPEN)
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state not in (State.NEW, State.RUNNING)
+
+    @property
+    def is_resuming(self) -> bool:
+        return self.kind in (Kind.RESUME, Kind.NEXT_TURN)
+
+    @property
+    def is_new_task(self) -> bool:
+        return not self.is_resuming and not self.is_child
+
+    @property
+    def is_in_tool(self) -> bool:
+        return self.is_child and self.outer_call is not None
+
+    @property
+    def would_restart(self) -> bool:
+        """Whether a resume of the parent would do this run's work a second time."""
+        return self.is_in_tool and not self.reports.is_checkpointed
+
+    @property
+    def is_resumed(self) -> bool:
+        """Whether the workflow existed before this run."""
+        calls = self.open_calls()
+        return calls.is_enforced and calls.handle is not None and calls.handle.is_resumed
+
+    @property
+    def may_repeat_id(self) -> bool:
+        """Whether the `workflow_id` function may have given a new task the id of an earlier one by mistake."""
+        is_meant = self.is_resuming or self.message or "on_existing" in self.settings.of_workflow
+        task = self.request.task
+        return callable(self.settings.workflow_id) and not is_meant and not (task and task in self.workflow.id)
+
+    @property
+    def may_continue(self) -> bool:
+        """Whether the thread may have a task that is kept open for this run. A child continues none."""
+        if self.settings.keep_open is None or not self.is_new_task or not self.request.thread or self.request.is_first:
+            return False
+        is_enclosed = not self.options.get("detached") and find_owner(of_workflow=True) is not None
+        return not self.options.get("parent") and (not is_enclosed or self.options.get("parent") == "")
+
+    @property
+    def previous_id(self) -> str | None:
+        return None if self.previous is None else self.name_task(self.previous)
+
+    @property
+    def id_form(self) -> IdForm | None:
+        return find_id_form(self.workflow.id, self.request.thread, self.task)
+
+    @property
+    def stopped(self) -> AmendsError | None:
+        return None if self.calls is None else self.calls.stopped
+
+    def find_runtime(self) -> Runtime | None:
+        """Return the runtime, or None if nothing is recorded."""
+        return recording_runtime(self.options.get("runtime"))
+
+    def open_calls(self) -> Calls:
+        """Return the run's calls. Raises `NotProtected` if it has not started."""
+        if self.calls is None:
+            raise NotProtected(f"the run of workflow {self.workflow.id!r} has not started, so the tool was not run.")
+        return self.calls
+
+    def active(self) -> AbstractContextManager[None]:
+        """Return a reusable context manager that puts code in the run."""
+        return _Active(self, Binding(self.open_calls().runner))
+
+    def look_up_report(self) -> Story | None:
+        """Return the report of the workflow's rollback. Blocks."""
+        handle = None if self.calls is None else self.calls.handle
+        if handle is not None and handle.status is not None and handle.status.omits_calls:
+            return build_workflow_story(handle.status)  # a lookup could find the same old status, and trust it
+        with suppress(LedgerUnavailable):
+            found = look_up(self.workflow.id, runtime=self.options.get("runtime"))
+            return None if found is None else found.story
+        return None
+
+    # --- actions that the start, the calls and the end share --------------------------------------------------------
+
+    def keep_open(self, reason: str, lasting: Duration | None = None) -> None:
+        """Have the workflow pause until the thread's next message when its block ends."""
+        self.move(State.KEPT_OPEN)
+        self.names.save(Note(kept_open=True))
+        self.workflow.pause(reason, lasting=lasting or self.settings.pause)
+
+    def has_unsettled(self, call_id: str | None = None) -> bool:
+        """Return whether a late rollback could revert the next effect: that of another task or of a cancelled child.
+
+        Args:
+            call_id: The call that is about to be made. If it ran such a child, it resumes that child instead.
+        """
+        if self.earlier is None:
+            return False
+        for id, its_call in list(self.children.stopped.items()):
+            if call_id is None or its_call != call_id:
+                self.earlier.watch(id)
+                self.children.stopped.pop(id, None)
+        return self.earlier.has_running
+
+    def settle(self, *, before_effect: bool = True) -> None:
+        """Wait for the rollback of tasks that have stopped since this one began, and stop the run if it must not act.
+
+        This blocks.
+        """
+        assert self.earlier is not None
+        try:
+            self.earlier.settle_running()
+            if before_effect:
+                self.earlier.check_overlap(refuses=self.settings.refuses_overlap)
+        except AmendsError as error:
+            self.open_calls().stop(error)
+
+    def stop_parent(self, error: BaseException | None) -> None:
+        """Stop the run that called this one, whose framework might show the error to its model and continue."""
+        waits = isinstance(error, NotApproved) and not error.rejected
+        faults = (Fault.LEDGER, Fault.DEVELOPER) if self.is_sub_agent else (Fault.LEDGER,)
+        ends_task = waits or (self.is_child and isinstance(error, ApprovalOverdue | EarlierTaskOpen))
+        if self.outer_call and isinstance(error, AmendsError) and (ends_task or error.whose_fault in faults):
+            self.outer_call.stop(error)
+
+
+class _Active:
+    def __init__(self, run: RunContext, binding: Binding) -> None:
+        self._run, self._binding = run, binding
+
+    def __enter__(self) -> None:
+        self._binding.__enter__()
+        self._token = position.set((self._run, None))
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(ValueError):  # the garbage collector closes an abandoned coroutine in another context
+            position.reset(self._token)
+        self._binding.__exit__()
+
+
+def list_enclosing() -> list[RunContext]:
+    """Return the runs around the caller, innermost first."""
+    runs = [run] if (run := (position.get() or (None,))[0]) else []
+    while runs and runs[-1].outer is not None:
+        runs.append(runs[-1].outer)
+    return runs

@@ -1,0 +1,35 @@
+"""What an adapter has reported about a run. No I/O. Each field belongs to a method of `Run`, which explains it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Any
+
+
+@dataclass(slots=True)
+class Reports:
+    """The reports so far. Threads only assign to its fields and add to its collections, so there is no lock."""
+
+    result: Any = None  # finish
+    pause_reason: str | None = None  # pause
+    gave_up: str = ""  # give_up
+    has_progressed: bool = False  # note_progress
+    is_cancelled: bool = False  # note_cancellation
+    is_checkpointed: bool = False  # note_checkpoints
+    has_read_note: bool = False  # note
+    resumed_response: str | None = None  # note_response, before the start
+    response: str | None = None  # note_response
+    discards_pause: bool = False  # discard_pause
+    discards_kept_task: bool = False  # discard_pause
+    why_not_continuable: str = ""  # forbid_keeping
+    remedy_for_unsaved: str = ""  # note_unsaved
+    how_to_name: str = ""  # note_generated_thread
+    seen: list[tuple[str | None, str]] = field(default_factory=list)  # saw: tool-call ids and names
+    passed: list[tuple[str | None, str]] = field(default_factory=list)  # skipped, call
+
+    def find_bypassed(self) -> list[str]:
+        """Return the tools whose calls the transcript shows although they have not passed the hook."""
+        passed = {id for id, _ in self.passed}
+        unnamed = Counter(name for id, name in self.seen if not id) - Counter(name for _, name in self.passed)
+        return sorted({*unnamed, *(name or id for id, name in self.seen if id and id not in passed)})
