@@ -749,6 +749,17 @@ def test_a_later_answer_does_not_hide_a_subgraph_that_reached_its_limit(outcome,
     assert outcome() == ([], ["flight Rome"])
 
 
+def test_a_graph_that_decides_to_end_after_a_tool_result_is_cut_short(outcome):
+    model = ScriptedModel(script=Script(flight(), hotel(), "Booked."))
+    builder = StateGraph(MessagesState).add_node("tools", ToolNode([travel.book_flight, travel.book_hotel]))
+    builder.add_node("model", lambda state: {"messages": [model.invoke(state["messages"])]})
+    builder.add_edge(START, "model").add_conditional_edges("model", tools_condition)
+    builder.add_conditional_edges("tools", lambda state: [] if len(state["messages"]) > 2 else "model")
+    with pytest.raises(RolledBack, match="before the model had answered the result of book_flight"):
+        protected(builder.compile()).invoke(ASK)
+    assert outcome() == ([], ["flight Rome"])
+
+
 def test_a_subgraph_that_finishes_when_it_is_run_again_has_succeeded(outcome):
     agent = agent_of(flight(), hotel(), "Booked.", middleware=[ModelCallLimitMiddleware(run_limit=2)])
     builder = StateGraph(MessagesState).add_node("agent", agent).add_edge(START, "agent")

@@ -22,6 +22,7 @@ from pydantic_ai import (
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.exceptions import ModelAPIError
 from pydantic_ai.messages import ModelResponse, TextPart
+from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 from pydantic_ai.toolsets import FunctionToolset
 from tests.frameworks import payments, travel
 from tests.frameworks.driver import Script
@@ -92,6 +93,17 @@ def test_every_entry_point_keeps_a_success_and_undoes_a_failure(backend, world, 
         asyncio.run(run(protected(flight(), car("Full"), "Sorry.")))
     backend.advance("2m")
     assert (world.booked(), world.cancelled()) == (["flight Oslo"], ["flight Rome"])
+
+
+def test_a_stream_that_ends_at_the_text_before_a_call_is_cut_short(backend, world):
+    async def stream(messages, info):
+        yield "I will book the flight first."
+        yield {1: DeltaToolCall("book_flight", '{"city": "Rome"}', tool_call_id="call_1")}
+
+    agent = Agent(FunctionModel(stream_function=stream), tools=[travel.book_flight], end_strategy="exhaustive")
+    with pytest.raises(RolledBack, match="before the model had answered the result of book_flight"):
+        asyncio.run(with_run_stream(protect(agent, contracts=travel.CONTRACTS)))
+    assert (world.booked(), world.cancelled()) == ([], ["flight Rome"])
 
 
 def test_leaving_iter_early_is_a_cancellation(backend, world):
