@@ -37,13 +37,13 @@ from tests.frameworks.driver import Script
 from tests.frameworks.drivers.langchain import ScriptedModel, ShowErrors, asking, in_thread
 from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
-from amends.integrations import NotProtected, RolledBack
+from amends.integrations import NotProtected, RolledBack, answering
 from amends.integrations.langchain import protect
 from amends.producers import workflow
 from amends.producers.settings import ProducerSettings
 from amends.producers.testing import memory_runtime
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import contract
+from amends.tools import Rejected, contract
 
 ASK, THREAD = asking("Book my trip."), in_thread("trip-7")
 FLIGHT_AND_HOTEL = ["flight Rome", "hotel Rome"]
@@ -371,6 +371,46 @@ def test_a_reader_can_stop_at_an_interrupt(outcome, mode):
         assert any("__interrupt__" in item for item in stream)
     assert outcome() == (["flight Rome"], [])
     agent.invoke(Command(resume={"decisions": [{"type": "approve"}]}), THREAD)
+    assert outcome() == (FLIGHT_AND_HOTEL, [])
+
+
+def asking_before_the_hotel(*turns, **options):
+    middleware = [HumanInTheLoopMiddleware({"book_hotel": True})]
+    return protected(agent_of(*turns, middleware=middleware, checkpointer=InMemorySaver()), **options)
+
+
+def approving(result):
+    return Command(resume={result["__interrupt__"][0].id: {"decisions": [{"type": "approve"}]}})
+
+
+def test_a_second_approval_that_names_its_checkpoint_is_not_a_replay(outcome):
+    agent = asking_before_the_hotel(flight(), hotel(), "Booked.", "Booked again.")
+    click, checkpoint = approving(agent.invoke(ASK, THREAD)), agent.get_state(THREAD).config
+    agent.invoke(click, checkpoint)
+    with pytest.raises(Rejected):
+        agent.invoke(click, checkpoint)
+    assert outcome() == (FLIGHT_AND_HOTEL, [])
+
+
+def test_a_late_approval_does_not_get_the_result_of_another_task(outcome):
+    agent = asking_before_the_hotel(flight(), hotel(), "Booked.", car("Full"), "Sorry.")
+    click = approving(agent.invoke(ASK, THREAD))
+    assert [agent.invoke(click, THREAD)["messages"][-1].text for _ in range(2)] == ["Booked."] * 2
+    with pytest.raises(RolledBack):
+        agent.invoke(ASK, THREAD)
+    with pytest.raises(Rejected, match="no longer waits"):
+        agent.invoke(click, THREAD)
+    assert outcome() == (FLIGHT_AND_HOTEL, [])
+
+
+def test_a_duplicate_of_a_later_message_does_not_discard_its_own_pause(outcome):
+    agent = asking_before_the_hotel(flight(), "A hotel?", hotel(), "Booked.", keep_open=lambda end: "?" in end.text)
+    agent.invoke(ASK, THREAD)
+    with answering(2):
+        click = approving(agent.invoke(ASK, THREAD))
+    with pytest.raises(Rejected), answering(2):
+        agent.invoke(ASK, THREAD)
+    agent.invoke(click, THREAD)
     assert outcome() == (FLIGHT_AND_HOTEL, [])
 
 
@@ -758,6 +798,19 @@ def test_a_graph_that_decides_to_end_after_a_tool_result_is_cut_short(outcome):
     with pytest.raises(RolledBack, match="before the model had answered the result of book_flight"):
         protected(builder.compile()).invoke(ASK)
     assert outcome() == ([], ["flight Rome"])
+
+
+def test_an_answer_that_is_given_as_a_dict_counts(outcome):
+    model = ScriptedModel(script=Script(flight()))
+
+    def ask(state):
+        has_result = state["messages"][-1].type == "tool"
+        return {"messages": [{"role": "assistant", "content": "Booked."} if has_result else model.invoke("Book.")]}
+
+    builder = StateGraph(MessagesState).add_node("tools", ToolNode([travel.book_flight])).add_node("model", ask)
+    builder.add_edge(START, "model").add_conditional_edges("model", tools_condition)
+    protected(builder.add_conditional_edges("tools", lambda state: "model").compile()).invoke(ASK)
+    assert outcome() == (["flight Rome"], [])
 
 
 def test_a_subgraph_that_finishes_when_it_is_run_again_has_succeeded(outcome):

@@ -211,7 +211,7 @@ def test_a_pause_that_expires_as_the_next_message_arrives_starts_a_new_task(chat
     def expire_first(self, event, *more, **options):
         if not expired:
             expired.append(True)
-            backend.advance("25h")
+            backend.advance(f"{24 * 3600 + 10}s")
         return write(self, event, *more, **options)
 
     monkeypatch.setattr(ledger, "write", expire_first)

@@ -95,7 +95,8 @@ def find_unrecovered(
     for call in sorted(calls, key=lambda call: call._ended):
         if not call.succeeded:
             if _is_failure(call, optional):
-                failures[call._digest] = tries[call._digest, None] = call  # equal failures are one try
+                failures[call._digest] = call
+                tries.setdefault((call._digest, None), call)  # equal failures are one try
             continue
         if failures.pop(call._digest, None) is None and call._step_id not in counted:
             tries[call._step_id] = call

@@ -36,7 +36,7 @@ class Options(TypedDict, total=False):
             asked before `succeeded`, and also when the run raises, but not about a child workflow, an interrupt, a
             cancellation, an error of amends or a task that is being rolled back. If it raises or returns anything
             other than a bool, the task stays open and the run raises that error.
-        overlap: With `refuse`, a new task raises `EarlierTaskOpen` before its first effect if another task of its
+        overlap: With `refuse`, a new task raises `EarlierTaskOpen` before it starts if another task of its
             thread is running. With `allow`, only an equal call is refused. The default is `allow`, unless the agent
             has `keep_open`.
         pause: How long an interrupted run can be resumed, or an open task continued, before it is rolled back.

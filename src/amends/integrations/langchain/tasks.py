@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 import uuid
 from typing import Any
 
@@ -17,10 +18,15 @@ from langgraph.types import Command
 from amends.integrations._modes import Mode
 from amends.integrations.agents import Protection, Run
 from amends.integrations.agents.conversation.turns import REASON
+from amends.integrations.agents.errors import with_advice
 from amends.producers import Runtime, WorkflowReport, look_up, look_up_async
 from amends.schemas.commands import Phase
+from amends.tools.errors import Rejected
 
 TASK_KEY = "amends_task"
+ANSWERED_KEY = "amends_answered"
+"""Names the interrupts whose answer has led to a checkpoint."""
+_STALE = "the thread no longer waits at this interrupt, which was answered or replaced by a message. Nothing ran."
 
 
 class GraphInvocation:
@@ -35,6 +41,7 @@ class GraphInvocation:
         self._saver = graph._resolve_checkpointer(merged) if self._thread is not None else None
         self._continues = bool(settings.get(CONFIG_KEY_RESUMING, input is None or isinstance(input, Command)))
         self._adds_work = isinstance(input, Command) and bool(input.goto or input.update)
+        self._answer = input.resume if isinstance(input, Command) else None
         position = {"checkpoint_ns": "", "checkpoint_id": settings.get("checkpoint_id")}
         self._is_subgraph = CONFIG_KEY_TASK_ID in settings
         if self._is_subgraph:
@@ -66,12 +73,14 @@ class GraphInvocation:
         run = self._resume(protection, last)
         if self._is_interrupted(checkpoint):
             return run
+        if checkpoint is not None and _is_stale(_name_interrupts(self._answer), checkpoint):
+            raise with_advice(Rejected(_STALE, which="duplicate"), "Don't send the request again.")
         found = await mode.either(look_up, look_up_async, run.workflow_id, runtime=runtime)
         if not _has_succeeded(found) and not _is_kept(found):
             return run
         if not self._adds_work and not (await mode.either(graph.get_state, graph.aget_state, self._latest)).tasks:
             return None
-        return run if _is_kept(found) else self._start(protection, None)
+        return run if _is_kept(found) or self._answer is not None else self._start(protection, None)
 
     def config_for(self, run: Run) -> RunnableConfig:
         """Return the configuration of a run that has started, and may have continued an earlier task."""
@@ -95,7 +104,8 @@ class GraphInvocation:
         return protection.run(thread=self._thread, task=task, previous=previous)
 
     def _resume(self, protection: Protection, task: str) -> Run:
-        self.config = merge_configs(self.config, {"metadata": {TASK_KEY: task}})
+        metadata = {TASK_KEY: task, ANSWERED_KEY: " ".join(_name_interrupts(self._answer))}
+        self.config = merge_configs(self.config, {"metadata": metadata})
         return protection.run(thread=self._thread, task=task, resuming=True)
 
 
@@ -104,6 +114,19 @@ def with_note(input: Any, note: str) -> Any:
     if note and isinstance(input, dict) and (messages := input.get("messages")) is not None:
         return {**input, "messages": [HumanMessage(note), *(messages if isinstance(messages, list) else [messages])]}
     return input
+
+
+def _name_interrupts(answer: Any) -> list[str]:
+    """Return the ids of the interrupts that a resume value names."""
+    return (
+        list(answer) if isinstance(answer, dict) and all(re.fullmatch("[0-9a-f]{32}", str(id)) for id in answer) else []
+    )
+
+
+def _is_stale(ids: list[str], checkpoint: CheckpointTuple) -> bool:
+    """Return whether these interrupts neither wait at a checkpoint nor have led to it."""
+    has_pause = any(channel == "__interrupt__" for _, channel, _ in checkpoint.pending_writes or ())
+    return bool(ids) and not has_pause and not any(id in str(checkpoint.metadata.get(ANSWERED_KEY)) for id in ids)
 
 
 def _task_of(checkpoint: CheckpointTuple | None) -> str | None:

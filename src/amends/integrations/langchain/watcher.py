@@ -6,11 +6,12 @@ import logging
 from typing import Any
 from uuid import UUID
 
+from langchain_core.messages import AIMessage
 from langgraph.callbacks import GraphCallbackHandler, GraphInterruptEvent
 
 from amends.integrations._unfinished import explain_model_error
 from amends.integrations.agents import NotProtected, Run
-from amends.integrations.langchain.progress import Layout, Node, Progress
+from amends.integrations.langchain.progress import Layout, Node, Progress, find_messages
 from amends.integrations.langchain.tasks import TASK_KEY
 from amends.integrations.langchain.tool_hook import HOOKED_CALL
 
@@ -50,7 +51,8 @@ class RunWatcher(GraphCallbackHandler):
     def on_chain_end(self, outputs: Any, *, run_id: UUID, **details: Any) -> None:
         if run_id == self._graph_run_id:
             self._run.give_up(self._progress.find_reason(outputs))
-            self._run.finish(outputs, unanswered=self._progress.unanswered)
+            has_answer = any(isinstance(each, AIMessage) for each in find_messages(outputs)[-1:])  # given as a dict
+            self._run.finish(outputs, unanswered="" if has_answer else self._progress.unanswered)
         elif (node := self._nodes.pop(run_id, None)) is not None:
             self._progress.node_ended(node, outputs)
 

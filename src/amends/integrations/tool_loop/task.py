@@ -30,7 +30,7 @@ class Task:
 
     def __init__(self, run: Run, state: State, dispatcher: Dispatcher) -> None:
         self.run, self._state, self._dispatcher = run, state, dispatcher
-        self._was_entered = self._is_open = self._is_finished = False
+        self._was_entered = self._is_open = self._is_finished = self._has_called = False
         run.note_response(str(state.responses))
 
     @property
@@ -65,7 +65,7 @@ class Task:
         """
         turn = self._begin_response()
         results = self._dispatcher.call(self.run, calls, turn, parallel=parallel)
-        self._count_response(results)
+        self._count_response(counts=bool(results))
         return results
 
     async def call_tools_async(
@@ -74,7 +74,7 @@ class Task:
         """Async version of `call_tools`. A tool that is not `async` runs in a thread."""
         turn = self._begin_response()
         results = await self._dispatcher.call_async(self.run, calls, turn, parallel=parallel)
-        self._count_response(results)
+        self._count_response(counts=bool(results))
         return results
 
     def finish(self, result: T) -> T:
@@ -90,14 +90,16 @@ class Task:
         """Keep the task open when the block ends, so that any process can resume it. Operators see `reason`."""
         self._require_open("pause()", is_open=self._is_open)
         self.run.pause(reason)
+        self._count_response(counts=self.run.has_new_pause and not self._has_called)  # each pause has its own state
 
     def _begin_response(self) -> str:
         self._require_open("call_tools()", is_open=self._is_open)
         self.run.check()
+        self._has_called = True
         return str(self._state.responses)
 
-    def _count_response(self, results: list[ToolResult]) -> None:
-        if results:
+    def _count_response(self, *, counts: bool) -> None:
+        if counts:
             self._is_finished = False
             self._state = replace(self._state, responses=self._state.responses + 1)
             self.run.note_response(str(self._state.responses))

@@ -1,5 +1,6 @@
 """Who owns a task, what a repeated message does, and what the next task is told, through the plain tool loop."""
 
+import asyncio
 import logging
 from contextlib import suppress
 
@@ -199,3 +200,72 @@ def test_a_parameter_named_output_does_not_hide_the_target_of_a_paused_tasks_und
         first.pause()
     with pytest.raises(EarlierTaskOpen, match="would revert both"), tools.task(thread="chat") as second:
         second.call_tools([("export", {"output": "a.csv"}, "a")])
+
+
+def test_a_late_click_does_not_answer_the_next_question(shop):
+    tools = shop.protect()
+    first = run(tools, "flight", text=None).state
+    with tools.task(resume=first) as task:
+        task.pause("Add an insurance?")
+    with pytest.raises(Rejected):
+        run(tools, "insurance", resume=first)
+    run(tools, resume=task.state)
+    assert shop.booked == ["flight"]
+
+
+def test_a_task_that_waits_again_for_the_same_reason_keeps_its_state(shop):
+    tools = shop.protect()
+    state = run(tools, "flight", text=None).state
+    assert run(tools, text=None, resume=state).state == state
+
+
+def test_a_rejected_click_leaves_a_stopped_task_to_be_rolled_back(shop):
+    tools = shop.protect(overlap="refuse")
+    first = run(tools, "flight", text=None).state
+    second = run(tools, "hotel", text=None, resume=first).state
+    with suppress(asyncio.CancelledError), tools.task(resume=second):
+        raise asyncio.CancelledError
+    with pytest.raises(Rejected):
+        run(tools, resume=first)
+    run(tools, "flight", previous=second)
+    assert shop.booked == ["flight"]
+
+
+def test_a_resume_waits_its_turn_and_does_not_repeat_a_call_made_during_its_pause(shop):
+    tools = shop.protect(overlap="refuse")
+    state = run(tools, "flight", text=None).state
+    with tools.task(thread="chat", previous=state) as typed_instead:
+        typed_instead.call_tools([("book", {"item": "pay"}, "pay")])
+        with pytest.raises(EarlierTaskOpen) as raised:
+            run(tools, "pay", resume=state)
+        typed_instead.finish("Paid.")
+    assert (raised.value.retry_safe, shop.booked) == (True, ["flight", "pay"])
+    with pytest.raises(EarlierTaskOpen):
+        run(tools, "pay", resume=state)
+    assert shop.booked.count("pay") == 1
+
+
+def test_a_failed_retry_of_one_call_does_not_replace_another_failure(shop):
+    book, failures = shop.book, ["Rome", "Rome", "Berlin"]
+
+    def book_unless_busy(item: str) -> dict:
+        if item in failures:
+            failures.remove(item)
+            raise LookupError("busy")
+        return book(item)
+
+    book_unless_busy.__name__, shop.book = "book", book_unless_busy
+    with pytest.raises(RolledBack), shop.protect().task() as task:  # noqa: PT012
+        for number, items in enumerate([("Rome", "Berlin"), ("Rome",), ("Rome",)]):
+            task.call_tools([("book", {"item": item}, f"{item}{number}") for item in items])
+        task.finish("Done.")
+    assert (failures, shop.booked) == ([], [])
+
+
+def test_a_message_whose_task_does_not_begin_in_its_block_is_reported(shop, caplog):
+    with answering(1):
+        run(shop.protect(), "flight")
+    assert "no task began" not in caplog.text
+    with answering(2):
+        pass
+    assert "no task began" in caplog.text

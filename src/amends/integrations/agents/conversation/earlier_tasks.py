@@ -24,7 +24,7 @@ from weakref import WeakValueDictionary
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
 from amends.integrations.agents.conversation.turns import REASON
-from amends.integrations.agents.errors import EarlierTaskOpen, build_busy_error
+from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.integrations.agents.identity import IdForm
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
@@ -96,8 +96,8 @@ class EarlierTasks:
         """Whether another task was still running at the last check."""
         return bool(self._watched)
 
-    def settle(self, previous_id: str | None, form: IdForm | None) -> None:
-        """Find the earlier tasks, roll back those that were stopped, and wait for their rollbacks.
+    def settle(self, previous_id: str | None, form: IdForm | None) -> list[str]:
+        """Find the other tasks, roll back those that were stopped, and wait for that. Return the running ones.
 
         Raises:
             EarlierTaskOpen: A rollback has not finished in time.
@@ -106,6 +106,10 @@ class EarlierTasks:
         for status in () if form is None else self._ledger.recent_statuses(form.prefix):
             if form is not None and form.matches(status.workflow_id) and not status.parent_workflow_id:
                 self._statuses[status.workflow_id] = status
+        if (own := self._statuses.get(self._id)) is not None:  # a resumed task has not seen those that began later
+            self._overlapping.update(
+                id for id, it in self._statuses.items() if it and it.started_at_ms > own.started_at_ms
+            )
         for id in dict.fromkeys([*self._statuses, *list_unfinished(self._thread), previous_id]):
             if id is not None and id != self._id:
                 self._settle(id, None)
@@ -115,6 +119,7 @@ class EarlierTasks:
         latest = max(ended, key=lambda each: each.started_at_ms, default=None)
         if latest is not None and latest.phase in TURNED_PHASES and latest.workflow_id not in self._undone:
             self._undone.append(latest.workflow_id)
+        return list(self._watched)
 
     def watch(self, id: str) -> None:
         """Have `settle_running` deal with another workflow too."""
@@ -131,12 +136,9 @@ class EarlierTasks:
                 if id in self._watched:
                     self._read_running(id)
 
-    def check_overlap(self, *, refuses: bool) -> None:
-        """Before an effect, warn once if another task of the thread is running or, if the run `refuses`, raise."""
-        running = sorted(self._overlapping.intersection(self._watched))
-        if refuses and (busy := self.find_unfinished(running)) is not None:
-            raise build_busy_error(busy)
-        if running and not refuses and not self._has_warned:
+    def warn_of_overlap(self) -> None:
+        """Before an effect, warn once if another task of the thread is running."""
+        if not self._has_warned and (running := sorted(self._overlapping.intersection(self._watched))):
             self._has_warned = True
             logger.warning(
                 "workflow %r acts while the thread's task %r is running, and neither model sees the other's calls. To "

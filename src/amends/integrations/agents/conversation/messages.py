@@ -7,7 +7,7 @@ the message with `answering`, the task's id is derived from that name, and a fur
 |---|---|
 | is running | raises `AlreadyRunning` |
 | has succeeded or is paused | raises `Rejected` |
-| was cancelled or killed | rolls it back, and then runs |
+| was cancelled or killed | rolls it back, and runs if that ends within `report_within` |
 | has failed and was undone | runs |
 | is still being rolled back | raises `EarlierTaskOpen`, and can be sent again |
 | has failed, and something was not undone | raises `RolledBack` |
@@ -20,9 +20,11 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from threading import Event
 
 from amends.integrations.agents.conversation.turns import REASON
 from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build_answered_error
@@ -31,8 +33,10 @@ from amends.producers.extension.model import TURNED_PHASES, Ledger, build_workfl
 from amends.schemas.commands import Phase
 from amends.schemas.facts import PAUSED
 
-current_message: ContextVar[str] = ContextVar("amends_message", default="")
-"""The digest of the message that the code is answering, or ""."""
+logger = logging.getLogger(__name__)
+
+_current: ContextVar[tuple[str, Event] | None] = ContextVar("amends_message", default=None)
+"""The digest of the message that the code is answering, and whether a run has asked for it."""
 
 
 @contextmanager
@@ -45,19 +49,28 @@ def answering(message_id: object) -> Iterator[None]:
 
     Args:
         message_id: A text, number or UUID that is the same for each delivery, such as the id that the client gave the
-            message.
+            message. It must be unique in the thread, or among all messages if the task has no thread.
 
     Raises:
         ValueError: `message_id` is None or empty.
     """
     if message_id is None or not str(message_id).strip():
         raise ValueError(f"answering() needs the id of a message, not {message_id!r}.")
-    token = current_message.set(_digest(str(message_id)))
+    token = _current.set((_digest(str(message_id)), taken := Event()))
     try:
         yield
     finally:
         with suppress(ValueError):  # a server may run each step of a generator in another context
-            current_message.reset(token)
+            _current.reset(token)
+    if not taken.is_set():
+        logger.warning("no task began in answering(). A stream that is read after the block can run twice.")
+
+
+def take_message() -> str:
+    """Return the digest of the message that the code is answering, or ""."""
+    if (current := _current.get()) is not None:
+        current[1].set()
+    return "" if current is None else current[0]
 
 
 def name_tasks(message: str) -> Iterator[str]:

@@ -255,6 +255,11 @@ class Run:
         """Report that the run ends in an interrupt or waits for an approval."""
         self._reports.pause_reason = reason or "interrupt"
 
+    @property
+    def has_new_pause(self) -> bool:
+        """Whether the run has resumed from a pause, and has reported one with another reason."""
+        return self._context.found_pause not in (None, self._reports.pause_reason)
+
     def give_up(self, reason: str) -> None:
         """Report that the framework ends the run unfinished without raising, as at a step limit. The run then fails."""
         self._reports.gave_up = self._reports.gave_up or reason

@@ -12,7 +12,7 @@ from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls, position
 from amends.integrations.agents.conversation.call_names import CallNames
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
-from amends.integrations.agents.conversation.messages import current_message, name_tasks
+from amends.integrations.agents.conversation.messages import name_tasks, take_message
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected
 from amends.integrations.agents.identity import IdForm, find_id_form, join_id, task_workflow_id
@@ -64,7 +64,8 @@ class RunContext:
         self.options = dict(settings.of_workflow)
         self.is_sub_agent = settings.outermost is not None
         self.is_child = outer is not None and not self.options.get("detached") and "parent" not in self.options
-        self.message = current_message.get() if outer is None and not request.resuming else ""
+        message = take_message()
+        self.message = message if outer is None and not request.resuming else ""
         self.workflow = self.build_workflow(self._choose_id())
 
     def _choose_id(self) -> str:
@@ -230,7 +231,7 @@ class RunContext:
         try:
             self.earlier.settle_running()
             if before_effect:
-                self.earlier.check_overlap(refuses=self.settings.refuses_overlap)
+                self.earlier.warn_of_overlap()
         except AmendsError as error:
             self.open_calls().stop(error)
 

@@ -2,8 +2,8 @@
 
 One run owns a task. A resume of a task whose run is alive raises `AlreadyRunning`, after about three seconds and before
 any effect. If that run was killed, the resume continues the task instead. A resume of a task that has succeeded raises
-`Rejected`, and so does one that answers a pause which the task has left behind. LangGraph returns the final state
-instead, and recognises an old pause only if you resume with the interrupt's id.
+`Rejected`, and so does one that answers a pause which the task has left behind. LangGraph recognises an old pause only
+if you resume with the interrupt's id, and returns the final state for a late answer to the thread's last pause.
 
 Unless a task was kept open, a thread's next message starts a new task, whose model is told what was undone. A late undo
 could revert the new task's work, so the new task first deals with the thread's other tasks, whichever process ran them:
@@ -13,20 +13,22 @@ could revert the new task's work, so the new task first deals with the thread's 
 | was cancelled, or its stream was closed | rolls it back, and waits up to `report_within` |
 | is being rolled back | waits as long, but not for undos that need an operator |
 | has effects, and its process may be dead | waits for its heartbeat or its rollback, up to three times as long |
-| is running | stops before a call that equals one of its calls, or with `overlap="refuse"` before any effect |
+| is running | stops before a call that equals one of its calls, or with `overlap="refuse"` before it starts |
 | is paused | tells the model not to repeat its actions; in LangGraph, which discards the interrupt, rolls it back |
 
 The new task also stops before a call that the rollback of a paused or running task would revert, because the two undos
 have the same target. Whenever it stops or its time runs out, it raises `EarlierTaskOpen`, whose `retry_safe` says
 whether to send the request again. If a process died inside a tool, its rollback waits for that call's own lease.
 
-An older task does not know of a newer one, so without `overlap="refuse"` it can repeat the newer task's call. amends
-logs a warning when tasks overlap.
+A resume makes the same checks, and also stops before a call that a task has made during its pause. A running task does
+not know of a newer one, so without `overlap="refuse"` it can repeat that task's call, and in LangGraph either task can
+hide the other's checkpoints. amends logs a warning when tasks overlap.
 """
 
 from __future__ import annotations
 
 import logging
+from asyncio import CancelledError
 from contextlib import suppress
 
 from amends.integrations._modes import Mode
@@ -79,9 +81,10 @@ async def start(run: RunContext, mode: Mode) -> None:
     try:
         if run.is_resumed:
             await mode.blocking(_read_history, run)
+            if run.is_resuming and not run.is_child:
+                await mode.blocking(_meet_other_tasks, run, running)
     except BaseException as error:
-        _leave_as_found(run)
-        await mode.exit(run.workflow, error)
+        await mode.exit(run.workflow, _leave_as_found(run, error))
         raise
     try:
         has_thread = run.is_new_task and run.request.thread and not run.request.is_first
@@ -99,9 +102,10 @@ async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> Non
     if runtime is not None and runtime.settings.mode == "enforce":
         if run.message:
             await mode.blocking(_choose_try, run, runtime)
-        if discards:
+        kept = await mode.blocking(_find_kept_task, run, runtime, running) if may_continue else None
+        if discards:  # only now is the message known to be new
             await mode.blocking(_discard_pause, run)
-        if may_continue and (kept := await mode.blocking(_find_kept_task, run, runtime, running)) is not None:
+        if kept is not None:
             resumed = run.build_workflow(kept.workflow_id, kept.paused_by)
             try:
                 await mode.enter(resumed)
@@ -212,26 +216,40 @@ def _read_history(run: RunContext) -> None:
     run.children.inherit(events, held, runtime.ledger)
 
 
-def _leave_as_found(run: RunContext) -> None:
+def _leave_as_found(run: RunContext, error: BaseException) -> BaseException:
+    """Give up a task that the run cannot continue. Return the exception with which to leave its workflow."""
+    assert run.earlier is not None
+    run.earlier.close()
     run.move(State.ENDING)
     if run.kind is Kind.NEXT_TURN or (run.found_pause or "").startswith(REASON):
         run.keep_open(run.found_pause or REASON)
-        return
+        return error
     run.move(State.ENDED)
-    if run.found_pause is None:
-        run.workflow.leave_open(run.settings.pause)
-    else:
+    if run.found_pause is not None:
         run.workflow.pause(run.found_pause, lasting=run.settings.pause)
+    elif isinstance(error, Rejected | EarlierTaskOpen):  # its history has been read, and shows that it was stopped
+        return CancelledError()
+    else:
+        run.workflow.leave_open(run.settings.pause)
+    return error
+
+
+def _meet_other_tasks(run: RunContext, running: list[str]) -> None:
+    """Wait for the rollback of the thread's stopped and dead tasks. Raise if a running one is in the way. Blocks."""
+    assert run.earlier is not None
+    found = run.earlier.settle(run.previous_id, run.id_form)
+    if (
+        busy := run.earlier.find_unfinished([*running, *found] if run.settings.refuses_overlap else running)
+    ) is not None:
+        run.task = run.task if run.is_resuming else run.previous or run.task
+        raise build_busy_error(busy)
 
 
 def _meet_earlier_tasks(run: RunContext, running: list[str]) -> None:
-    """Wait for the rollback of the thread's stopped and dead tasks, and write the note about them. Blocks."""
+    """Deal with the thread's other tasks, and write the note about those that were undone. Blocks."""
     assert run.earlier is not None
     if run.is_new_task:
-        run.earlier.settle(run.previous_id, run.id_form)
-        if (busy := run.earlier.find_unfinished(running)) is not None:
-            run.task = run.previous or run.task
-            raise build_busy_error(busy)
+        _meet_other_tasks(run, running)
     try:
         run.note = run.earlier.build_note(run.previous_id)
     except LedgerUnavailable as error:
