@@ -12,7 +12,7 @@ from tests.console.deployment import DEADLINE_S, component, doctor
 from tests.console.shop import LANE
 from tests.support.kafka_helpers import ROOT, eventually
 
-from amends.console.operations.read_topics import read_workflow_statuses
+from amends.console.operations.read_topics import read_workflow_status
 from amends.kafka.admin.groups import describe_group
 from amends.kafka.admin.topics import create_topics
 from amends.schemas.commands import Phase
@@ -51,7 +51,7 @@ def test_a_healthy_installation_undoes_the_canary_and_leaves_nothing_open(served
     assert {"kafka", "topics", "processors", f"compensators:{LANE}", f"canary:{LANE}"} <= with_status("ok", checks)
     assert {"signing", "notifier"} <= with_status("warning", checks)
     workflow_id = checks[f"canary:{LANE}"]["detail"].split()[0]
-    status = next(each for each in read_workflow_statuses(served.settings) if each.workflow_id == workflow_id)
+    status = read_workflow_status(served.settings, workflow_id)
     assert (status.phase, status.agent_id) == (Phase.COMPENSATED, "amends-doctor")
     assert served.open_incidents() == []
 

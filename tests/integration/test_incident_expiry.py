@@ -8,7 +8,7 @@ import pytest
 from tests.support.kafka_helpers import with_topics
 from tests.support.pager import closed, opened
 
-from amends.console.operations.read_topics import read_incidents, read_topics, read_workflow_statuses
+from amends.console.operations.read_topics import read_incidents, read_topics
 from amends.kafka.admin.expiry import BATCH_KEYS, UNUSED_KEY, expire_keys
 from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.errors import KafkaFault
@@ -43,7 +43,7 @@ def test_a_round_deletes_only_the_incidents_that_closed_before_the_retention(kaf
 
     for topic in (topics.ledger, topics.workflows):
         assert [each.partition for each in sorted(read_topics(settings, [topic]), key=lambda r: r.partition)] == [0, 1]
-    assert read_workflow_statuses(settings) == []
+    assert [record.value for record in read_topics(settings, [topics.workflows])] == [None, None]
     partition = Partition(0, PartitionConfig())
     partition.apply_record(next(read_topics(settings, [topics.ledger])))
     assert (partition.outputs(0), partition.held()) == ([], 0)

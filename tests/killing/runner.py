@@ -16,11 +16,11 @@ from tests.killing.components import Components, signal_tree
 from tests.killing.external_services import FaultProxies, gates
 from tests.killing.fault_proxy import pause
 from tests.killing.kill_plans import FROZEN_MS, Act, AgentExit, Plan, Strike, allowed
+from tests.killing.late_calls import LateCallListener
 
 from amends.kafka.settings import KafkaSettings
 from amends.local.scenarios.event_text import CLOSED, Line
 from amends.local.scenarios.services import DemoServices, demo_services, payment_method
-from amends.local.scenarios.topic_listener import TopicListener
 from amends.local.servers.provision import Servers
 from amends.local.story.agent import FAILED as REFUSED_EXIT
 from amends.local.story.audit import ServiceEffect, audit_effects
@@ -77,7 +77,7 @@ class KillRunner:
         self.runs: dict[str, Run] = {}
         self.stage = stage or Components(parts, self._tell)
         self.stage.told = self._tell
-        self.listener = TopicListener(settings, self._heard)
+        self.listener = LateCallListener(settings, self._heard)
         self.orders = gates.orders
         self.orders.hit = self._hit
         self.lines: list[str] = []

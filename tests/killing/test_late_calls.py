@@ -2,9 +2,10 @@
 
 from types import SimpleNamespace
 
+from tests.killing.late_calls import LateCallListener
+
 from amends.kafka.records import Record
 from amends.kafka.settings import KafkaSettings
-from amends.local.scenarios.topic_listener import TopicListener
 from amends.producers import workflow
 from amends.tools import irreversible
 
@@ -17,7 +18,7 @@ def test_a_call_is_late_until_a_status_covers_it(pipeline):
         before_call = len(pipeline._entries) - 1
         email("ada")
     settings = KafkaSettings()
-    listener = TopicListener(settings, lambda _: None)
+    listener = LateCallListener(settings, lambda _: None)
     for entry in pipeline._entries:
         listener._take(Record(settings.topics.ledger, 0, entry.offset, entry.appended_at_ms, entry.key, entry.value))
 

@@ -31,6 +31,7 @@ from tests.support.service_world import SECRET, TRACE, WORLD, charge, mail
 from werkzeug.serving import make_server
 
 from amends.integrations import asgi, intercept, wsgi
+from amends.integrations._modes import SYNC, complete
 from amends.integrations.durable import Activities, Activity, Execution, State, end_workflow
 from amends.integrations.propagation.sending import Propagator
 from amends.producers import ProducerSettings, recorder, workflow
@@ -168,7 +169,9 @@ def client():
 
 def signed(url, body="a"):
     """Return the headers of a request of the current workflow, to be delivered later or several times."""
-    return dict(Propagator([url.removesuffix("/charges")], SECRET).begin("POST", url, {}, body.encode()).headers)
+    return dict(
+        complete(Propagator([url.removesuffix("/charges")], SECRET).begin(SYNC, "POST", url, {}, body.encode())).headers
+    )
 
 
 def deliver(url, headers, body="a"):
@@ -638,7 +641,9 @@ def test_bad_headers_are_refused_and_logged_once(box, server, caplog):
     with SERVERS[server](root=True) as base, workflow("order") as wf:
         url = base + "/charges"
         good = signed(url)["amends-workflow"]
-        foreign = Propagator([base], "another-secret-0123456").begin("POST", url, {}, b"").headers["amends-workflow"]
+        foreign = complete(Propagator([base], "another-secret-0123456").begin(SYNC, "POST", url, {}, b"")).headers[
+            "amends-workflow"
+        ]
         bad = [[wf.reference()], [foreign], [good[:-2]], ["x" * 8_100], [good, good], [""]]
         events = len(box.events())
         for values in bad * 3:

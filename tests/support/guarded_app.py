@@ -6,6 +6,7 @@ import contextlib
 import socket
 import threading
 from dataclasses import dataclass, field
+from typing import Annotated
 
 import uvicorn
 from fastapi import FastAPI, Request
@@ -13,8 +14,9 @@ from starlette.testclient import TestClient
 
 from amends.console.access_settings import AccessSettings
 from amends.console.auth.access import Access
+from amends.console.auth.identity import Identity, Permission
 from amends.console.auth.install import UVICORN_OPTIONS, protect
-from amends.console.auth.rules import Approver, Operator, Viewer, csrf_token
+from amends.console.auth.rules import Operator, Viewer, csrf_token, requires
 
 
 @dataclass
@@ -43,7 +45,7 @@ def guarded(host="127.0.0.1", signing=False, database=None, secret=b"", **settin
         made.done.append(("retry", who.acting_name(request.query_params.get("by")), len(await request.body())))
 
     @app.post("/api/approve")
-    def approve(who: Approver):
+    def approve(who: Annotated[Identity, requires(Permission.APPROVE)]):
         made.done.append(("approve", who.name))
 
     @app.get("/broken")

@@ -97,7 +97,6 @@ class Partition:
         self._kept_to = -1  # the changelog has the idle gaps up to this offset
         self._layout = changelog.UPGRADE_LAYOUT if config.is_upgrading else changelog.LAYOUT
         self.folded_to = -1
-        self.events_applied = 0
 
     # --- restore ----------------------------------------------------------------------------------------------------
 
@@ -173,7 +172,6 @@ class Partition:
         if record.offset <= self.folded_to:
             return False
         self.folded_to = record.offset
-        self.events_applied += 1
         self._appended_at_ms = record.appended_at_ms
         self._idle_gaps.record(record.appended_at_ms)
         return True

@@ -53,7 +53,6 @@ def requires(permission: Permission, *alternatives: Permission) -> Any:
 
 Viewer = Annotated[Identity, requires(Permission.VIEW)]
 Operator = Annotated[Identity, requires(Permission.OPERATE)]
-Approver = Annotated[Identity, requires(Permission.APPROVE)]
 Actor = Annotated[Identity, requires(Permission.OPERATE, Permission.APPROVE)]
 """For a route that serves several actions. It must call `Identity.require` for the one that was asked for."""
 

@@ -85,11 +85,6 @@ def read_incidents(settings: KafkaSettings) -> list[Incident]:
     return _current_rows(Incident, read_topics(settings, [settings.topics.incidents]))
 
 
-def read_workflow_statuses(settings: KafkaSettings) -> list[WorkflowEcho]:
-    """Return the latest status record of every workflow. Raises KafkaFault."""
-    return _current_rows(WorkflowEcho, read_topics(settings, [settings.topics.workflows]))
-
-
 def _current_rows(kind: type[Row], records: Iterable[Record]) -> list[Row]:
     table = LatestByKey(kind)
     apply_records(table, records)

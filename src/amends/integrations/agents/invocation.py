@@ -65,7 +65,6 @@ class ToolInvocation(CallInterceptor):
         records: The attempts that were made.
         refusal: Why amends did not make a call, if the run can continue.
         is_repeatable: Whether every attempt with an unknown outcome can safely be sent again.
-        has_delegated: Whether a declared tool or a protected agent was called.
         is_repeat: Whether the tool is not run, because another agent of the task has made an equal call.
         doubt: Why a result that was taken from the record may be out of date, or "".
         running: The attempts that have started and not ended.
@@ -102,7 +101,6 @@ class ToolInvocation(CallInterceptor):
         self.records: list[CallRecord] = []
         self.refusal: AmendsError | None = None
         self.is_repeatable = True
-        self.has_delegated = False
         self.is_blocked = self.is_repeat = False
         self.doubt = self._doubt_if_repeat = ""
         self.running: set[str] = set()
@@ -214,7 +212,6 @@ class ToolInvocation(CallInterceptor):
         if self.paused_calls is not None and (conflict := self.paused_calls.find_conflict(bound)) is not None:
             self.stop(conflict)
             raise conflict
-        self.has_delegated = True
         options, number = bound.options, len(self._steps)
         equal = next((each for each in reversed(self._steps) if _is_equal(each.bound, bound)), None) if number else None
         if self.call.id and options.call_id is None and options.tool_call_id is None:

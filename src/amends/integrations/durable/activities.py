@@ -26,12 +26,12 @@ too. If the activity makes no such call, the adapter's `unclassified` option app
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
+from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.delegation import find_delegates
 from amends.integrations.agents.protection import Protection
@@ -152,42 +152,35 @@ class Activities:
         Raises:
             AmendsError: See `is_retryable`. Exceptions from `invoke` propagate unchanged.
         """
-        entry, attempt = self._begin(activity)
-
-        def call(runner: Runner) -> Any:
-            if entry.has_contract and not entry.decorated:
-                return runner.call(self._bind(entry, activity, invoke, asynchronous=False))
-            return invoke(dict(activity.arguments))
-
-        if attempt is None:
-            return call(BareRunner())
-        if attempt.must_look_back():
-            attempt.look_back()
-        with attempt.open():
-            attempt.handle.run(attempt.join_flow())
-            with self._running(entry, attempt):
-                result = call(attempt.runner)
-            attempt.handle.run(attempt.leave_flow())
-        return result
+        return complete(self._run(SYNC, activity, invoke))
 
     async def run_async(self, activity: Activity, invoke: Callable[[dict[str, Any]], Awaitable[Any]]) -> Any:
         """Async version of `run`."""
+        return await self._run(ASYNC, activity, invoke)
+
+    async def _run(self, mode: Mode, activity: Activity, invoke: Callable[[dict[str, Any]], Any]) -> Any:
         entry, attempt = self._begin(activity)
 
         async def call(runner: Runner) -> Any:
             if entry.has_contract and not entry.decorated:
-                return await runner.call_async(self._bind(entry, activity, invoke, asynchronous=True))
-            return await invoke(dict(activity.arguments))
+                bound = self._bind(entry, activity, invoke, asynchronous=mode.is_async)
+                return await mode.either(runner.call, runner.call_async, bound)
+            return await mode.result(invoke(dict(activity.arguments)))
 
         if attempt is None:
             return await call(BareRunner())
         if attempt.must_look_back():
-            await asyncio.to_thread(attempt.look_back)
-        async with attempt.open():
-            await attempt.handle.run_async(attempt.join_flow())
+            await mode.blocking(attempt.look_back)
+        await mode.enter(opened := attempt.open())
+        try:
+            await mode.either(attempt.handle.run, attempt.handle.run_async, attempt.join_flow())
             with self._running(entry, attempt):
                 result = await call(attempt.runner)
-            await attempt.handle.run_async(attempt.leave_flow())
+            await mode.either(attempt.handle.run, attempt.handle.run_async, attempt.leave_flow())
+        except BaseException as error:
+            await mode.exit(opened, error)
+            raise
+        await mode.exit(opened)
         return result
 
     def _bind(

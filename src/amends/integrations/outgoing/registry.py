@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
+from amends.integrations._modes import Mode
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.routing import Router
 from amends.tools.contracts.catalog import Catalog
@@ -31,12 +32,10 @@ class Propagator(Protocol):
         """Return whether the service at `url` records a write that has no contract here in a child workflow."""
         ...
 
-    def begin(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None) -> Hop | None:
+    async def begin(
+        self, mode: Mode, method: str, url: str, headers: Mapping[str, str], body: bytes | None
+    ) -> Hop | None:
         """Prepare a request, or return None for another host. If this raises, the request is not sent."""
-        ...
-
-    async def begin_async(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None) -> Hop | None:
-        """Async version of `begin`."""
         ...
 
 

@@ -8,6 +8,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from amends.integrations._modes import Mode
 from amends.integrations.outgoing.registry import Hop, find_propagator
 from amends.integrations.outgoing.responses import Response, is_refusal
 
@@ -96,18 +97,11 @@ def tracing(trace: Trace) -> Iterator[None]:
         _trace.reset(token)
 
 
-def begin_hop(transfer: Transfer) -> Hop | None:
+async def begin_hop(mode: Mode, transfer: Transfer) -> Hop | None:
     """Prepare one hop for the service at its URL, or return None if that is to get no workflow reference."""
     if (propagator := find_propagator(transfer.url)) is None:
         return None
-    return propagator.begin(transfer.method, transfer.url, transfer.headers(), transfer.body())
-
-
-async def begin_hop_async(transfer: Transfer) -> Hop | None:
-    """Async version of `begin_hop`."""
-    if (propagator := find_propagator(transfer.url)) is None:
-        return None
-    return await propagator.begin_async(transfer.method, transfer.url, transfer.headers(), transfer.body())
+    return await propagator.begin(mode, transfer.method, transfer.url, transfer.headers(), transfer.body())
 
 
 @contextmanager

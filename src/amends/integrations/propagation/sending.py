@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import urlsplit
 
+from amends.integrations._modes import Mode
 from amends.integrations.propagation.log_limit import RateLimitedWarnings
 from amends.integrations.propagation.request_ids import RequestIds, SentRequest, describe_request, digest_parts
 from amends.integrations.propagation.responses import READ_METHODS
@@ -219,7 +220,9 @@ class Propagator:
         """Return whether requests to this URL carry the reference."""
         return _find_origin(url) in self._origins
 
-    def begin(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None) -> Hop | None:
+    async def begin(
+        self, mode: Mode, method: str, url: str, headers: Mapping[str, str], body: bytes | None
+    ) -> Hop | None:
         """Prepare a request, or return None if its host is not configured.
 
         Raises:
@@ -228,17 +231,9 @@ class Propagator:
         if not self.delegates(url):
             return None
         caller, present = Caller(), {name.lower(): value for name, value in headers.items()}
-        is_read = method.upper() in READ_METHODS
-        issued = None if is_read else caller.issue(*describe_request(method, url, present, body))
-        return self._hop(url, trace_headers(present, caller.traceparent), issued)
-
-    async def begin_async(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None) -> Hop | None:
-        """Async version of `begin`."""
-        if not self.delegates(url):
-            return None
-        caller, present = Caller(), {name.lower(): value for name, value in headers.items()}
-        is_read = method.upper() in READ_METHODS
-        issued = None if is_read else await caller.issue_async(*describe_request(method, url, present, body))
+        issued = None
+        if method.upper() not in READ_METHODS:
+            issued = await mode.either(caller.issue, caller.issue_async, *describe_request(method, url, present, body))
         return self._hop(url, trace_headers(present, caller.traceparent), issued)
 
     def _hop(self, url: str, trace: dict[str, str], issued: Issued | None) -> Hop:

@@ -10,7 +10,6 @@ from amends.kafka.consume.group_consumer import TAIL, PartitionConsumer
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.local.scenarios.event_text import Line, Narrator
-from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.keys import is_archive_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 
@@ -33,7 +32,6 @@ class TopicListener:
         self._settings = settings
         self._on_line = on_line
         self._narrator = Narrator()
-        self._last_call_offsets: dict[str, int] = {}
         self._lock = threading.Lock()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="listener", daemon=True)
@@ -54,12 +52,6 @@ class TopicListener:
         """Call `question` with the narrator while holding the lock, and return its result."""
         with self._lock:
             return question(self._narrator)
-
-    def has_late_call(self, workflow_id: str) -> bool:
-        """Return whether a workflow has started a call that its last status does not cover."""
-        with self._lock:
-            status = self._narrator.echoes.get(workflow_id)
-            return status is not None and status.folded_to < self._last_call_offsets.get(workflow_id, -1)
 
     def _run(self) -> None:
         try:
@@ -90,7 +82,5 @@ class TopicListener:
             return
         with self._lock:
             line = self._narrator.see(decoded)
-            if isinstance(decoded, StepEvent) and decoded.status is StepStatus.STARTED:
-                self._last_call_offsets[decoded.workflow_id] = record.offset
         if line is not None:
             self._on_line(line)

@@ -414,17 +414,3 @@ def _is_hidden(found: object, path: tuple[str, ...]) -> bool:
         if isinstance(found, dict):
             found = cast("dict[str, object]", found).get(name)
     return contains_not_kept(found)
-
-
-def resolve_arguments(
-    contract: Contract,
-    input: object,
-    output: object = MISSING,
-    captured: object = None,
-    external_resource_ids: Mapping[str, str] | None = None,
-) -> dict[str, Any] | None:
-    """Return the undo's decoded arguments, or None if they cannot be resolved (`resolve` gives the reason)."""
-    found = resolve(
-        contract, input=input, output=output, captured=captured, external_resource_ids=external_resource_ids
-    )
-    return found.arguments if isinstance(found, Resolved) else None

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from amends.compensators.declarative.connections import Connection
 from amends.integrations.mcp_proxy.command import app
 from amends.integrations.mcp_proxy.tool_contracts import ToolContracts
-from amends.tools.arguments.expressions import resolve_arguments
+from amends.tools.arguments.expressions import resolve
 from amends.tools.errors import ContractError
 
 PAIR = "x-compensation-pair"
@@ -34,7 +34,7 @@ def from_file(tmp_path, entry):
 def test_a_pair_is_undone_with_the_id_from_the_result_and_the_arguments_it_shares(tools, output):
     arguments = {"seat": "1A", "count": 2}
     contract = ToolContracts("shop").resolve("book", tools, arguments)
-    values = resolve_arguments(contract, arguments, output)
+    values = resolve(contract, input=arguments, output=output).arguments
     request = json.loads(contract.undo.specification)["mcp"]
     assert (contract.undo.handler, request["tool"]) == ("shop.book by mcp at shop", "cancel")
     assert {name: values[text[1:-1]] for name, text in request["arguments"].items()} == {"booking_id": 7, "count": 2}

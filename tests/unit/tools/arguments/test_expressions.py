@@ -22,7 +22,6 @@ from amends.tools.arguments.expressions import (
     needs_outcome,
     paths_read,
     resolve,
-    resolve_arguments,
     search,
 )
 from amends.tools.errors import ArgumentsDoNotFit
@@ -74,7 +73,6 @@ def test_an_empty_value_is_a_value(value: Any) -> None:
 @pytest.mark.parametrize("output", [None, {}, {"id": None}, [], "text", 3, b"id", object(), "\ud800", [[[1]]]])
 def test_a_missing_or_null_value_is_not_resolved(output: Any) -> None:
     assert "finds nothing" in reason(contract(a="output.id"), output=output)
-    assert resolve_arguments(contract(a="output.id"), {}, output) is None
 
 
 def test_before_the_outcome_nothing_that_reads_it_is_resolved() -> None:

@@ -7,7 +7,6 @@ offset also comes from the state, not from the consumer group.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 
@@ -37,8 +36,6 @@ from amends.processors.store.commit_markers import (
     read_stamp,
 )
 from amends.schemas.topics import FAUST
-
-logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,6 @@ succeeds only if no other owner has fenced the producer, so the state is still c
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -41,8 +40,6 @@ from amends.processors.runtime.restore import (
     scan_for_snapshots,
 )
 from amends.schemas.topics import TRANSACTIONS
-
-logger = logging.getLogger(__name__)
 
 INITIALISE_TRIES = 3
 PREFETCH_RECORDS = 10_000

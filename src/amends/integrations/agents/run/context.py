@@ -73,7 +73,6 @@ class RunContext:
         request, outer, call, chosen = self.request, self.outer, self.outer_call, self.settings.workflow_id
         given, own = request.workflow_id, task_workflow_id(chosen, request.thread, request.task, uuid4().hex)
         if call is not None:
-            call.has_delegated = True
             call.children += 1
         if outer is not None and self.is_sub_agent and request.resuming:  # a tool may answer its sub-agent's pause
             given = given or outer.children.find_paused(request.task)

@@ -19,6 +19,7 @@ import aiohttp
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
+from amends.integrations._modes import ASYNC
 from amends.integrations._patching import patch
 from amends.integrations.outgoing import bodies
 from amends.integrations.outgoing.clients.layers import is_handled_above
@@ -26,7 +27,7 @@ from amends.integrations.outgoing.clients.tries import counting_try
 from amends.integrations.outgoing.planning import READS, plan_call_in_workflow
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call_async
-from amends.integrations.outgoing.transfer import Trace, begin_hop_async, current_trace, ending, lowercase
+from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
 
 _NOT_FOR_CAPTURE = ("params", "data", "json", "headers", "compress", "chunked", "expect100", "upload_tracker")
 _CONTENT = "_amends_content"  # the attribute of a response that keeps its buffered body
@@ -250,7 +251,7 @@ async def _send_try(transfer: _Transfer, request: Any, handler: Any) -> Any:
             note_status(response.status)
         return response
 
-    hop = await begin_hop_async(transfer)
+    hop = await begin_hop(ASYNC, transfer)
     if hop is None:
         return await send()
     with ending(hop) as end, _with_headers(request, hop.headers):

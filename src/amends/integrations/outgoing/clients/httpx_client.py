@@ -18,7 +18,7 @@ from amends.integrations._patching import patch
 from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call, make_call_async
-from amends.integrations.outgoing.transfer import Trace, begin_hop, begin_hop_async, current_trace, ending, lowercase
+from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
 
 _passed: ContextVar[tuple[Any, bool]] = ContextVar("amends_passed_request", default=(None, False))
 """The request that `send` has already decided on, and whether its response is streamed."""
@@ -115,7 +115,7 @@ async def _send_hop(mode: Mode, httpx: Any, original: Any, client: Any, request:
     async def send(request: Any) -> Any:
         current_trace().hops += 1
         transfer = _Transfer(httpx, client, request, send)
-        hop = await mode.either(begin_hop, begin_hop_async, transfer)
+        hop = await begin_hop(mode, transfer)
         if hop is None:
             response = await mode.result(original(client, request))
         else:

@@ -11,6 +11,7 @@ from requests.adapters import HTTPAdapter
 from requests.structures import CaseInsensitiveDict
 from urllib3.exceptions import MaxRetryError
 
+from amends.integrations._modes import SYNC, complete
 from amends.integrations._patching import patch
 from amends.integrations.outgoing.clients.layers import handled_above
 from amends.integrations.outgoing.clients.urllib3_client import build_response, is_connect_error
@@ -107,7 +108,7 @@ def _send_hop(original: Any, adapter: HTTPAdapter, request: Any, *arguments: Any
         return response
 
     transfer = _Transfer(request, send)
-    hop = begin_hop(transfer)
+    hop = complete(begin_hop(SYNC, transfer))
     if hop is None:
         return send(request)
     with ending(hop) as end:

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit, urlunsplit
 import urllib3
 from urllib3 import exceptions
 
+from amends.integrations._modes import SYNC, complete
 from amends.integrations._patching import patch
 from amends.integrations.outgoing import bodies
 from amends.integrations.outgoing.clients.layers import handled_above, is_handled_above
@@ -173,7 +174,7 @@ def _send_try(original: Any, pool: Any, conn: Any, method: str, url: str, *rest:
     if is_handled_above():
         return original(pool, conn, method, url, *rest, **options)
     transfer = _Transfer(pool, method, url, options, send)
-    hop = begin_hop(transfer)
+    hop = complete(begin_hop(SYNC, transfer))
     if hop is None:
         return send(options)
     with ending(hop) as end:

@@ -14,6 +14,7 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import urlsplit
 from urllib.request import AbstractHTTPHandler, OpenerDirector, Request
 
+from amends.integrations._modes import SYNC, complete
 from amends.integrations._patching import patch
 from amends.integrations.outgoing.bodies import FORM, PARSED_BYTES_MAX, decompress, is_worth_buffering
 from amends.integrations.outgoing.clients.layers import handled_above
@@ -127,7 +128,7 @@ def _open_hop(original: Any, handler: Any, http_class: Any, request: Request, **
         return response
 
     transfer = _Transfer(request, send)
-    hop = begin_hop(transfer)
+    hop = complete(begin_hop(SYNC, transfer))
     if hop is None:
         return send(request)
     with ending(hop) as end:
