@@ -41,7 +41,16 @@ from amends.tools.errors import Rejected
 logger = logging.getLogger(__name__)
 
 READS = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "QUERY"})
-_LIBRARIES = ("aiohttp", "http.client", "httpx", "requests", "urllib", "amends.integrations.outgoing")
+_LIBRARIES = (
+    "aiohttp",
+    "http.client",
+    "httpx",
+    "requests",
+    "urllib",
+    "amends.integrations.outgoing",
+    "amends.integrations._modes",
+    "amends.integrations._patching",
+)
 _OWN_CALLERS = (
     "amends.common.",
     "amends.compensators.",

@@ -219,7 +219,11 @@ class SchemaRegistryClient:
                 self.close()
                 if reused and not isinstance(error, TimeoutError):
                     continue  # The server closed an idle connection; retry on a new one.
-                hint = self._client_certificate_hint(url) if isinstance(error, ConnectionResetError) else ""
+                hint = (
+                    self._client_certificate_hint(url)
+                    if isinstance(error, ConnectionResetError | BrokenPipeError)
+                    else ""
+                )
                 raise SchemaRegistryAway(
                     f"{url} (AMENDS_SCHEMA_REGISTRY__URL) is unreachable: {str(error) or type(error).__name__}{hint}"
                 ) from error

@@ -23,7 +23,7 @@ FIRST_SOURCE: list[tuple[Any, Source | None]] = [
     ({"ok": True, "error": "expired"}, Source.READ_RESPONSE),
     ({"Error": "denied"}, Source.READ_RESPONSE),
     ({"errors": [{"message": "denied"}]}, Source.READ_RESPONSE),
-    ({"status": "failed"}, Source.READ_RESPONSE),
+    ({"status": "failed"}, Source.AGENT_RESULT),
     ({"Status": "Failure"}, Source.READ_RESPONSE),
     (False, Source.READ_RESPONSE),
     ([{"id": 1}, {"error": {"type": 1}}], Source.READ_RESPONSE),
