@@ -288,8 +288,8 @@ def zombies_condemn_what_stood_before(patch: pytest.MonkeyPatch) -> None:
 def only_who_knows_the_epoch_is_alive(patch: pytest.MonkeyPatch) -> None:
     real = reducer._renews
 
-    def renews(workflow: Any, fact: Any) -> bool:
-        return bool(real(workflow, fact)) and (
+    def renews(workflow: Any, fact: Any, at_ms: int) -> bool:
+        return bool(real(workflow, fact, at_ms)) and (
             fact.epoch == workflow.header.epoch or fact.status is WorkflowStatus.STARTED
         )
 

@@ -21,7 +21,7 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 from amends.console.notifier.consumer import SinkConsumer, monotonic_ms
 from amends.console.notifier.health import check_notifier_health, render_notifier_metrics
@@ -54,7 +54,11 @@ def serve(kafka: KafkaSettings, settings: NotifierSettings, sinks: Sequence[Sink
         followers = [SinkConsumer(kafka, settings, sink, publisher, stop) for sink in sinks]
         with _serve_health(kafka, settings, followers), ThreadPoolExecutor(len(followers), "amends-sink") as threads:
             try:
-                list(threads.map(follow, followers))
+                running = [threads.submit(follow, each) for each in followers]
+                while wait(running, timeout=0.5).not_done:
+                    pass  # a signal that another thread has received is handled only when this one wakes
+                for each in running:
+                    each.result()
             finally:
                 stop.set()  # otherwise an exception in this thread would leave the pool waiting forever
 
