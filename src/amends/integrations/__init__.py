@@ -28,6 +28,7 @@ if TYPE_CHECKING:
         watch_approvals,
     )
     from amends.integrations.agents.mcp_calls.client_hook import record_mcp_calls
+    from amends.integrations.catalog.rest.declaration import resource
     from amends.integrations.outgoing import Interception, intercept
 
 __all__ = [
@@ -44,6 +45,7 @@ __all__ = [
     "answering",
     "intercept",
     "record_mcp_calls",
+    "resource",
     "wait_for_approvals",
     "wait_for_approvals_async",
     "watch_approvals",
@@ -56,6 +58,8 @@ if not TYPE_CHECKING:
             return getattr(import_module("amends.integrations.outgoing"), name)
         if name == "record_mcp_calls":
             return import_module("amends.integrations.agents.mcp_calls.client_hook").record_mcp_calls
+        if name == "resource":
+            return import_module("amends.integrations.catalog.rest.declaration").resource
         if name in __all__:
             return getattr(import_module("amends.integrations.agents"), name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from amends.testing._faults import AgentKilled
+    from amends.testing._resources import check_resource
     from amends.testing._sandbox import Sandbox
 
-__all__ = ["AgentKilled", "Sandbox"]
+__all__ = ["AgentKilled", "Sandbox", "check_resource"]
 
 # Imported on first use, because every pytest run imports this package for its plugin.
-_MODULES = {"AgentKilled": "_faults", "Sandbox": "_sandbox"}
+_MODULES = {"AgentKilled": "_faults", "Sandbox": "_sandbox", "check_resource": "_resources"}
 
 
 def __getattr__(name: str) -> Any:

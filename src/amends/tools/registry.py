@@ -12,7 +12,7 @@ from types import FunctionType
 from typing import Any, cast
 
 from amends.schemas.contract import lane_of
-from amends.tools.contracts.foreign_tool import ForeignTool
+from amends.tools.contracts.foreign_tool import ForeignTool, default_lane
 from amends.tools.contracts.patterns import best_pattern
 from amends.tools.contracts.sources import ContractSource, load_sources
 from amends.tools.definition.declared import declared_tools
@@ -29,6 +29,8 @@ class HandlerRegistry:
     def __init__(self) -> None:
         self._tools: dict[str, Tool] = {}
         self._indirect: set[str] = set()
+        self.request_lanes: dict[str, str] = {}
+        """The lane of each HTTP or MCP undo in the loaded files, with the connection that it needs."""
 
     def load(self, modules: Iterable[ContractSource]) -> None:
         """Import modules and register every tool that is declared by them or by the modules that they import.
@@ -54,6 +56,9 @@ class HandlerRegistry:
             elif held.location != tool.location:
                 log.warning("%s: %r is ignored, because %s has that name", tool.location, tool.name, held.location)
         self.add(*(each.compensator_tool() for each in sources.declarations.values()))
+        for name, entries in sources.entries.items():
+            if isinstance(undo := entries[-1].spec.get("undo"), Mapping) and "credentials" in undo:
+                self.request_lanes[undo.get("lane") or default_lane(name)] = undo["credentials"]
 
     def is_indirect(self, tool: Tool) -> bool:
         """Return whether a tool was found only by its declaration, and not as a function of a loaded module."""

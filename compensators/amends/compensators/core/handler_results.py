@@ -23,6 +23,8 @@ from __future__ import annotations
 import inspect
 from datetime import UTC, datetime
 
+from msgspec.structs import replace
+
 from amends.compensators.core.effects import (
     CallAnswer,
     Comparison,
@@ -87,6 +89,13 @@ def _evidence(value: object) -> str:
 
 def _delay_ms(answer: NotUndone | Accepted | StillThere | Unknown) -> int:
     return delay_ms(answer.retry_after, datetime.now(UTC))
+
+
+def with_delay(answer: Answer, delay_ms: int) -> Answer:
+    """Return an answer after which the next request, if there is one, waits at least `delay_ms`."""
+    if isinstance(answer, Refused | Uncertain | IsStillThere | Inconclusive | ProbeAnswer):
+        return replace(answer, retry_after_ms=max(answer.retry_after_ms, delay_ms))
+    return answer
 
 
 def exception_to_failure(error: BaseException) -> Failure:

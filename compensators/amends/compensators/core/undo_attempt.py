@@ -68,6 +68,12 @@ from amends.schemas.contract import Idempotency
 from amends.schemas.facts import CHANGED_SINCE, COVERED_BY, Failure, UndoEvent, UndoStatus
 from amends.schemas.rules.retries import NO_EFFECT, delay_attributes
 
+_DIFFERS_AFTER_RESTORE = Failure(
+    CHANGED_SINCE,
+    "an earlier attempt may have restored the resource, but it holds neither the previous value nor the one that the "
+    "call wrote. Another writer may have changed it. If the service sets a field by itself, such as a timestamp, leave "
+    "that field out of the capture",
+)
 _OVERWRITTEN = Failure(
     CHANGED_SINCE,
     "the resource holds the value it had before the call, but that value may have been written by a later call of this "
@@ -198,11 +204,12 @@ def _outcome_without_restore(
             status = UndoStatus.UNDONE if member.entry.verify_first else UndoStatus.NOTHING_TO_UNDO
             return replace(member.event(status, evidence=shows.evidence), verified=True)
         case MatchesNeitherImage():
-            failed = member.event(UndoStatus.FAILED, error=shows.error, retryable=False)
+            failure = _DIFFERS_AFTER_RESTORE if member.entry.verify_first else shows.error
+            failed = member.event(UndoStatus.FAILED, error=failure, retryable=False)
             return replace(failed, current=shows.current, expected=shows.expected, current_digest=shows.current_digest)
         case Inconclusive():
             error = shows.error or Failure("amends.NotRead", "the current value could not be read")
-            return member.event(UndoStatus.FAILED, error=error, retryable=True)
+            return member.event(UndoStatus.FAILED, error=error, retryable=True, retry_after_ms=shows.retry_after_ms)
 
 
 def _not_yet(member: ClaimedAttempt, evidence: str, retry_after_ms: int = 0) -> UndoEvent:

@@ -49,7 +49,7 @@ class AllowedRequests:
         self._requests: set[_Request] = set()
         self._undo_connections: dict[str, str | None] = {}
         for source, contents in files:
-            tools = require_mapping(source, contents, ("tools",)).get("tools", {})
+            tools = require_mapping(source, contents, ("tools", "resources")).get("tools", {})
             for name, entry in require_mapping(f"{source}: tools", tools).items():
                 where = f"{source}: tools.{name}"
                 self._requests.update(self._requests_of_entry(where, name, require_mapping(where, entry)))

@@ -7,6 +7,7 @@ import inspect
 import logging
 import traceback
 from collections.abc import Awaitable
+from datetime import UTC, datetime
 from typing import Any, cast
 
 from msgspec.structs import replace
@@ -28,6 +29,7 @@ from amends.compensators.core.handler_results import (
     undo_answer,
     undo_error,
     verify_answer,
+    with_delay,
 )
 from amends.compensators.execution.handler_input import Invocation
 from amends.compensators.execution.request_handler import lending_connection, run_request_handler
@@ -40,6 +42,7 @@ from amends.tools.arguments.call_conditions import find_origin, find_probed_orig
 from amends.tools.arguments.expressions import Resolved, is_accepted, resolve
 from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.definition.handlers import Role
+from amends.tools.definition.retry_after import error_delay_ms
 from amends.tools.errors import NoHandler
 from amends.tools.registry import HandlerRegistry
 from amends.tools.runner import running
@@ -64,15 +67,15 @@ def invoke(tools: HandlerRegistry, asked: Invocation) -> Answer:
     """Run a synchronous handler and classify its outcome. Never raises."""
     if lease_clock_ms() >= asked.begin_by_ms:
         return not_begun(asked.role, "its start deadline passed before it could begin")
-    outer = handled_step.set(asked.step)
+    outer, delays_ms = handled_step.set(asked.step), [0]
     try:
-        with running(asked.step_running), lending_connection(asked):
+        with running(asked.step_running), lending_connection(asked, delays_ms):
             value = _call(tools, asked)
             if inspect.isawaitable(value) and _may_defer(tools, asked):
                 value = asyncio.run(_awaited(value))
-        return _classify_value(asked, value)
+        return with_delay(_classify_value(asked, value), max(delays_ms))
     except BaseException as error:  # even sys.exit in a handler must become a result
-        return _answer_for_error(tools, asked, error)
+        return with_delay(_answer_for_error(tools, asked, error), max(delays_ms))
     finally:
         handled_step.reset(outer)
 
@@ -175,7 +178,7 @@ def _with_arguments(asked: Invocation, answer: Answer, output: object) -> Answer
 def _answer_for_error(tools: HandlerRegistry, asked: Invocation, error: BaseException) -> Answer:
     if isinstance(error, NoHandler):
         return not_deployed(asked.role, exception_to_failure(error))
-    answer = _classify_error(tools, asked, error)
+    answer = with_delay(_classify_error(tools, asked, error), error_delay_ms(error, datetime.now(UTC)))
     if isinstance(answer, Uncertain):
         # Log only the frames. The message may contain a secret, and is in the event, redacted and truncated.
         frames = "".join(traceback.format_tb(error.__traceback__, -FRAMES_MAX))

@@ -39,12 +39,18 @@ SPARE_MS = 500
 """How long before its lease ends a request times out, to avoid a process kill. At most a tenth of the time left."""
 
 _lender: ContextVar[Invocation | None] = ContextVar("amends_connection_lender", default=None)
+_delays_ms: ContextVar[list[int]] = ContextVar("amends_requested_delays")
 
 
 @contextlib.contextmanager
-def lending_connection(asked: Invocation) -> Iterator[None]:
-    """Let the synchronous Python handler that runs in this block use `send_on_own_connection`."""
+def lending_connection(asked: Invocation, delays_ms: list[int]) -> Iterator[None]:
+    """Let the synchronous Python handler that runs in this block use `send_on_own_connection`.
+
+    Args:
+        delays_ms: Receives each response's `Retry-After`, so that no handler has to pass it on.
+    """
     token = _lender.set(asked)
+    _delays_ms.set(delays_ms)
     try:
         yield
     finally:
@@ -64,7 +70,9 @@ def send_on_own_connection(name: str, message: HttpMessage) -> Exchange:
             "or pass `connections` to the sandbox."
         )
     end_by_ms = _request_deadline_ms(asked)
-    return http_transport.send_http_request(asked.own_connection, message, end_by_ms, end_by_ms)
+    exchange = http_transport.send_http_request(asked.own_connection, message, end_by_ms, end_by_ms)
+    _delays_ms.get().append(exchange.retry_after_ms)
+    return exchange
 
 
 def own_credentials() -> list[str]:

@@ -28,9 +28,10 @@ from amends.compensators.settings import CompensatorSettings
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.contract import MCP, lane_of
 from amends.schemas.payload.encrypted import encrypted_parameters
-from amends.tools.contracts.ready_made import find_ready_made, ready_made_among
+from amends.tools.contracts.ready_made import PACKAGE, find_ready_made, ready_made_among
 from amends.tools.contracts.sources import is_file
 from amends.tools.definition.handlers import qualified_name
+from amends.tools.definition.tool import Tool
 from amends.tools.errors import NoHandler
 from amends.tools.lanes import describe_missing_lane, find_needed_lane
 from amends.tools.overrides.contract_file import read_contract_file
@@ -102,6 +103,10 @@ def lanes_to_serve(kafka: KafkaSettings, settings: CompensatorSettings, tools: H
                 f"{', '.join(tools.lanes) or 'none'}): name the modules that declare its tools, or the connections of "
                 "its requests (AMENDS_COMPENSATOR__CONNECTIONS__…)"
             )
+    for tool in (tool for tool in tools if _is_of_resource(tool) and lane_of(tool.contract) in lanes):
+        if (name := tool.name.partition(".")[0]) not in settings.connections:
+            variable = f"AMENDS_COMPENSATOR__CONNECTIONS__{name.upper()}__"
+            raise SettingsWrong(f"the undo of {tool.name} needs a connection: set {variable}URL and {variable}TOKEN")
     needing = [tool.name for tool in tools if encrypted_parameters(tool.contract) and lane_of(tool.contract) in lanes]
     if needing and settings.decryption_keys is None:
         raise SettingsWrong(
@@ -114,6 +119,10 @@ def lanes_to_serve(kafka: KafkaSettings, settings: CompensatorSettings, tools: H
         else:
             log.warning("%s", describe_missing_lane(lane, names, kafka.lanes))
     return lanes
+
+
+def _is_of_resource(tool: Tool) -> bool:
+    return tool.undo is not None and getattr(tool.undo.shape.function, "__module__", "") == f"{PACKAGE}.rest.handlers"
 
 
 def _list_tools_on(lane: str, tools: HandlerRegistry) -> list[str]:
@@ -129,7 +138,9 @@ def _default_lanes(kafka: KafkaSettings, settings: CompensatorSettings, tools: H
     secret = {lane_of(tool.contract) for tool in tools if encrypted_parameters(tool.contract)}
     usable = set(kafka.lanes) - (secret if settings.decryption_keys is None else set())
     lanes = tuple(lane for lane in tools.lanes if lane in needed or lane in usable) or tools.lanes
-    for lane in sorted(set(tools.lanes) - set(lanes)):
+    connected = {lane for lane, connection in tools.request_lanes.items() if connection in settings.connections}
+    lanes += tuple(sorted((connected & usable) - set(lanes)))
+    for lane in sorted({*tools.lanes, *connected} - set(lanes)):
         why = f"it needs {SETTING}" if lane in kafka.lanes else "it is not in AMENDS_KAFKA__LANES"
         log.warning("the lane %r of an imported tool is not served, because %s", lane, why)
     return lanes

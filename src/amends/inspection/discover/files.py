@@ -83,18 +83,20 @@ def accept(source: Path, names: Sequence[str] | None, target: Path) -> list[str]
     except ContractError as error:
         raise DiscoveryError(error.message.replace("contracts[0]", str(source))) from None
     existing = read_contract_file(target).value if target.exists() else {}
-    if not isinstance(existing, Mapping) or existing.keys() - {"tools"}:
-        raise DiscoveryError(f"{target} is not a contract file, which has only `tools` at the top level")
+    if not isinstance(existing, Mapping) or existing.keys() - {"tools", "resources"}:
+        raise DiscoveryError(
+            f"{target} is not a contract file, which has only `tools` and `resources` at the top level"
+        )
     before = mapping(existing.get("tools"))
     if taken := [name for name in chosen if name in before and before[name] != chosen[name]]:
         raise DiscoveryError(f"{target} already has another contract for {taken[0]}; remove it there, or leave it out")
     if added := {name: contract for name, contract in chosen.items() if name not in before}:
-        _add(target.resolve(), before, added)
+        _add(target.resolve(), existing, added)
     return list(chosen)
 
 
-def _add(target: Path, before: Mapping[str, Any], added: Mapping[str, Any]) -> None:
-    wanted = {"tools": {**before, **added}}
+def _add(target: Path, existing: Mapping[str, Any], added: Mapping[str, Any]) -> None:
+    wanted = {**existing, "tools": {**mapping(existing.get("tools")), **added}}
     draft = target.with_name(f".draft-{target.name}")
     try:
         if target.suffix.lower() == ".json":

@@ -273,7 +273,7 @@ class Exchange:
         image = self._redact(image)
         if len(self._redactor.found) == found:
             return image
-        undo = self._tool.undo
-        if undo is None or not getattr(undo.shape.function, "__module__", "").startswith(f"{PACKAGE}."):
+        module = getattr(self._tool.undo and self._tool.undo.shape.function, "__module__", "")
+        if self._tool.contract.undo is not None and not module.startswith(f"{PACKAGE}."):
             raise LookupError("the value holds a secret; leave it out with `capture.output`, or list it in `keep`")
         return json.loads(json.dumps(image, default=lambda _: HIDDEN_TEXT))  # ready-made undos never write this text

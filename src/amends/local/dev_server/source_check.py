@@ -25,6 +25,7 @@ class SourceReport:
     """The lanes of the tools, the files to watch, and why the modules cannot be loaded, if they cannot."""
 
     lanes: list[str] = field(default_factory=list)
+    request_lanes: list[str] = field(default_factory=list)  # of the HTTP and MCP undos in files
     files: list[str] = field(default_factory=list)
     problem: str = ""
 
@@ -38,7 +39,7 @@ def check_sources(modules: Sequence[str]) -> SourceReport:
             registry.load(modules)
         finally:
             files.update(_imported_files())
-        report.lanes = list(registry.lanes)
+        report.lanes, report.request_lanes = list(registry.lanes), list(registry.request_lanes)
         _add_lazy_imports(files)
     except BaseException as error:  # a module may call `sys.exit`
         frames = [

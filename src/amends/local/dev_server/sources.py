@@ -50,7 +50,9 @@ class Sources:
         if not (connects or self.modules):
             return []
         # HTTP and MCP undos need no loaded tool, and use the lane `default` unless their contract names another.
-        return sorted(set(chosen) or {*self.report.lanes, *(["default"] if connects else [])})
+        return sorted(
+            set(chosen) or {*self.report.lanes, *(["default", *self.report.request_lanes] if connects else [])}
+        )
 
     def changed(self) -> list[Path]:
         return sorted(file for file, stamp in self._read_stamps().items() if stamp != self._stamps.get(file))

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import logging
 import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
@@ -34,6 +35,7 @@ from amends.tools.definition.agent_rules import parse_agent_rules
 from amends.tools.definition.options import parse_end_of_run
 from amends.tools.definition.signature import AnyCallable
 from amends.tools.definition.tool import BoundCall, Tool
+from amends.tools.definition.validation import find_blind_restore
 from amends.tools.errors import ContractError
 from amends.tools.overrides.checks import parse_checks
 
@@ -238,6 +240,8 @@ def _merge_checks(tool: Tool, entry: Entry) -> None:
 
 def _check_request_contract(location: str, contract: Contract, request: RequestContract) -> None:
     where = f"{location}: {contract.tool_name}"
+    if warning := find_blind_restore(contract):
+        logging.getLogger(__name__).warning("%s: %s", location, warning)
     if contract.repeatable:
         raise ContractError(f"{where}: equal requests are always separate steps. Remove `repeatable`.")
     for text in (*contract.resources, *(contract.undo.arguments.values() if contract.undo else ())):

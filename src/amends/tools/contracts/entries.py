@@ -1,8 +1,9 @@
 """The entries of a contract file or mapping. The format is that of the override file, with Python handlers added.
 
-The only top-level key is `tools`, which maps names or patterns to entries. A Python handler is written as `python:
-"module:function"` beside its options, and a capture's `writes` can be `{python: "module:function"}` too. A missing
-handler, or an argument that the tool's schema lacks, is rejected at the start, with its file and line.
+The top-level key `tools` maps names or patterns to entries, and `resources` declares REST resources. A Python handler
+is written as `python: "module:function"` beside its options, and a capture's `writes` can be `{python:
+"module:function"}` too. A missing handler, or an argument that the tool's schema lacks, is rejected at the start, with
+its file and line.
 
 In a name, write a space as `_`. `input` is the model's arguments, with the defaults of the tool's schema filled in. A
 capture or preflight can be a coroutine function only if the agent calls the tool asynchronously.
@@ -44,6 +45,8 @@ from amends.tools.overrides.request_spec import require_mapping
 
 LOCAL_OPTIONS = (*ARGUMENT_OPTIONS, *END_OF_RUN)
 """The options that are not part of the recorded contract."""
+
+RESOURCES = "resources"
 
 _UNDOS = ("undo", "restore")
 _OF_UNDO = ("window", "residue")
@@ -140,7 +143,8 @@ def entries_of(file: ContractFile, source: str) -> list[Entry]:
     for key in top:
         if key != "tools":
             where = f"{source}:{file.lines[key,]}" if (key,) in file.lines else source
-            raise ContractError(f"{where}: {key!r} is not known at the top level. Put each contract under `tools`.")
+            remedy = "Give it to `intercept` instead." if key == RESOURCES else "Put each contract under `tools`."
+            raise ContractError(f"{where}: {key!r} is not known at the top level. {remedy}")
     tools = require_mapping(f"{first_line}: tools", top.get("tools", {}))
     return [_checked(Entry(name, spec, source, file.lines)) for name, spec in tools.items()]
 

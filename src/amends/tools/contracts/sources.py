@@ -12,16 +12,19 @@ from types import ModuleType
 from typing import Any
 
 from amends.tools.contracts.declaration import ToolContract
-from amends.tools.contracts.entries import Declaration, Entry, declaration_of, entries_of
-from amends.tools.contracts.ready_made import ContractSet, find_ready_made
+from amends.tools.contracts.entries import RESOURCES, Declaration, Entry, declaration_of, entries_of
+from amends.tools.contracts.ready_made import PACKAGE, ContractSet, find_ready_made
 from amends.tools.definition.declared import declared_contracts, with_submodules
 from amends.tools.definition.signature import AnyCallable
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import ContractError
 from amends.tools.overrides.contract_file import ContractFile, read_contract_file
 
-ContractSource = str | os.PathLike[str] | ModuleType | Mapping[str, Any] | ToolContract | AnyCallable
-"""A module or its name, the path of a file, a mapping in the file's format, a contract, or a decorated tool."""
+ContractSource = (
+    str | os.PathLike[str] | ModuleType | Mapping[str, Any] | ToolContract | tuple[ToolContract, ...] | AnyCallable
+)
+"""A module or its name, the path of a file, a mapping in the file's format, a contract, those of a resource, or a
+decorated tool."""
 
 
 @dataclass(slots=True)
@@ -42,6 +45,10 @@ class LoadedSources:
         self.declarations[tool.name] = declaration
 
     def read(self, file: ContractFile, source: str) -> None:
+        if isinstance(file.value, Mapping) and RESOURCES in file.value:
+            for declared in importlib.import_module(f"{PACKAGE}.rest.declaration").read_resources(file, source):
+                self.declare(Declaration(declared))
+            file = ContractFile({key: value for key, value in file.value.items() if key != RESOURCES}, file.lines)
         for entry in entries_of(file, source):
             if entry.python_handlers:
                 self.declare(declaration_of(entry))
@@ -67,7 +74,8 @@ def load_sources(sources: Iterable[ContractSource]) -> LoadedSources:
         ImportError: A module cannot be imported. Exceptions from the module's own code also pass through.
     """
     loaded = LoadedSources()
-    given = [(source, find_ready_made(source)) for source in sources]
+    flat = (each for source in sources for each in (source if isinstance(source, tuple) else [source]))
+    given = [(source, find_ready_made(source)) for source in flat]
     for each in {found.name: found for _, found in given if found}.values():  # first, so that other files override them
         loaded.ready_made.append(each)
         loaded.read(ContractFile(each.contents, {}), each.source)

@@ -64,8 +64,8 @@ def _compile(where: str, option: str, value: object) -> re.Pattern[str]:
         )
     try:
         pattern = re.compile(value)
-    except re.error as error:
-        raise ContractError(f"{where}: {option}={value!r} is not a valid regular expression: {error}.") from None
+    except (re.error, RecursionError, OverflowError) as error:
+        raise ContractError(f"{where}: {option}={value[:100]!r} is not a valid regular expression: {error}.") from None
     if pattern.match(""):
         raise ContractError(
             f"{where}: {option}={value!r} also matches an empty result. Give the words with which the text begins."

@@ -2,8 +2,8 @@
 
 After a response with `Retry-After`, in seconds or as a date, the next undo, probe or verify request of that step waits
 at least that long, up to an hour. An invalid value is ignored. The delay does not extend `retry_within`, `key_ttl` or
-the undo window. A Python handler asks for one with `NotUndone("busy", retry_after="90s")`, and can pass the header's
-value unchanged. `Unknown`, `Accepted` and `StillThere` take the same argument.
+the undo window. This includes the response in a client's exception that a Python handler raises. A handler can also ask
+for a delay with `NotUndone("busy", retry_after="90s")`. `Unknown`, `Accepted` and `StillThere` take the same argument.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import contextlib
 import math
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
+from typing import Any
 
 from amends.schemas.rules.retries import RETRY_AFTER_MAX_MS
 from amends.tools.definition.durations import duration_ms
@@ -33,6 +34,15 @@ def header_delay_ms(values: list[str], date: str | None, now: datetime) -> int:
     """
     sent = _http_date(date or "") or now
     return max((delay_ms(value, sent) for value in values), default=0)
+
+
+def error_delay_ms(error: BaseException, now: datetime) -> int:
+    """Return the delay that the response in the exception of a common client or SDK asks for, or 0."""
+    with contextlib.suppress(Exception):  # an attribute may be a property, or anything but headers
+        headers: Any = getattr(getattr(error, "response", None), "headers", None) or getattr(error, "headers", {})
+        found = {name.lower(): value for name, value in headers.items()}
+        return header_delay_ms([found.get("retry-after", "")], found.get("date"), now)
+    return 0
 
 
 def _seconds(value: object, now: datetime) -> float:

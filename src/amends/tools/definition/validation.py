@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from jmespath.exceptions import JMESPathError
 
-from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency, UndoTerms, lane_of
+from amends.schemas.contract import COMPARE, HTTP, Contract, Effect, Idempotency, UndoTerms, lane_of
 from amends.schemas.payload.codec import SecretDigest
 from amends.tools.arguments.amounts import amount_expressions
 from amends.tools.arguments.call_conditions import ALWAYS, NEVER
@@ -353,9 +353,20 @@ def problems(tool: ToolDeclaration) -> list[str]:
                 f"{tool.name} has no probe and cannot be re-sent without {', '.join(injected)}, which is not recorded: "
                 "a call with an unknown outcome may need an operator"
             )
-    if unconfirmed := find_unconfirmed_undo(contract, tool.undo):
-        found.append(unconfirmed)
-    return found
+    return [*found, *filter(None, (find_unconfirmed_undo(contract, tool.undo), find_blind_restore(contract)))]
+
+
+def find_blind_restore(contract: Contract) -> str | None:
+    """Return the warning for a request that writes a before-image back without reading the present value, or None."""
+    undo = contract.undo
+    if undo is None or undo.kind != HTTP or contract.restores == COMPARE:
+        return None
+    if not any(path[:1] == ("captured",) for text in undo.arguments.values() for path in paths_read(text)):
+        return None
+    return (
+        f"the undo of {contract.tool_name} sends its before-image without comparing, so it overwrites a later change "
+        "by another writer. Declare the object under `resources` instead"
+    )
 
 
 def _crash_warnings(name: str, contract: Contract, undo: UndoTerms, predicts: bool) -> Iterator[str]:

@@ -1,0 +1,35 @@
+"""Compare a whole object with what a call left. Every field counts unless it is listed as ignored. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from amends.integrations.catalog.service import Json
+
+_EMPTY: tuple[Any, ...] = (None, "", [], {})
+
+
+def without_fields(value: Any, paths: Collection[str]) -> Any:
+    """Return a value without some fields. "user.followers" names a field of an object, or of each item of a list."""
+    if isinstance(value, list):
+        return [without_fields(each, paths) for each in value]
+    if not isinstance(value, dict) or not paths:
+        return value
+    return {
+        name: without_fields(part, [path.removeprefix(f"{name}.") for path in paths if path.startswith(f"{name}.")])
+        for name, part in value.items()
+        if name not in paths
+    }
+
+
+def find_differences(one: Json, other: Json) -> list[str]:
+    """Return the paths of the fields that differ. A missing field equals an empty one."""
+    paths = []
+    for name in sorted(one.keys() | other.keys()):
+        left, right = one.get(name), other.get(name)
+        if isinstance(left, dict) and isinstance(right, dict):
+            paths += [f"{name}.{path}" for path in find_differences(left, right)]
+        elif left != right and not (left in _EMPTY and right in _EMPTY):
+            paths.append(name)
+    return paths

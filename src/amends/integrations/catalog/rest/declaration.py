@@ -1,0 +1,201 @@
+"""Check the declaration of a resource, and derive its contracts."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NotRequired, TypedDict, Unpack
+
+import jmespath
+from jmespath.exceptions import JMESPathError
+
+from amends.integrations.catalog.rest.handlers import Creation, Deletion, Update
+from amends.integrations.catalog.rest.resource import GONE, PARAMETER, Resource
+from amends.integrations.catalog.service import ChangedSince, NeedsOperatorError, NoEffectError
+from amends.schemas.contract import Effect
+from amends.tools.contracts.declaration import ToolContract
+from amends.tools.contracts.entries import RESOURCES
+from amends.tools.contracts.url_patterns import parse_url_pattern
+from amends.tools.definition.declared import remember_contract
+from amends.tools.definition.options import UndoOptions, refuse_unknown
+from amends.tools.errors import ContractError
+from amends.tools.overrides.contract_file import ContractFile
+from amends.tools.overrides.request_spec import require_mapping
+
+Locate = Callable[..., str]
+"""Returns `file:line` of an option, or without one, that of the resource."""
+
+_NAME = re.compile(r"[a-z][a-z0-9_]*(\.\w+)+", re.ASCII)
+_ORIGIN = re.compile(r"\w+://[^/]*")
+_ERRORS: UndoOptions = {"refused_by": (NoEffectError,), "refused_for_good_by": (NeedsOperatorError, ChangedSince)}
+
+
+class ResourceOptions(TypedDict):
+    """The options of a resource, in `resource` or under `resources` in a contract file.
+
+    Only `collection` and `referenced_by` are required.
+
+    Attributes:
+        collection: The URL to which a POST creates an object. `{name}` matches within one path segment.
+        referenced_by: The lists that must be empty before an object is deleted, or `[]` if nothing can refer to one.
+            Each is a path, in which `{name}` is a parameter of `item` or a field of the object. `{url: ..., items:
+            ...}` selects the list from the response with JMESPath. Only its first page is read.
+        item: The URL of one object, whose last parameter is named after the id's field. The default is the collection
+            with `/{id}`.
+        ignore: The fields that the service changes by itself, such as `updated_at` or `author.followers`. amends does
+            not see anyone's change to them.
+        envelope: The key under which responses hold the object, such as `data`. An undo wraps its request if the call
+            did.
+        as_sent: For each field that a request takes in another form than a response shows, the JMESPath expression
+            that converts it, as in `{assignee: assignee.login}`.
+        update: The method of a partial update: `PATCH`, which is the default, or `POST`. PUT is always covered.
+        send_whole: Whether a restore must send all fields, because an update clears those that it leaves out.
+        create: Further options for the `request` of a create, such as `key_header` or `existed_when`.
+        redact: Further names of secret fields.
+        keep: The names of fields that only look secret.
+    """
+
+    collection: str
+    referenced_by: Sequence[str | Mapping[str, str]]
+    item: NotRequired[str]
+    ignore: NotRequired[Sequence[str]]
+    envelope: NotRequired[str]
+    as_sent: NotRequired[Mapping[str, str]]
+    update: NotRequired[str]
+    send_whole: NotRequired[bool]
+    create: NotRequired[Mapping[str, Any]]
+    redact: NotRequired[Sequence[str]]
+    keep: NotRequired[Sequence[str]]
+
+
+def resource(name: str, **options: Unpack[ResourceOptions]) -> tuple[ToolContract, ...]:
+    """Declare a REST resource.
+
+    Import `resource` from `amends.integrations`, and pass its result, or the module that calls it, as one of
+    `contracts`. An entry under `tools` can give one of the derived contracts further options, such as `approval`.
+
+    Args:
+        name: Such as "crm.contact". Its first part names the compensator's connection and lane. The contracts have this
+            name with `.create`, `.update`, `.replace` (for PUT) and `.delete`.
+        options: As under `resources` in a contract file.
+
+    Raises:
+        ContractError: The declaration is invalid.
+    """
+    caller = inspect.stack(0)[1]
+    contracts = _declare(name, options, lambda *_: f"{caller.filename}:{caller.lineno}")
+    for each in contracts:
+        remember_contract((each.tool.name, each.tool.location), each)
+    return contracts
+
+
+def read_resources(file: ContractFile, source: str) -> Iterator[ToolContract]:
+    """Yield the contracts of a file's `resources`. Raises ContractError."""
+
+    def locate(*keys: str) -> str:
+        path = (RESOURCES, *keys)
+        return next((f"{source}:{file.lines[path[:n]]}" for n in (3, 2, 1) if path[:n] in file.lines), source)
+
+    for name, options in require_mapping(
+        f"{locate()}: resources", require_mapping(source, file.value)[RESOURCES]
+    ).items():
+        yield from _declare(name, options, functools.partial(locate, name))
+
+
+def _declare(name: str, given: object, locate: Locate) -> tuple[ToolContract, ...]:
+    options = require_mapping(f"{locate()}: {name}", given)
+    of = _parse(name, options, lambda option="": f"{locate(option)}: {name}{option and '.'}{option}")
+    secrets = {"redact": of.redact, "keep": of.keep}
+    read = {"url": "{base}" + PARAMETER.sub(r"{input.path.\1}", of.item), "absent_when": list(GONE)}  # has no query
+    on_item = {"url": of.origin + of.item, "capture": read, **secrets}
+
+    def build(action: str, effect: Effect, request: Mapping[str, Any], **more: Any) -> ToolContract:
+        order = (f"'{of.service.name}'",)  # small ids show no dependency, so all undos of a service keep their order
+        return ToolContract(
+            f"{name}.{action}", effect, {"request": request, "resources": order, **more}, locate(action)
+        )
+
+    creation, on_collection = Creation(of), {"method": "POST", "url": of.origin + of.collection, **secrets}
+    create = build("create", Effect.COMPENSABLE, on_collection | options.get("create", {}))
+    create.undo(deletes_data=True, idempotency="natural", **_ERRORS)(creation.undo)
+    create.verify(creation.verify)
+    delete = build("delete", Effect.IRREVERSIBLE, {"method": "DELETE", **on_item}, destroys_data=True)
+    delete.probe(Deletion(of).probe)
+    contracts = [create, delete]
+    for action, method in (("update", options.get("update", "PATCH")), ("replace", "PUT")):
+        update, contract = Update(of, method), build(action, Effect.COMPENSABLE, {"method": method, **on_item})
+        contract.undo(restores="handler", idempotency="natural", **_ERRORS)(update.undo_or_delete)
+        contract.verify(update.verify)
+        contract.probe(update.probe)
+        contracts.append(contract)
+    return tuple(contracts)
+
+
+def _parse(name: str, options: dict[str, Any], at: Callable[..., str]) -> Resource:
+    def require(option: str, holds: object, remedy: str) -> None:
+        if not holds:
+            raise ContractError(f"{at(option)} {remedy}.")
+
+    def texts(option: str) -> tuple[str, ...]:
+        given = options.get(option, ())
+        is_valid = isinstance(given, list | tuple) and all(isinstance(each, str) and each for each in given)
+        require(option, is_valid, "must be a list of the names of fields, such as [updated_at]")
+        return tuple(given)
+
+    def path(option: str, url: object) -> str:
+        found = url.removeprefix(origin) if isinstance(url, str) else ""
+        is_valid = re.fullmatch(r"/(?!/)[!-~]*", found) and not re.search("[{}#]", PARAMETER.sub("", found))
+        require(option, is_valid, f"must name a path at {origin}, without spaces and with parameters such as {{id}}")
+        return found
+
+    def expression(option: str, text: object) -> str:
+        try:
+            return str(jmespath.compile(text if isinstance(text, str) else "").expression)
+        except (JMESPathError, RecursionError):
+            raise ContractError(
+                f"{at(option)}: {text!r:.100} must be a JMESPath expression, such as user.id."
+            ) from None
+
+    def reference(given: object) -> tuple[str, str]:
+        each = require_mapping(
+            at("referenced_by"), {"url": given} if isinstance(given, str) else given, ("url", "items")
+        )
+        return path("referenced_by", each.get("url")), expression(
+            "referenced_by", each["items"]
+        ) if "items" in each else ""
+
+    require("", _NAME.fullmatch(name), "must be named after its connection and its kind, such as crm.contact")
+    for option in options:
+        refuse_unknown(at(option), {option: None}, ResourceOptions.__annotations__)
+    listed = parse_url_pattern(at("collection"), options.get("collection"))
+    origin, slash = _ORIGIN.findall(listed.text)[0], "/" * listed.text.endswith("/")
+    item = path("item", options.get("item", f"{listed.text.rstrip('/')}/{{id}}{slash}"))
+    names = parse_url_pattern(at("item"), origin + item).names
+    require("item", names and names[-1] not in listed.names, "must end with a parameter of its own, named after the id")
+    require(
+        "referenced_by",
+        isinstance(options.get("referenced_by"), list | tuple),
+        'must list what could refer to an object, as in ["/notes?contact={id}"], or be [] if nothing can',
+    )
+    require(
+        "update", options.get("update", "PATCH") in ("PATCH", "POST"), "must be PATCH or POST. PUT is always covered"
+    )
+    require("send_whole", isinstance(options.get("send_whole", False), bool), "must be true or false")
+    require("envelope", isinstance(options.get("envelope", ""), str), "must be the key that holds the object")
+    require("create", isinstance(options.get("create", {}), dict), "must be a mapping of the options of a `request`")
+    as_sent = require_mapping(at("as_sent"), options.get("as_sent", {}))
+    return Resource(
+        name,
+        origin,
+        path("collection", listed.text),
+        item,
+        referenced_by=tuple(map(reference, options["referenced_by"])),
+        ignore=texts("ignore"),
+        as_sent={field: expression("as_sent", text) for field, text in as_sent.items()},
+        envelope=options.get("envelope", ""),
+        send_whole=options.get("send_whole", False),
+        redact=texts("redact"),
+        keep=texts("keep"),
+    )
