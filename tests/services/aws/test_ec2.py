@@ -270,6 +270,29 @@ USES = {
     ),
     "a stop of an instance": (launch, lambda ec2, own: ec2.stop_instances(InstanceIds=[own])),
     "a tag on an instance": (launch, tag),
+    "another group of an instance": (
+        launch,
+        lambda ec2, own: ec2.modify_instance_attribute(InstanceId=own, Groups=[create_group(ec2)]),
+    ),
+    "another field of an instance": (
+        launch,
+        lambda ec2, own: ec2.modify_instance_attribute(InstanceId=own, SourceDestCheck={"Value": False}),
+    ),
+    "a route through an instance": (
+        launch,
+        lambda ec2, own: ec2.create_route(
+            RouteTableId=ec2.describe_route_tables()["RouteTables"][0]["RouteTableId"],
+            DestinationCidrBlock="0.0.0.0/0",
+            InstanceId=own,
+        ),
+    ),
+    "a group in a launch template": (
+        create_group,
+        lambda ec2, own: ec2.create_launch_template(
+            LaunchTemplateName=own, LaunchTemplateData={"SecurityGroupIds": [own]}
+        ),
+    ),
+    "another type of a volume": (create_volume, lambda ec2, own: ec2.modify_volume(VolumeId=own, VolumeType="st1")),
     "an attachment of a volume": (
         create_volume,
         lambda ec2, own: ec2.attach_volume(InstanceId=launch(ec2), VolumeId=own, Device="/dev/sdf"),

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Any
 
 from amends.integrations.catalog.service import Json
+from amends.schemas.payload.codec import contains_not_kept
 
 _EMPTY: tuple[Any, ...] = (None, "", [], {})
 
@@ -33,3 +34,16 @@ def find_differences(one: Json, other: Json) -> list[str]:
         elif left != right and not (left in _EMPTY and right in _EMPTY):
             paths.append(name)
     return paths
+
+
+def find_changes(reported: Json, found: Json, ignored: Collection[str]) -> list[str]:
+    """Return the paths of the fields that differ from a response which reports only some of an object's fields."""
+    reported = without_fields(reported, ignored)
+    return [path for path in find_differences(reported, found) if _is_reported(reported, path)]
+
+
+def _is_reported(value: Any, path: str) -> bool:
+    name, _, rest = path.partition(".")
+    if name not in value:
+        return False
+    return _is_reported(value[name], rest) if rest else not contains_not_kept(value[name])

@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from amends.integrations.catalog.aws.api import Api
-from amends.integrations.catalog.aws.ownership import OWN_TAG, ROUNDING_S, list_foreign_tags
+from amends.integrations.catalog.aws.ownership import OWN_TAG, ROUNDING_S, list_changes
 from amends.integrations.outgoing.boto.item_locks import find_workflow_id
 from amends.schemas.rules.data_flow import id_digest
 from amends.tools import Step
@@ -23,6 +23,19 @@ from amends.tools import Step
 Instance = Mapping[str, Any]
 
 _STOP_TIME = re.compile(r"\((\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)")  # as in "User initiated (2025-01-31 08:00:00 GMT)"
+_CHANGES_BY_ITSELF = (
+    *("State", "StateReason", "StateTransitionReason", "LaunchTime", "UsageOperationUpdateTime", "ProductCodes"),
+    *("PrivateDnsName", "PublicDnsName", "PublicIpAddress", "Ipv6Address", "CapacityReservationId", "Licenses"),
+    *(
+        "BlockDeviceMappings",
+        "NetworkInterfaces",
+        "SecondaryInterfaces",
+        "Placement.HostId",
+        "Placement.PartitionNumber",
+    ),
+    *("MetadataOptions.State", "Monitoring.State", "CurrentInstanceBootMode", "ElasticGpuAssociations"),
+)
+"""What settles after a launch, or changes with the workflow's own stop and start."""
 _REMEMBERED_MAX = 10_000
 _switches: OrderedDict[tuple[str, str], float] = OrderedDict()
 """In the agent: when each workflow last launched, started or stopped each instance."""
@@ -34,19 +47,25 @@ def list_additions(api: Api, step: Step, instance: Instance) -> list[str]:
     name = instance["InstanceId"]
     launched = next(each for each in step.output["Instances"] if each["InstanceId"] == name)
     addresses = api("describe_addresses", Filters=[{"Name": "instance-id", "Values": [name]}])["Addresses"]
+    tables = (table for page in api.pages("describe_route_tables") for table in page["RouteTables"])
+    routing = (table for table in tables if any(each.get("InstanceId") == name for each in table["Routes"]))
+    left = {"IamInstanceProfile": None, **_with_group_ids(launched)}
     found = [
-        *list_foreign_tags(instance, step.input, launched),
+        *list_changes(_with_group_ids(instance), step.input, left, _CHANGES_BY_ITSELF),
+        *(f"a route in {each['RouteTableId']}" for each in routing),
         *(f"the volume {each}" for each in _list_attached_volumes(api, step.input, instance)),
         *(f"the address {each.get('PublicIp')}" for each in addresses),
     ]
     if len(instance.get("NetworkInterfaces", ())) > max(1, len(launched.get("NetworkInterfaces", ()))):
         found.append("a network interface")
-    if launched.get("InstanceType") not in (None, instance.get("InstanceType")):
-        found.append("a new type")
     is_stopped = instance["State"]["Name"] in ("stopping", "stopped")
     if is_stopped and instance.get("StateReason", {}).get("Code") == "Client.UserInitiatedShutdown":
         found.append("a stop")
     return [f"{each} on {name}" for each in found]
+
+
+def _with_group_ids(instance: Instance) -> Instance:
+    return {**instance, "SecurityGroups": sorted(each["GroupId"] for each in instance.get("SecurityGroups", ()))}
 
 
 def remember_switch(ids: Iterable[str], at: float | None) -> None:
@@ -107,7 +126,8 @@ def _list_attached_volumes(api: Api, call: Mapping[str, Any], instance: Instance
     }
     if volumes.keys() - own:
         filters = [{"Name": "image-id", "Values": [instance["ImageId"]]}]
-        own.update(name for image in api("describe_images", Filters=filters)["Images"] for name in _list_devices(image))
+        images = api("describe_images", Filters=filters, IncludeDeprecated=True)["Images"]
+        own.update(name for image in images for name in _list_devices(image))
     if volumes.keys() - own and "LaunchTemplate" in call:
         template = {name: value for name, value in call["LaunchTemplate"].items() if name != "Version"}
         versions = [call["LaunchTemplate"].get("Version", "$Default")]

@@ -1,11 +1,12 @@
 """Handlers for creating EC2 volumes, security groups and their rules, and Elastic IP addresses.
 
-An undo removes the new resource, unless others have built on it, which opens `changed_since`:
+An undo removes the new resource. It opens `changed_since` instead if a field of the call's response has changed, or
+others have tagged the resource or built on it:
 
-- A security group is kept if they have added rules or tags, referred to the group, or used it.
-- New rules are kept if they have modified or tagged one.
-- A volume is kept if they have attached, resized or tagged it, or taken a snapshot.
-- An address is kept if they have associated or tagged it.
+- A security group is kept if they have added rules, used it, or named it in a group or in the latest or default version
+  of a launch template.
+- A volume is kept if they have attached it or taken a snapshot.
+- An address is kept if they have associated it.
 """
 
 from __future__ import annotations
@@ -16,14 +17,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.integrations.catalog.aws.api import Api
-from amends.integrations.catalog.aws.ownership import check_unused, count_lost_tries, list_foreign_tags, review_response
+from amends.integrations.catalog.aws.ownership import check_unused, count_lost_tries, list_changes, review_response
 from amends.integrations.catalog.aws.visibility import DELAY_S, note_time, read_settled
 from amends.integrations.outgoing.boto.locations import Finding, current_sender
 from amends.tools import Absent, InUse, NothingToUndo, NotUndone, Present, Step, StillThere, Undone, Unknown
 
 _CLOCK_SKEW_S = 300  # AWS rejects a request whose signature is further off
 _DELETED = ("deleting", "deleted")
-_RULE_FIELDS = ("IpProtocol", "FromPort", "ToPort", "CidrIpv4", "CidrIpv6", "PrefixListId", "Description")
 
 
 def read_volumes(**call: Any) -> dict[str, Any]:
@@ -73,13 +73,13 @@ def is_volume_deleted(step: Step) -> Undone | StillThere:
 
 
 def _list_volume_uses(step: Step) -> list[str]:
-    snapshots = _list(step.input, "describe_snapshots", "Snapshots", {"volume-id": step.output["VolumeId"]})
+    snapshots = _list(
+        step.input, "describe_snapshots", "Snapshots", {"volume-id": step.output["VolumeId"]}, OwnerIds=["self"]
+    )
     uses = [f"the snapshot {each['SnapshotId']}" for each in snapshots]
     for volume in _read_volume(step):
         uses += (f"an attachment to {each.get('InstanceId')}" for each in volume.get("Attachments", ()))
-        modified = (name for name in ("Size", "VolumeType") if step.output.get(name) not in (None, volume.get(name)))
-        uses += (f"a new {name}" for name in modified)
-        uses += list_foreign_tags(volume, step.input, step.output)
+        uses += list_changes(volume, step.input, step.output, ("State", "CreateTime", "Attachments", "KmsKeyId"))
     return uses
 
 
@@ -124,7 +124,8 @@ def delete_group(step: Step) -> Undone | InUse:
 
 def _list_group_uses(step: Step) -> list[str]:
     call, own = step.input, step.output["GroupId"]
-    uses = [tag for group in _read_group(step) for tag in list_foreign_tags(group, call, step.output)]
+    uses = [tag for group in _read_group(step) for tag in list_changes(group, call, step.output)]
+    uses += (f"the launch template {name}" for name in _list_templates_with(call, own))
     rules = _describe_rules({**call, "GroupId": own})
     uses += (f"the rule {each['SecurityGroupRuleId']}" for each in rules if not _is_default_rule(each))
     for group in _list(call, "describe_security_groups", "SecurityGroups", {}):
@@ -137,6 +138,13 @@ def _list_group_uses(step: Step) -> list[str]:
     interfaces = _list(call, "describe_network_interfaces", "NetworkInterfaces", {"group-id": own})
     apart = (each for each in interfaces if each.get("Attachment", {}).get("InstanceId") not in states)
     return [*uses, *(f"the network interface {each['NetworkInterfaceId']}" for each in apart)]
+
+
+def _list_templates_with(call: Mapping[str, Any], group: str) -> list[str]:
+    versions = _list(
+        call, "describe_launch_template_versions", "LaunchTemplateVersions", {}, Versions=["$Latest", "$Default"]
+    )
+    return sorted({each["LaunchTemplateName"] for each in versions if repr(group) in repr(each["LaunchTemplateData"])})
 
 
 def _is_default_rule(rule: Mapping[str, Any]) -> bool:
@@ -187,9 +195,8 @@ def _list_rule_changes(step: Step, ids: list[str]) -> list[str]:
     changes: list[str] = []
     for rule in _describe_rules(step.input):
         if (name := rule["SecurityGroupRuleId"]) in ids:
-            fields = (each for each in _RULE_FIELDS if (rule.get(each) or None) != (added[name].get(each) or None))
-            changes += (f"a new {each} of the rule {name}" for each in fields)
-            changes += list_foreign_tags(rule, step.input, added[name])
+            found = list_changes(rule, step.input, {"Description": "", **added[name]})
+            changes += (f"{each} of the rule {name}" for each in found)
     return changes
 
 
@@ -230,7 +237,8 @@ def release_address(step: Step) -> Undone | NotUndone | InUse:
     if own in addresses:
         if in_use := check_unused(f"the address {own}", lambda: _list_address_uses(step)):
             return in_use
-        Api("ec2", step.input["aws"])("release_address", AllocationId=own)
+        zone = {name: value for name, value in addresses[own].items() if name == "NetworkBorderGroup" and value}
+        Api("ec2", step.input["aws"])("release_address", AllocationId=own, **zone)
     if others := _list_possible_twins(step, addresses):
         return NotUndone(
             f"{own} was released, but botocore had repeated the request, and an earlier try may have allocated one of "
@@ -251,7 +259,7 @@ def is_address_released(step: Step) -> Undone | StillThere:
 def _list_address_uses(step: Step) -> list[str]:
     address = _list_addresses(step.input).get(step.output["AllocationId"], {})
     uses = ["an association"] if address.get("AssociationId") else []  # in a default VPC, a release would end it
-    return uses + list_foreign_tags(address, step.input, step.output)
+    return uses + list_changes(address, step.input, step.output) if address else []
 
 
 def _list_possible_twins(step: Step, addresses: Mapping[str, Any]) -> list[str]:
@@ -265,9 +273,11 @@ def _list_addresses(call: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     return {each["AllocationId"]: each for each in found if each.get("AllocationId")}
 
 
-def _list(call: Mapping[str, Any], method: str, field: str, filters: Mapping[str, Any]) -> list[dict[str, Any]]:
+def _list(
+    call: Mapping[str, Any], method: str, field: str, filters: Mapping[str, Any], **more: Any
+) -> list[dict[str, Any]]:
     given = [{"Name": name, "Values": [str(value)]} for name, value in filters.items() if value is not None]
-    return [each for page in Api("ec2", call["aws"]).pages(method, Filters=given) for each in page[field]]
+    return [each for page in Api("ec2", call["aws"]).pages(method, Filters=given, **more) for each in page[field]]
 
 
 def _find_among(ids: list[str], step: Step, noun: str) -> Absent | Unknown:

@@ -22,10 +22,11 @@ an `if_not_exists` that finds the call's value, or that another caller has delet
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
 from amends.integrations.catalog.aws.visibility import read_confirmed
+from amends.integrations.catalog.comparison import find_changes
 from amends.integrations.outgoing.boto.locations import Finding, current_sender
 from amends.tools import InUse, Step, current_step
 
@@ -36,6 +37,8 @@ OWN_TAG = "amends:switched-back"
 """The tag that one undo leaves on an instance for the undo of an earlier start or stop in the same workflow."""
 
 _NAMED_MAX = 10
+_NOT_FIELDS = ("Tags", "ResponseMetadata", "_response")
+_TAGS_OF_LAUNCH = "aws:ec2launchtemplate:"  # AWS's other tags show a use, as by an Auto Scaling group or a stack
 
 
 def is_forced() -> bool:
@@ -73,9 +76,17 @@ def check_unused(what: str, list_uses: Callable[[], list[str]], *, may_lag: bool
     return InUse(f"{what} was left as it is, because of changes since the call: {', '.join(uses[:_NAMED_MAX])}{more}")
 
 
+def list_changes(
+    resource: Mapping[str, Any], call: Mapping[str, Any], created: Mapping[str, Any], ignored: Collection[str] = ()
+) -> list[str]:
+    """Describe how an EC2 resource differs from the response to its creation, except in the `ignored` fields."""
+    changed = find_changes(dict(created), dict(resource), (*ignored, *_NOT_FIELDS))
+    return [*(f"a new {path}" for path in changed), *list_foreign_tags(resource, call, created)]
+
+
 def list_foreign_tags(resource: Mapping[str, Any], call: Mapping[str, Any], created: Mapping[str, Any]) -> list[str]:
-    """Describe the tags of an EC2 resource that neither its creation nor AWS gave it."""
+    """Describe the tags of a resource that its creation did not give it."""
     given: Iterable[Mapping[str, Any]] = [created, *call.get("TagSpecifications", ())]
     own = {(tag["Key"], tag.get("Value", "")) for each in given for tag in each.get("Tags", ())}
     tags = {(tag["Key"], tag.get("Value", "")) for tag in resource.get("Tags", ())} - own
-    return sorted(f"the tag {key!r}" for key, _ in tags if not key.startswith("aws:") and key != OWN_TAG)
+    return sorted(f"the tag {key!r}" for key, _ in tags if not key.startswith(_TAGS_OF_LAUNCH) and key != OWN_TAG)
