@@ -85,6 +85,23 @@ def test_a_message_that_others_use_is_kept_until_an_operator_forces_the_undo(cas
     assert slack.state() != shared
 
 
+@pytest.mark.parametrize(("event", "incidents"), [("added_to_project_v2", ["changed_since"]), ("subscribed", [])])
+def test_another_accounts_event_counts_as_use_unless_it_is_known_to_be_harmless(event, incidents, hub, protected):
+    with protected(hub) as sandbox, sandbox.failing_workflow():
+        number = hub.issue().number
+        with exempt():
+            repository(hub).get_issue(number).update()  # the mock's next event is by this account
+        hub.mock._log(hub.mock.issues[number], event)
+    assert kinds(sandbox) == incidents
+
+
+def test_an_edit_of_a_message_counts_even_if_slack_does_not_mark_it(slack, protected):
+    with protected(slack) as sandbox, sandbox.failing_workflow():
+        ts = slack.message()["ts"]
+        slack.mock.messages[ts]["blocks"] = [{"type": "divider"}]
+    assert (kinds(sandbox), ts in slack.mock.messages) == (["changed_since"], True)
+
+
 def test_a_token_that_cannot_read_replies_deletes_a_message_only_when_forced(slack, protected):
     slack.mock.can_read = False
     with protected(slack) as sandbox:

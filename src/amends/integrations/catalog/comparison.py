@@ -36,7 +36,7 @@ def find_differences(one: Json, other: Json) -> list[str]:
     return paths
 
 
-def find_changes(reported: Json, found: Json, ignored: Collection[str]) -> list[str]:
+def find_changes(reported: Json, found: Json, ignored: Collection[str] = ()) -> list[str]:
     """Return the paths of the fields that differ from a response which reports only some of an object's fields."""
     reported = without_fields(reported, ignored)
     return [path for path in find_differences(reported, found) if _is_reported(reported, path)]

@@ -1,7 +1,7 @@
 """Handlers for creating a DynamoDB table.
 
-The undo deletes the table. It opens `changed_since` instead if the table has items, or new indexes, tags, streams,
-replicas or an expiry attribute.
+The undo deletes the table. It opens `changed_since` instead if a setting in the call's response has changed, or the
+table has items, or new indexes, tags, streams, replicas or an expiry attribute.
 """
 
 from __future__ import annotations
@@ -11,9 +11,21 @@ from typing import Any
 
 from amends.integrations.catalog.aws.api import Api
 from amends.integrations.catalog.aws.ownership import check_unused, list_foreign_tags
+from amends.integrations.catalog.comparison import find_changes
 from amends.tools import Absent, AlreadyUndone, InUse, Present, Step, StillThere, Undone, Unknown
 
 _MAY_BE_ELSEWHERE = "it is missing, or these credentials belong to another account"
+_CHANGES_BY_ITSELF = (
+    *("TableStatus", "CreationDateTime", "ItemCount", "TableSizeBytes", "WarmThroughput", "SSEDescription.Status"),
+    *(
+        "AttributeDefinitions",
+        "GlobalSecondaryIndexes",
+        "LocalSecondaryIndexes",
+        "LatestStreamArn",
+        "LatestStreamLabel",
+    ),
+    *("ProvisionedThroughput.NumberOfDecreasesToday", "BillingModeSummary.LastUpdateToPayPerRequestDateTime"),
+)
 
 
 def read_table(**call: Any) -> dict[str, bool]:
@@ -39,7 +51,7 @@ def delete_table(step: Step) -> Undone | AlreadyUndone | InUse:
             return check_unused("the table", lambda: [_MAY_BE_ELSEWHERE], may_lag=False) or AlreadyUndone()
         return AlreadyUndone("the table no longer exists")
     api, name = Api("dynamodb", step.input["aws"]), step.input["TableName"]
-    if in_use := check_unused(f"the table {name}", lambda: _list_uses(api, step.input), may_lag=False):
+    if in_use := check_unused(f"the table {name}", lambda: _list_uses(api, step.input, step.output), may_lag=False):
         return in_use
     api("delete_table", TableName=name)
     return Undone()
@@ -50,7 +62,7 @@ def is_table_deleted(step: Step) -> Undone | StillThere:
     return StillThere() if _is_there(step) else Undone()
 
 
-def _list_uses(api: Api, call: Mapping[str, Any]) -> list[str]:
+def _list_uses(api: Api, call: Mapping[str, Any], created: Mapping[str, Any]) -> list[str]:
     table = _describe(call) or {}
     if table.get("TableStatus") == "CREATING":  # it cannot be read or changed yet
         return []
@@ -68,7 +80,8 @@ def _list_uses(api: Api, call: Mapping[str, Any]) -> list[str]:
             "AttributeName"
         ),
     }
-    return [text for text, is_so in uses.items() if is_so] + list_foreign_tags(tags, {}, call)
+    changed = [f"a new {path}" for path in find_changes(created["TableDescription"], table, _CHANGES_BY_ITSELF)]
+    return [text for text, is_so in uses.items() if is_so] + changed + list_foreign_tags(tags, {}, call)
 
 
 def _is_there(step: Step) -> bool:

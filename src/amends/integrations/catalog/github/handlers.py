@@ -5,8 +5,9 @@ even if it comes from a bot or from the same account, because other workflows us
 nothing and opens a `changed_since` incident, for which earlier steps in the same repository wait. A check is not a
 lock, so it misses work that arrives between it and the undo.
 
-- An issue is closed, because the REST API cannot delete it. It is kept open if it has comments, edits, new labels or
-  assignees, or sub-issues, or someone's open issue or pull request refers to it.
+- An issue is closed, because the REST API cannot delete it. It is kept open if a field of the call's response has
+  changed, it has comments or sub-issues, or its timeline has another account's event. Mentions, subscriptions,
+  deployments and references from closed issues do not count.
 - A pull request is closed. It is kept open for the same reasons, or if it has reviews or new commits, or was made from
   an issue. A merged one needs an operator.
 - A comment is deleted, unless it was edited or has reactions.
@@ -19,6 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+from amends.integrations.catalog.comparison import find_changes
 from amends.integrations.catalog.creations import Candidate, judge_candidates, search_from
 from amends.integrations.catalog.github.api import (
     GITHUB,
@@ -41,8 +43,21 @@ from amends.tools.runner import current_step
 from amends.tools.step import Step
 
 _NEWEST_FIRST = {"state": "all", "sort": "created", "direction": "desc"}
-_EDITABLE = ("title", "body", "labels", "assignees", "milestone", "base", "draft")
-_WORK_EVENTS = ("labeled", "assigned", "milestoned", "renamed", "reopened", "ready_for_review", "connected", "pinned")
+_IGNORED = (
+    *("_response", "_links", "url", "updated_at", "closed_at", "closed_by", "state_reason", "author_association"),
+    *("assignee", "comments", "review_comments", "reactions", "sub_issues_summary", "performed_via_github_app"),
+    *("head", "commits", "additions", "deletions", "changed_files", "requested_reviewers", "requested_teams"),
+    *("mergeable", "mergeable_state", "rebaseable", "merge_commit_sha"),
+)
+"""The fields that GitHub or the workflow's own undone steps change, and those that have a check of their own."""
+_HARMLESS_EVENTS = (
+    "mentioned",
+    "subscribed",
+    "unsubscribed",
+    "committed",
+    "deployed",
+    "deployment_environment_changed",
+)
 
 
 def _judge(step: Step, listed: Iterable[Json], *names: str, branch: str = "") -> Present | Absent | Unknown:
@@ -92,13 +107,16 @@ def _find_edit(step: Step, found: Json) -> str | None:
     if not isinstance(step.output, dict):
         return "the call's response was not recorded, so later edits cannot be ruled out"
     is_untouched = found.get("updated_at") == found["created_at"]
-    changed = [
-        name
-        for name, value in step.output.items()
-        if name in _EDITABLE and as_parameter(name, value) != as_parameter(name, found.get(name))
-        if not (is_untouched and contains_not_kept(value))
-    ]
+    names = [name for name in step.output if name not in _IGNORED and not name.endswith("_url")]
+    hidden = [] if is_untouched else [name for name in names if contains_not_kept(step.output[name])]
+    left, now = ({name: _identify(name, each.get(name)) for name in names} for each in (step.output, found))
+    changed = [*find_changes(left, now), *hidden]
     return f"its {', '.join(changed)} changed since the call" if changed else None
+
+
+def _identify(name: str, value: Any) -> Any:
+    """Return the name or number of an embedded object that has one, because its other fields are not the call's."""
+    return value if contains_not_kept(value) or (plain := as_parameter(name, value)) is None else plain
 
 
 def _find_work_on_issue(step: Step, found: Json) -> str | None:
@@ -120,7 +138,7 @@ def _find_work_on_issue(step: Step, found: Json) -> str | None:
 def _is_work(event: Json) -> bool:
     if event["event"] == "cross-referenced":
         return bool(event["source"]["issue"]["state"] == "open")
-    return event["event"] in _WORK_EVENTS
+    return event["event"] not in _HARMLESS_EVENTS
 
 
 def _find_work_on_pull(step: Step, found: Json) -> str | None:

@@ -167,9 +167,9 @@ def _find_work(step: Step, message: Json) -> str | None:
         return "it has reactions"
     if message.get("pinned_to"):
         return "it is pinned"
-    if "edited" not in message:
-        return None
     posted = step.output.get("message") if isinstance(step.output, dict) else None
+    if "edited" not in message and (not posted or contains_not_kept(posted)):  # an update of blocks may not set it
+        return None
     sent = sent_fields(step).get("attachments")
     # Slack adds link previews as attachments by itself.
     attachments = [each for each in message.get("attachments") or () if not each.keys() & {"from_url", "original_url"}]

@@ -35,16 +35,18 @@ from amends.tools.step import Step
 ENDED = ("canceled", "incomplete_expired")
 UNPAID = ("open", "uncollectible")
 
-# For a field in one of the first lists, the request shows the value. Stripe fills in those of the second lists.
+# The request shows the value of a field that is stored as sent. The ignored fields are those that Stripe or the
+# workflow's own undone steps change, and those that have a check of their own.
 _CUSTOMER_AS_SENT = ("address", "description", "email", "metadata", "name", "phone", "preferred_locales", "shipping")
-_CUSTOMER_FILLED = (
-    *("balance", "business_name", "default_source", "discount", "individual_name", "invoice_prefix"),
-    *("invoice_settings", "tax_exempt"),
+_CUSTOMER_IGNORED = (
+    *("currency", "default_currency", "delinquent", "next_invoice_sequence", "account_balance", "customer_account"),
+    *("sources", "cards", "subscriptions", "tax_ids"),
 )
 _SUBSCRIPTION_AS_SENT = ("description", "metadata")
-_SUBSCRIPTION_FILLED = (
-    *("cancel_at", "cancel_at_period_end", "collection_method", "days_until_due", "default_source", "discounts"),
-    *("default_payment_method", "pause_collection", "schedule", "trial_end"),
+_SUBSCRIPTION_IGNORED = (
+    *("status", "current_period_start", "current_period_end", "billing_cycle_anchor", "start", "trial_start"),
+    *("latest_invoice", "pending_setup_intent", "next_pending_invoice_item_invoice", "presentment_details"),
+    *("canceled_at", "ended_at", "cancellation_details", "discount", "items", "plan", "quantity"),
 )
 
 
@@ -68,7 +70,7 @@ def uses_of_customer(step: Step, customer: Json) -> Iterator[str]:
     for each in subscriptions:
         if each["status"] not in ENDED:
             yield f"{id} has the subscription {each['id']}, which is {each['status']}"
-    changed = _changed_fields(step, customer, _CUSTOMER_AS_SENT, _CUSTOMER_FILLED)
+    changed = _changed_fields(step, customer, _CUSTOMER_AS_SENT, _CUSTOMER_IGNORED)
     if RESPONSE not in recorded_output(step) and customer.get("balance", 0) != int(
         sent_fields(step).get("balance") or 0
     ):
@@ -84,7 +86,7 @@ def uses_of_customer(step: Step, customer: Json) -> Iterator[str]:
         if not each.get("payment_intent") and Share(stripe, each, "").left:
             yield f"{id} has the charge {each['id']}"
     for each in list_all(stripe, "invoices", owned):
-        is_one_off = not (each.get("subscription") or each.get("parent"))
+        is_one_off = _subscription_of(each) is None
         if each["status"] in UNPAID or (is_one_off and each["status"] != "void"):
             yield f"{id} has the invoice {each['id']}, which is {each['status']}"
     yield from _uses_of_billing(step, stripe, customer)
@@ -155,7 +157,7 @@ def uses_of_subscription(step: Step, subscription: Json, invoice: Json | None) -
     if latest != (invoice and invoice["id"]):
         yield f"{id} has been billed again, with the invoice {latest}"
     if not has_ended:
-        changed = _changed_fields(step, subscription, _SUBSCRIPTION_AS_SENT, _SUBSCRIPTION_FILLED)
+        changed = _changed_fields(step, subscription, _SUBSCRIPTION_AS_SENT, _SUBSCRIPTION_IGNORED)
         if _quantities(subscription) != _first_quantities(step):
             changed.append("items")
         if changed:
@@ -171,10 +173,10 @@ def uses_of_subscription(step: Step, subscription: Json, invoice: Json | None) -
 
 def _is_last_set_by_other(step: Step, subscription: Json) -> bool:
     """Return whether the latest request that changed a subscription's terms was neither the call nor an undo."""
-    terms = {*_SUBSCRIPTION_AS_SENT, *_SUBSCRIPTION_FILLED, "items"} - {"default_payment_method"}  # a payment sets it
+    no_terms = {*_SUBSCRIPTION_IGNORED, "default_payment_method"} - {"items"}  # a payment sets the method
     try:
         for event in list_events(step, subscription, ["customer.subscription.updated"]):
-            if request_of(event) and not terms.isdisjoint(event["data"].get("previous_attributes") or ()):
+            if request_of(event) and not no_terms.issuperset(event["data"].get("previous_attributes") or ()):
                 return key_of(event) != step.key and not str(key_of(event)).startswith(RESTORE_PREFIX)
     except NoEffectError as error:
         if error.status != 404 and not is_localstripe(error):
@@ -233,7 +235,7 @@ def _subscription_of(item: Json) -> object:
     return id_of(item.get("subscription") or details.get("subscription"))
 
 
-def _changed_fields(step: Step, found: Json, as_sent: Collection[str], filled: Collection[str]) -> list[str]:
+def _changed_fields(step: Step, found: Json, as_sent: Collection[str], ignored: Collection[str]) -> list[str]:
     """Return the fields that differ from what the call made.
 
     A probe's output may already hold the changes of others, so the request replaces it as far as it can.
@@ -241,7 +243,7 @@ def _changed_fields(step: Step, found: Json, as_sent: Collection[str], filled: C
     made = recorded_output(step)
     if RESPONSE not in made:
         made = made | {name: sent_fields(step).get(name) for name in as_sent}
-    return [name for name in (*as_sent, *filled) if name in found and _differs(made.get(name), found[name])]
+    return [name for name in found if name not in ignored and _differs(made.get(name), found[name])]
 
 
 def _differs(recorded: Any, found: Any) -> bool:
