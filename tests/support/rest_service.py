@@ -57,12 +57,11 @@ class Crm(ThreadingHTTPServer):
             return 204, {}, None
         sent = body[self.envelope] if self.envelope else body
         id = id or sent.get("id") or str(next(self._numbers))
+        is_new = id not in self.contacts
         kept = self.contacts[id] if method == "PATCH" else {}
         stamps = {name: next(self._numbers) for name in self.stamps}
         self.contacts[id] = {**kept, **{k: v for k, v in sent.items() if k != "write_only"}, **stamps, "id": id}
-        status, headers = (
-            (201, {"Location": f"/contacts/{id}"}) if method == "POST" else (204 if self.is_terse else 200, {})
-        )
+        status, headers = (201, {"Location": f"/contacts/{id}"}) if is_new else (204 if self.is_terse else 200, {})
         return status, headers, None if self.is_terse else self._wrap(self.contacts[id])
 
     def _wrap(self, value):

@@ -42,7 +42,8 @@ def check_resource(
     Args:
         contracts: What declares the resource, as for `intercept`.
         name: The resource's name, such as "crm.contact".
-        connection: The test server's `url`, which replaces the declared scheme and host, and its `token`.
+        connection: The test server's `url`, which replaces the declared scheme and host, and its `token`, with
+            `header` and `scheme` unless it is sent as `Authorization: Bearer`.
         create: The body that creates the sample.
         update: The body that changes it. Include every field that your agent changes.
         path: The values of the parameters in the collection's URL.
@@ -128,4 +129,5 @@ class _Trial:
             ) as response:
                 return json.loads(response.read() or "null")
         except HTTPError as error:
-            raise AssertionError(f"the test server answered {method} {target} with {error.code}") from None
+            hint = ". Check the connection's `token`, `header` and `scheme`" if error.code in (401, 403) else ""
+            raise AssertionError(f"the test server answered {method} {target} with {error.code}{hint}") from None

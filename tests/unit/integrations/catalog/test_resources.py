@@ -40,11 +40,11 @@ def declare(crm, **options):
 
 
 @contextmanager
-def failing(crm, token=TOKEN, more=(), **options):
+def failing(crm, **options):
     """Run the block in a workflow that fails, and yield the sandbox."""
     with (
-        Sandbox(connections={"crm": {"url": crm.url, "token": token}}) as box,
-        intercept(contracts=[declare(crm, **options), *more]),
+        Sandbox(connections={"crm": {"url": crm.url, "token": TOKEN}}) as box,
+        intercept(contracts=[declare(crm, **options)]),
         box.failing_workflow(),
     ):
         yield box
@@ -117,13 +117,76 @@ def test_a_field_that_the_service_sets_is_named(crm, client):
     assert "`ignore`" in told(box)
 
 
-@pytest.mark.parametrize(("token", "is_gone"), [(TOKEN, True), ("an-expired-token", False)])
-def test_not_found_counts_only_with_credentials_that_work(crm, client, token, is_gone):
-    with failing(crm, token=token) as box:
+def test_an_object_that_the_compensator_cannot_see_is_not_taken_for_gone(crm, client):
+    with failing(crm) as box:
         client.post("/contacts", json={"city": "Oslo"})
-        if is_gone:
-            del crm.contacts["1"]
-    assert bool(box.incidents()) is not is_gone
+        crm.answers.append(("GET", (404, {})))
+    assert ("1" in crm.contacts, "token cannot see it" in told(box)) == (True, True)
+
+
+def test_a_deletion_whose_answer_is_lost_needs_no_operator(crm, client, monkeypatch):
+    answer = crm.answer
+    monkeypatch.setattr(crm, "answer", lambda method, *more: [answer(method, *more), (502, {}, {})][method == "DELETE"])
+    with failing(crm) as box:
+        client.post("/contacts", json={"city": "Oslo"})
+    assert (crm.contacts, told(box)) == ({"ada": ADA}, "")
+
+
+@pytest.mark.parametrize("method", ["PATCH", "PUT"])
+def test_an_object_that_only_the_read_before_the_call_has_missed_is_not_deleted(crm, client, method):
+    with failing(crm) as box:
+        crm.answers.append(("GET", (404, {})))
+        client.request(method, "/contacts/ada", json={**ADA, "archived": False})
+    assert ("ada" in crm.contacts, "previous values are unknown" in told(box)) == (True, True)
+
+
+@pytest.mark.parametrize("ignore", [[], ["?locale"]])
+def test_an_update_with_a_query_goes_to_an_operator_unless_that_is_ignored(crm, client, ignore):
+    with failing(crm, ignore=ignore) as box:
+        client.patch("/contacts/ada?locale=fr", json={"city": "Paris"})
+    assert ("cannot restore ?locale" in told(box)) is not bool(ignore)
+
+
+def test_a_restore_does_not_send_back_a_secret_that_may_be_a_mask(crm, client, monkeypatch):
+    answer, bodies = crm.answer, []
+
+    def mask(method, target, token, body):
+        bodies.append(body or {})
+        status, headers, found = answer(method, target, token, body)
+        return status, headers, {**found, "api_key": "********"}
+
+    monkeypatch.setattr(crm, "answer", mask)
+    with failing(crm) as box:
+        client.put("/contacts/ada", json={**ADA, "city": "Paris"})
+    assert (crm.contacts, told(box), any("api_key" in each for each in bodies)) == ({"ada": ADA}, "", False)
+
+
+def test_a_field_that_a_colleague_clears_just_before_the_call_stays_empty(crm, client, monkeypatch):
+    answer = crm.answer
+
+    def clear_first(method, *more):
+        crm.contacts["ada"] |= {"plan": ""} if method == "PATCH" else {}
+        return answer(method, *more)
+
+    with failing(crm) as box, monkeypatch.context() as racing:
+        racing.setattr(crm, "answer", clear_first)
+        client.patch("/contacts/ada", json={"city": "Paris"})
+    assert (crm.contacts["ada"]["plan"], "plan changed around the call" in told(box)) == ("", True)
+
+
+@pytest.mark.parametrize("method", ["PATCH", "PUT"])
+def test_responses_with_only_some_fields_need_no_operator(crm, client, monkeypatch, method):
+    answer = crm.answer
+
+    def shorten(verb, *more):
+        status, headers, found = answer(verb, *more)
+        return status, headers, found if verb == "GET" else {"id": "ada", "city": found["city"]}
+
+    monkeypatch.setattr(crm, "answer", shorten)
+    with failing(crm) as box:
+        for city in ("Paris", "Kyiv"):
+            client.request(method, "/contacts/ada", json={"city": city})
+    assert (crm.contacts, told(box)) == ({"ada": ADA}, "")
 
 
 def test_a_delete_is_left_to_an_operator_with_its_before_image(crm, client):

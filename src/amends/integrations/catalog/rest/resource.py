@@ -57,28 +57,24 @@ class Resource:
         """Return an object in the form in which a request sends it."""
         return found | {name: search(text, found) for name, text in self.as_sent.items()}
 
-    def view(self, found: Json) -> Json:
-        """Return the fields that are compared. Every secret becomes `HIDDEN_TEXT`, as in a before-image."""
+    def hide_secrets(self, found: Json) -> Json:
+        """Return an object with `HIDDEN_TEXT` for each secret, as in a before-image."""
         redacted = Redactor(self.redact, self.keep).redact(found)
-        plain = json.loads(json.dumps(redacted, default=lambda _: HIDDEN_TEXT))
-        shown: Json = without_fields(self.as_request(plain), self.ignore)
+        plain: Json = json.loads(json.dumps(redacted, default=lambda _: HIDDEN_TEXT))
+        return plain
+
+    def view(self, found: Json) -> Json:
+        """Return the fields that are compared."""
+        shown: Json = without_fields(self.as_request(self.hide_secrets(found)), self.ignore)
         return shown
 
-    def read(self, address: Json, *, trusts_gone: bool = False) -> Json | None:
-        """Return an object, or None if it is gone. Raises NoEffectError, NeedsOperatorError.
-
-        Args:
-            address: The values of the URLs' parameters.
-            trusts_gone: The credentials are known to work. Otherwise the collection must be readable, because a service
-                may also answer 404 to a token that cannot see the object.
-        """
+    def read(self, address: Json) -> Json | None:
+        """Return the object whose URL has these parameters, or None. Raises NoEffectError, NeedsOperatorError."""
         try:
             found = self.unwrap(self.service.get(path := fill(self.item, address)))
         except NoEffectError as error:
             if error.status not in GONE:
                 raise
-            if not trusts_gone:
-                self.service.get(fill(self.collection, address))
             return None
         if self.id_field not in found:
             raise NeedsOperatorError(
@@ -96,7 +92,9 @@ class Resource:
             else:  # a server in Go writes an empty list as null
                 items = body.get(self.envelope, body) if isinstance(body, dict) else body or []
             if not isinstance(items, list):
-                raise NeedsOperatorError(f"the answer to GET {path} is not a list. Select its list with `items`")
+                raise NeedsOperatorError(
+                    f"the answer to GET {path} is not a list. Select it, as in {{url: ..., items: results}}"
+                )
             if items:
                 return f"GET {path} lists {len(items)} reference(s) to it"
         return None
