@@ -58,7 +58,7 @@ def check_resource(
         raise ValueError(f"the contracts declare no resource {name!r}.")  # noqa: TRY004
     with (
         Sandbox(connections={edit.of.service.name: server}) as sandbox,
-        intercept(contracts=catalog, hosts={edit.of.origin: server.url}),
+        intercept(contracts=catalog.sources, hosts={edit.of.origin: server.url}),
     ):
         trial = _Trial(edit.of, server, sandbox, dict(path or {}))
         trial.run(create, edit.method, update)

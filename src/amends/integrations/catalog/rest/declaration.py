@@ -19,7 +19,7 @@ from amends.tools.contracts.declaration import ToolContract
 from amends.tools.contracts.entries import RESOURCES
 from amends.tools.contracts.url_patterns import parse_url_pattern
 from amends.tools.definition.declared import remember_contract
-from amends.tools.definition.options import UndoOptions, refuse_unknown
+from amends.tools.definition.options import refuse_unknown
 from amends.tools.errors import ContractError
 from amends.tools.overrides.contract_file import ContractFile
 from amends.tools.overrides.request_spec import require_mapping
@@ -29,7 +29,11 @@ Locate = Callable[..., str]
 
 _NAME = re.compile(r"[a-z][a-z0-9_]*(\.\w+)+", re.ASCII)
 _ORIGIN = re.compile(r"\w+://[^/]*")
-_ERRORS: UndoOptions = {"refused_by": (NoEffectError,), "refused_for_good_by": (NeedsOperatorError, ChangedSince)}
+_UNDO: dict[str, Any] = {
+    "idempotency": "natural",
+    "refused_by": (NoEffectError,),
+    "refused_for_good_by": (NeedsOperatorError, ChangedSince),
+}
 
 
 class ResourceOptions(TypedDict):
@@ -119,14 +123,14 @@ def _declare(name: str, given: object, locate: Locate) -> tuple[ToolContract, ..
 
     creation, on_collection = Creation(of), {"method": "POST", "url": of.origin + of.collection, **secrets}
     create = build("create", Effect.COMPENSABLE, on_collection | options.get("create", {}))
-    create.undo(deletes_data=True, idempotency="natural", **_ERRORS)(creation.undo)
+    create.undo(deletes_data=True, **_UNDO)(creation.undo)
     create.verify(creation.verify)
     delete = build("delete", Effect.IRREVERSIBLE, {"method": "DELETE", **on_item}, destroys_data=True)
     delete.probe(Deletion(of).probe)
     contracts = [create, delete]
     for action, method in (("update", options.get("update", "PATCH")), ("replace", "PUT")):
         update, contract = Update(of, method), build(action, Effect.COMPENSABLE, {"method": method, **on_item})
-        contract.undo(restores="handler", idempotency="natural", **_ERRORS)(update.undo_or_delete)
+        contract.undo(restores="handler", **_UNDO)(update.undo_or_delete)
         contract.verify(update.verify)
         contract.probe(update.probe)
         contracts.append(contract)
