@@ -28,7 +28,7 @@ if TYPE_CHECKING:
         watch_approvals,
     )
     from amends.integrations.agents.mcp_calls.client_hook import record_mcp_calls
-    from amends.integrations.catalog.rest.declaration import resource
+    from amends.integrations.catalog.rest.declaration import ResourceOptions, resource
     from amends.integrations.outgoing import Interception, intercept
 
 __all__ = [
@@ -41,6 +41,7 @@ __all__ = [
     "Interception",
     "NotProtected",
     "Options",
+    "ResourceOptions",
     "RolledBack",
     "answering",
     "intercept",
@@ -58,8 +59,8 @@ if not TYPE_CHECKING:
             return getattr(import_module("amends.integrations.outgoing"), name)
         if name == "record_mcp_calls":
             return import_module("amends.integrations.agents.mcp_calls.client_hook").record_mcp_calls
-        if name == "resource":
-            return import_module("amends.integrations.catalog.rest.declaration").resource
+        if name in ("ResourceOptions", "resource"):
+            return getattr(import_module("amends.integrations.catalog.rest.declaration"), name)
         if name in __all__:
             return getattr(import_module("amends.integrations.agents"), name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
