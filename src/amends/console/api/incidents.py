@@ -10,7 +10,7 @@ from pydantic import Field
 
 from amends.console.api.downloads import CSV_ROUTE, dead_letters_csv, incidents_csv
 from amends.console.api.errors import ApiRoute, not_found
-from amends.console.api.queries import Number, Paged, Read, sort_parameter, to_page
+from amends.console.api.queries import Number, Paged, Read, sort_parameter, to_page, with_filter
 from amends.console.api.services import Console
 from amends.console.client.messages import Page, Reply
 from amends.console.store import DeadLetterQuery, Store
@@ -38,23 +38,21 @@ class ApprovalSelection(Listed):
         )
 
 
+@with_filter(
+    IncidentFilter,
+    lane="An empty value selects the incidents without a lane.",
+    needs_attention="Leave out approval requests, and parents that wait for a child's incident.",
+)
 class IncidentSelection(ApprovalSelection):
-    kind: str | None = None
-    workflow: str | None = None
-    lane: str | None = Field(default=None, description="An empty value selects the incidents without a lane.")
-    agent: str | None = None
-    tenant: str | None = None
-    id_prefix: str = ""
-    needs_attention: bool = Field(
-        default=False, description="Leave out approval requests, and parents that wait for a child's incident."
-    )
+    """The parameters of the list of incidents and of its download."""
 
 
+@with_filter(
+    DeadLetterQuery,
+    lane="`ledger` selects unreadable ledger records.",
+    open_only="Leave out dead letters whose incident is closed.",
+)
 class DeadLetterSelection(Listed):
-    lane: str | None = Field(default=None, description="`ledger` selects unreadable ledger records.")
-    workflow: str | None = None
-    incident_id: str | None = None
-    open_only: bool = Field(default=False, description="Leave out dead letters whose incident is closed.")
     sort: str = sort_parameter(DEAD_LETTER_KEYS)
 
 

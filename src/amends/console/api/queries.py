@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import fields
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, TypeVar, get_type_hints
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, create_model
 
 from amends.console.api.services import Services
 from amends.console.client.messages import PAGE_MAX, Page, State
@@ -18,6 +18,7 @@ WAIT_S = 10
 
 Number = Annotated[int, Field(ge=0, lt=2**63)]
 T = TypeVar("T")
+Parameters = TypeVar("Parameters", bound=BaseModel)
 
 
 class Read(BaseModel):
@@ -41,6 +42,25 @@ class Read(BaseModel):
 class Paged(Read):
     limit: int = Field(default=50, ge=1, le=PAGE_MAX)
     after: str | None = Field(default=None, description="The `next` value of the previous page.")
+
+
+def with_filter(kind: type[Any], /, **descriptions: str) -> Callable[[type[Parameters]], type[Parameters]]:
+    """Return a class decorator that adds a query parameter for each field of the dataclass `kind`.
+
+    A parameter has its field's type and default, and `Read.to_filter` turns the values back into the dataclass.
+    A field that the class declares itself is left as it is. A set is left out, because it needs a conversion.
+    """
+    types = {name: Number | None if hint == int | None else hint for name, hint in get_type_hints(kind).items()}
+
+    def add_parameters(model: type[Parameters]) -> type[Parameters]:
+        added: dict[str, Any] = {
+            field.name: (types[field.name], Field(field.default, description=descriptions.get(field.name)))
+            for field in fields(kind)
+            if field.name not in model.model_fields and not isinstance(field.default, frozenset)
+        }
+        return create_model(model.__name__, __base__=model, __module__=model.__module__, **added)
+
+    return add_parameters
 
 
 def sort_parameter(keys: Iterable[str]) -> Any:

@@ -5,17 +5,16 @@ from __future__ import annotations
 from typing import Annotated
 
 from fastapi import APIRouter, Query, Response
-from pydantic import Field
 
 from amends.console.api.downloads import CSV_ROUTE, csv_response
 from amends.console.api.errors import ApiRoute
-from amends.console.api.queries import Number, Paged, Read, now_ms, to_page
+from amends.console.api.queries import Paged, Read, now_ms, to_page, with_filter
 from amends.console.api.services import Console
 from amends.console.client.messages import Page, Reply
 from amends.console.store import AuditQuery, Store
 from amends.console.store.audit.coverage import Coverage
 from amends.console.store.audit.csv_rows import build_audit_table
-from amends.console.store.audit.report import CSV_COLUMNS, Grouping, Report, ReportQuery
+from amends.console.store.audit.report import CSV_COLUMNS, Report, ReportQuery
 from amends.console.store.rows import AuditRow
 from amends.console.views.lists.period import InvalidFilterError, Period
 
@@ -24,31 +23,30 @@ router = APIRouter(route_class=ApiRoute, tags=["reports"])
 DECISIONS_MAX = 100_000
 
 
+@with_filter(
+    AuditQuery,
+    outcome="applied, unconfirmed, ignored, rejected or unverified",
+    until_ms="The end of the period, which it does not include.",
+    bulk_id="The id of a bulk action or rewind.",
+)
 class AuditFilter(Read):
-    by: str | None = None
-    workflow: str | None = None
-    action: str | None = None
-    outcome: str | None = Field(default=None, description="applied, unconfirmed, ignored, rejected or unverified")
-    since_ms: Number | None = None
-    until_ms: Number | None = Field(default=None, description="The end of the period, which it does not include.")
-    bulk_id: str | None = Field(default=None, description="The id of a bulk action or rewind.")
-
     def to_query(self) -> AuditQuery:
-        Period(self.since_ms, self.until_ms)  # raises if it ends before it starts
-        return self.to_filter(AuditQuery)
+        query = self.to_filter(AuditQuery)
+        Period(query.since_ms, query.until_ms)  # raises if it ends before it starts
+        return query
 
 
 class AuditParameters(AuditFilter, Paged):
     pass
 
 
+@with_filter(
+    ReportQuery,
+    since_ms="By default, the period has 30 days.",
+    until_ms="The end of the period, which it does not include.",
+)
 class ReportParameters(Read):
-    since_ms: Number | None = Field(default=None, description="By default, the period has 30 days.")
-    until_ms: Number | None = Field(default=None, description="The end of the period, which it does not include.")
-    by: Grouping = Grouping.DAY
-    tenant: str | None = None
-    agent: str | None = None
-    tool: str | None = None
+    """The parameters of a report and of its download."""
 
 
 @router.get("/report")

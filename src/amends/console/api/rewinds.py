@@ -16,7 +16,7 @@ from pydantic import Field
 
 from amends.console.api.downloads import CSV_ROUTE, csv_response
 from amends.console.api.errors import ApiRoute
-from amends.console.api.queries import Paged, current_state, to_page
+from amends.console.api.queries import Paged, current_state, to_page, with_filter
 from amends.console.api.services import Console
 from amends.console.auth.rules import Operator
 from amends.console.client.messages import (
@@ -29,16 +29,17 @@ from amends.console.client.messages import (
     RewindStart,
 )
 from amends.console.rewind import report
-from amends.console.rewind.model import Member, MemberQuery, MemberStatus, Rewind, SkipCause
+from amends.console.rewind.model import Member, MemberQuery, Rewind
 
 router = APIRouter(route_class=ApiRoute, tags=["rewinds"])
 
 
+@with_filter(
+    MemberQuery,
+    with_later="Only those whose resources a later workflow has used.",
+    cannot_undo="Only those with a call that cannot be undone.",
+)
 class MemberParameters(Paged):
-    status: MemberStatus | None = None
-    cause: SkipCause | None = None
-    with_later: bool = Field(default=False, description="Only those whose resources a later workflow has used.")
-    cannot_undo: bool = Field(default=False, description="Only those with a call that cannot be undone.")
     text: str = Field(default="", pattern=r"^[^\x00]*$", description="The start of the workflow id.")
 
 

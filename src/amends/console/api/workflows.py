@@ -10,7 +10,7 @@ from pydantic import Field
 
 from amends.console.api.downloads import CSV_ROUTE, workflows_csv
 from amends.console.api.errors import ApiError, ApiRoute, not_found
-from amends.console.api.queries import Number, Paged, Read, sort_parameter, to_page
+from amends.console.api.queries import Number, Paged, Read, sort_parameter, to_page, with_filter
 from amends.console.api.services import Console
 from amends.console.client.messages import STATUSES_MAX, Event, LedgerRecord, Page, Reply, State
 from amends.console.operations.read_topics import read_partition
@@ -26,22 +26,22 @@ router = APIRouter(route_class=ApiRoute, tags=["workflows"])
 AnyEvent = TypeVar("AnyEvent", bound=Event)
 
 
+@with_filter(
+    WorkflowFilter,
+    agent="An agent that started or resumed the workflow.",
+    vacant="Only workflows that wait for an agent to resume them.",
+)
 class Selection(Read):
-    agent: str | None = Field(default=None, description="An agent that started or resumed the workflow.")
     phase: list[Phase] = Field(default=[], description="May be repeated.")
-    open_only: bool = False
-    with_incidents: bool = False
-    vacant: bool = Field(default=False, description="Only workflows that wait for an agent to resume them.")
-    started_since_ms: Number | None = None
 
 
+@with_filter(
+    WorkflowQuery,
+    text="The start of an id, or a whole agent, tool, tenant or resource id.",
+    resource="An external resource id.",
+    started_until_ms="Started before this time.",
+)
 class Search(Selection):
-    text: str = Field(default="", description="The start of an id, or a whole agent, tool, tenant or resource id.")
-    tool: str | None = None
-    tenant: str | None = None
-    release: str | None = None
-    resource: str | None = Field(default=None, description="An external resource id.")
-    started_until_ms: Number | None = Field(default=None, description="Started before this time.")
     sort: str = sort_parameter(WORKFLOW_KEYS)
 
     def to_query(self) -> WorkflowQuery:
