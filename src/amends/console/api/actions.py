@@ -51,7 +51,8 @@ class SingleAction(ActionRequest):
     dry_run: bool = False
 
 
-def _require_role(who: Identity, action: Action) -> None:
+def require_role(who: Identity, action: Action) -> None:
+    """Answer 403 unless the user's role allows the action."""
     who.require(Permission.APPROVE if ACTIONS[action].role == "approver" else Permission.OPERATE)
 
 
@@ -72,7 +73,7 @@ def perform_action(console: Console, who: Actor, body: SingleAction) -> Reply[Ac
     has a risk, such as undoing a call twice, is refused with 422 unless `accept_risk` is set. The status 503 means
     that nothing was written, and 504 that Kafka did not acknowledge the write.
     """
-    _require_role(who, body.action)
+    require_role(who, body.action)
     request = ActionRequest(**{field.name: getattr(body, field.name) for field in fields(ActionRequest)})
     result = console.actions.perform(request, who.acting_name(body.by), dry_run=body.dry_run)
     if not result.ok:
@@ -84,7 +85,7 @@ def perform_action(console: Console, who: Actor, body: SingleAction) -> Reply[Ac
 def perform_actions(console: Console, who: Actor, body: ActionBatch) -> Reply[list[ActionResult]]:
     """Perform several actions. The status is 200 even if some fail: check the `outcome` of each result."""
     for request in body.requests:
-        _require_role(who, request.action)
+        require_role(who, request.action)
     results = console.actions.perform_all(body.requests, who.acting_name(body.by), dry_run=body.dry_run)
     return Reply(data=results, state=current_state(console))
 
@@ -105,7 +106,7 @@ def run_bulk(request: Request, console: Console, who: Operator, bulk_id: str, bo
 
     A second run writes nothing, and its `message` says who ran it first.
     """
-    _require_role(who, console.actions.progress(bulk_id).action)
+    require_role(who, console.actions.progress(bulk_id).action)
     login = request.app.state.access.record_login(who)
     bulk = console.actions.run(bulk_id, who.acting_name(body.by), body.reason, body.evidence, login=login)
     return Reply(data=bulk, state=current_state(console))

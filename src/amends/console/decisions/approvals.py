@@ -37,13 +37,6 @@ class PendingApproval:
     def is_open(self) -> bool:
         return self.incident.state is IncidentState.OPEN
 
-    def fits(self, wanted: str) -> bool:
-        """Return whether `wanted` is a prefix of the incident id.
-
-        The request number is checked later, so that an outdated number gets an error that names the current request.
-        """
-        return self.incident.incident_id.startswith(wanted.partition(".")[0])
-
     def is_numbered(self, wanted: str) -> bool:
         """Return whether `wanted` includes a request number."""
         return "." in wanted

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 
 from amends.common.errors import SettingsWrong
@@ -26,9 +27,7 @@ from amends.console.rewind.preview import warn_of_members, with_preview
 from amends.console.rewind.progress import is_followed, with_message
 from amends.console.rewind.runner import Runner
 from amends.console.rewind.runs import Runs
-from amends.console.rewind.selection import (
-    Candidate,
-)
+from amends.console.rewind.selection import Candidate
 from amends.console.rewind.storage import UNCLAIMED, Change, RewindStore
 from amends.console.store import Page, StoreError
 from amends.console.store.database import Database
@@ -39,10 +38,6 @@ from amends.console.views.effects.order import share_overwritten
 from amends.console.views.lists.csv_file import Cell, format_csv
 
 log = logging.getLogger(__name__)
-
-
-class _NotCountedError(Exception):
-    """Ends a transaction without its change."""
 
 
 class Rollbacks:
@@ -119,13 +114,13 @@ class Rollbacks:
             counted = self._find_members(lambda each: each.status is RewindStatus.RUNNING and each.filter is not None)
             alone = {run: tree for run, tree in trees.items() if run not in refused and run not in counted}
             single, since_ms = controls.as_single(alone, by, now_ms), now_ms - controls.ALONE_WITHIN_MS
-            with suppress(_NotCountedError), self._rewinds.counting(single, since_ms) as recent:
-                if why := self._limits.explain(single, by, recent):
-                    refused |= dict.fromkeys(
-                        alone, f"{why} Start a rewind instead, which a second operator can confirm."
-                    )
-                if why or dry_run or not alone:
-                    raise _NotCountedError
+            explain = partial(self._limits.explain, single, by)
+            if dry_run or not alone:
+                why = explain(self._rewinds.started_since(since_ms))
+            else:
+                why = self._rewinds.count_single(single, since_ms, explain)
+            if why:
+                refused |= dict.fromkeys(alone, f"{why} Start a rewind instead, which a second operator can confirm.")
         return {run: f"Nothing was written. {why}" for run, why in refused.items()}
 
     def get(self, rewind_id: str) -> Rewind:

@@ -61,7 +61,9 @@ class AloneLimits:
         earlier = [
             _count(each)
             for each in recent
-            if not each.confirmed_by and is_same_person(each.started_by.removeprefix(TOKEN_PREFIX), name)
+            if each.id != rewind.id  # a repeated single rollback counts once
+            and not each.confirmed_by
+            and is_same_person(each.started_by.removeprefix(TOKEN_PREFIX), name)
         ]
         own = _count(rewind)
         for parts, subject in (([own], "It"), ([own, *earlier], f"With the last 24 hours' rollbacks by {by}, it")):

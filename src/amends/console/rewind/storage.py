@@ -8,7 +8,7 @@ holds the lease finds the change there, and is the only one that changes the mem
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
@@ -118,18 +118,18 @@ class RewindStore(LeasedActions):
         with self._database.reading() as db:
             return self._list(db, "started_at_ms > ?", max(at_ms, 0))
 
-    @contextmanager
-    def counting(self, single: Rewind, since_ms: int) -> Iterator[list[Rewind]]:
-        """Yield the others that have started since a time, and then keep single rollbacks unless the block raises.
+    def count_single(self, single: Rewind, since_ms: int, explain: Callable[[list[Rewind]], str]) -> str:
+        """Store single rollbacks, or return why `explain` refuses them, given what has started since a time.
 
         They are stored as a rewind with -1 members, which only the limits for one person read.
         """
+        at_ms, text = single.started_at_ms, self._json.encode(single, "rewind", single.id)
         with self._database.writing() as db:
             db.lock(_STARTING)
-            yield [each for each in self._list(db, "started_at_ms > ?", max(since_ms, 0)) if each.id != single.id]
-            at_ms, text = single.started_at_ms, self._json.encode(single, "rewind", single.id)
-            row = single.id, text, -1, "-", "", 0, at_ms + KEPT_MS, at_ms, at_ms
-            db.insert("shared_rewinds", [row], replacing("id", "value, expires_at_ms, started_at_ms"))
+            if not (why := explain(self._list(db, "started_at_ms > ?", max(since_ms, 0)))):
+                row = single.id, text, -1, "-", "", 0, at_ms + KEPT_MS, at_ms, at_ms
+                db.insert("shared_rewinds", [row], replacing("id", "value, expires_at_ms, started_at_ms"))
+        return why
 
     def _list(self, db: Reader, condition: str, at_ms: int) -> list[Rewind]:
         rows = db.all(f"SELECT id, value FROM shared_rewinds WHERE {condition}", at_ms)

@@ -6,13 +6,12 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, HTTPException, Request, Response
 
+from amends.console.api.actions import require_role
 from amends.console.api.services import services_of
-from amends.console.auth.identity import Identity, Permission
 from amends.console.auth.rules import Actor, identity_of
 from amends.console.decisions.forms import parse_request
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Action, ActionOption, ActionResult, Outcome, Target
-from amends.console.decisions.planning.action_table import ACTIONS
 from amends.console.store import PayloadsUnavailableError
 from amends.console.web.display.words import OUTCOMES
 from amends.console.web.links import target_url
@@ -40,11 +39,6 @@ def offered_actions(request: Request, target: Target, subject: str) -> list[Acti
         return list(services_of(request).actions.options(target, subject, identity.acting_name() if identity else ""))
     except PayloadsUnavailableError:  # no action can be taken without Kafka, but the page is still of use
         return []
-
-
-def require_role(who: Identity, action: Action) -> None:
-    """Answer 403 unless the user's role allows the action."""
-    who.require(Permission.APPROVE if ACTIONS[action].role == "approver" else Permission.OPERATE)
 
 
 @router.post("/actions")
