@@ -11,6 +11,7 @@ from amends.console.client import messages
 from amends.console.client.http import ApiConnection
 from amends.console.client.messages import Acting, Reply
 from amends.console.rewind.model import Member, MemberQuery, Rewind, Selection
+from amends.console.rewind.selection import require_valid
 from amends.console.store import Page
 
 POLL_S = 0.5
@@ -26,6 +27,7 @@ class ApiRewinds:
         return self._api.post(Reply[Rewind], path, body, writes=writes).data
 
     def preview(self, selection: Selection, by: str) -> Rewind:
+        require_valid(selection)  # the console would refuse a huge id for the request's size, without naming it
         return self._post("/rewinds", messages.RewindPreview(selection=selection, by=by))
 
     def get(self, rewind_id: str) -> Rewind:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -20,6 +21,8 @@ TIMEOUT_S = 120
 RATE_LIMIT_WAITS = 5
 
 _EXIT_CODES = {404: NOT_FOUND, 409: NEEDS_ATTENTION, 413: USAGE, 414: USAGE, 422: USAGE}
+_CLOSED = (BrokenPipeError, ConnectionResetError, ssl.SSLEOFError)
+_ALWAYS_READ_BYTES = 8_192  # the lowest size limit that a console can have
 _MAYBE_WRITTEN = "The action may have been written: check with `amends audit` before you repeat it"
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -59,6 +62,14 @@ class ApiConnection:
         try:
             response = send_request(f"{self.url}{PREFIX}{path}", body, headers, timeout_s=self._timeout_s or TIMEOUT_S)
         except NoResponseError as error:
+            # A server that refuses a body for its size closes the connection, so its 413 is never read.
+            if body and not error.was_sent and isinstance(error.cause, _CLOSED) and len(body) > _ALWAYS_READ_BYTES:
+                raise self._stop(
+                    f"the console at {self.url} closed the connection during a request of {len(body):,} bytes, which "
+                    "is probably above its size limit or a proxy's. Nothing was changed. Send fewer ids at once, or "
+                    "raise the console's AMENDS_CONSOLE__REQUEST_BYTES_MAX",
+                    USAGE,
+                ) from None
             advice = _MAYBE_WRITTEN if writes and error.was_sent else f"Check AMENDS_CONSOLE__URL{self._alternative}"
             raise self._stop(f"no answer from the console at {self.url} ({error}). {advice}") from None
         if response.status == 429 and waits and (asked := response.headers.get_all("Retry-After")):
