@@ -204,6 +204,8 @@ def test_the_audit_trail_has_what_writes_no_ledger_event(bench, tmp_path):
         *("bob pause_rewind", "bob continue_rewind", "bob stop_rewind"),
     ]
     assert not any(row.text_expired for row in bench.store.audit().rows)
+    requests = read_page(bench.store, "/audit?action=request_rewind").partition("<tbody>")[2]
+    assert (requests.count("Needed a second person"), "Applied" in requests) == (2, False)
 
 
 def test_a_report_charts_its_amounts_and_times_follow_the_readers_zone(bench):
@@ -212,6 +214,8 @@ def test_a_report_charts_its_amounts_and_times_follow_the_readers_zone(bench):
     bench.rewind(console.rewinds, bench.preview(console.rewinds))
     client = TestClient(create_app(console), base_url="http://localhost", client=("127.0.0.1", 1))
     assert "Amounts in EUR by week: 25 recovered" in client.get("/reports?by=week").text
+    for query, active in (("", ["30 days"]), ("?since=2020-01-01", []), ("?until=2020-01-01", [])):
+        assert re.findall(r'aria-current="true">([^<]+)', client.get(f"/reports{query}").text) == active
     for zone, shown in (("Asia%2FTokyo", " JST"), ("../nowhere", " UTC")):
         client.cookies.set("amends_zone", zone)
         assert re.search(r'<time [^>]*title="[^"]*"', client.get("/audit").text)[0].endswith(f'{shown}"')

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from tests.support.console_pages import read_page
 from tests.support.partition_ledger import contract_of
 
 from amends.console.store import (
@@ -73,6 +74,7 @@ def test_a_call_that_waits_for_approval_puts_nothing_at_risk(ledger, read):
     assert (texts(row.amounts), row.deadline_at_ms) == (["5,000"], 1_000_000 + 86_400_000)
     assert store.incident(row.incident.incident_id).step.arguments.text == '{"to": 1}'
     assert (store.overview(0).at_risk, store.open_counts()) == ((), (0, 1, 0))
+    assert "Deadline passed" in read_page(store, f"/incidents/{row.incident.incident_id}")
     ledger.resolve("s", Decision.APPROVE, writer=Party.PERSON, version=1, step_epoch=0, argument_digest="other")
     (decision,) = read().audit().rows
     assert (decision.outcome, decision.note) == ("ignored", "the arguments have changed: review the current request")

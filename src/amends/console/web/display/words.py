@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from amends.console.decisions.model import MemberState, Outcome
+from amends.console.decisions.model import Activity, MemberState, Outcome
 from amends.console.decisions.planning.action_table import ACTIONS
 from amends.console.decisions.planning.consequences import find_label
 from amends.console.store.rows import CaseMember, WorkflowRow
@@ -24,7 +24,7 @@ PHASES: Mapping[str, Label] = {
     Phase.NONE: ("Start not recorded", "plain"),
 }
 CALLS: Mapping[str, Label] = {
-    "present": ("Took effect", "good"),
+    "present": ("Took effect", "plain"),  # not green, because the effect may be waiting for its undo
     "open": ("In progress", "info"),
     "unknown": ("Outcome unknown", "warn"),
     "absent": ("Had no effect", "plain"),
@@ -49,6 +49,11 @@ AUDIT_OUTCOMES: Mapping[str, Label] = {
     "rejected": ("No valid signature", "bad"),
     "unverified": ("No valid signature, effect unknown", "bad"),
 }
+ACTIVITY_OUTCOMES: Mapping[str, Label] = {
+    Activity.REFUSED_LOGIN: ("Refused", "bad"),
+    Activity.REQUEST_REWIND: AUDIT_OUTCOMES["unconfirmed"],
+}
+"""The actions whose result the stored outcome would misstate."""
 MEMBERS: Mapping[str, Label] = {
     MemberState.READY: ("Included", "info"),
     MemberState.SKIPPED: ("Skipped", "warn"),

@@ -12,7 +12,7 @@ from amends.console.api.reports import audit_csv, report_csv
 from amends.console.api.services import services_of
 from amends.console.decisions.model import AUDIT_ACTIONS
 from amends.console.store import AuditQuery
-from amends.console.store.audit.report import COLUMNS, Grouping, Report, ReportQuery, name_period
+from amends.console.store.audit.report import COLUMNS, DEFAULT_DAYS, Grouping, Report, ReportQuery, name_period
 from amends.console.views.lists.period import Period, parse_period
 from amends.console.web.display.charts import Chart, Series, build_chart
 from amends.console.web.display.words import AUDIT_OUTCOMES, label_action, spell
@@ -73,7 +73,7 @@ def show_report(request: Request, query: ReportFilter) -> Response:
     columns = [name for number, name in enumerate(COLUMNS) if number < 3 or report.total.count_calls(name)]
     groupings = {each.value: each.value.capitalize() for each in Grouping}
     today = datetime.fromtimestamp(now_ms() // 1000, UTC).date()
-    starts = {"Today": today, **{f"{days} days": today - timedelta(days - 1) for days in (7, 30, 90)}}
+    starts = {"Today": today, **{f"{days} days": today - timedelta(days - 1) for days in (7, DEFAULT_DAYS, 90)}}
     starts |= {"This month": today.replace(day=1), "This year": today.replace(month=1, day=1)}
     return render_page(
         request,
@@ -83,6 +83,7 @@ def show_report(request: Request, query: ReportFilter) -> Response:
         groupings=groupings,
         shown=ROWS_SHOWN,
         presets={name: f"{day}T00:00" for name, day in starts.items()},
+        default_preset=f"{DEFAULT_DAYS} days",
         charts=_chart_amounts(report) if report.by.is_period else {},
     )
 
