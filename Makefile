@@ -9,7 +9,7 @@ STAMP  := $(VENV)/.installed
 # Without cached bytecode, each of the many processes that the demo and the tests start would compile amends again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service up clean install
+.PHONY: demo test test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service typescript up clean install
 
 demo: $(PRODUCT)
 ifneq ($(findstring trip,$(ARGS)),)
@@ -64,7 +64,16 @@ coverage: $(STAMP)
 test-docker: $(STAMP)
 	$(BIN)/python -m tests.containers $(ARGS)
 
+# Node and npm come from a wheel, so the machine needs neither.
+NPM := $(BIN)/python -m tests.support.typescript
+
+# Builds the npm package as dist/amends-VERSION.tgz.
+typescript: $(STAMP)
+	mkdir -p dist
+	$(NPM) pack --pack-destination $(CURDIR)/dist
+
 check: $(STAMP)
+	$(NPM) run check
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy & mypy=$$!; \
@@ -133,4 +142,4 @@ $(STAMP): $(PRODUCT)
 	touch $(STAMP)
 
 clean:
-	rm -rf $(VENV) .amends dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) clients/typescript/node_modules clients/typescript/dist .amends dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache

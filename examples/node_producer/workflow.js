@@ -1,4 +1,4 @@
-// The producer's side of the protocol, as docs/guide/other-languages.md describes it.
+// The producer's side of the protocol, as docs/reference/wire-format.md describes it.
 import { randomUUID } from "node:crypto";
 import { digest, encode, json } from "./wire.js";
 

@@ -9,7 +9,7 @@ ROOT = Path(__file__).parents[2]
 PIPELINE = ("producers", "processors", "compensators", "schemas")
 """The packages that have a source root of their own. The others are in `src`."""
 SOURCE_ROOTS = (*PIPELINE, "src")
-PARTS = (*PIPELINE, "common", "tools", "kafka", "console", "integrations", "inspection", "local", "testing")
+PARTS = (*PIPELINE, "common", "tools", "kafka", "console", "integrations", "inspection", "gateway", "local", "testing")
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
 (_PURITY,) = (rule for rule in PROJECT["tool"]["importlinter"]["contracts"] if rule.get("id") == "pure")

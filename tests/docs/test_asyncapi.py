@@ -140,7 +140,7 @@ def test_the_node_example_has_the_current_schemas():
 
 
 def test_the_guides_contract_is_what_python_builds_from_the_same_requests():
-    guide = (ROOT / "docs" / "guide" / "other-languages.md").read_text("utf-8")
+    guide = (ROOT / "docs" / "reference" / "wire-format.md").read_text("utf-8")
     fields = json.loads(re.search(r"```json\n(.*?)```", guide, re.DOTALL)[1])
     undo, probe = (fields[role].pop("specification") for role in ("undo", "probe"))
     written = decode(single_object("Contract", fields))

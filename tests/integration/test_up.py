@@ -126,7 +126,7 @@ def project(tmp_path: Path) -> Iterator[Project]:
 
 def test_every_undo_runs_once_through_edits_a_syntax_error_and_a_kill(project: Project) -> None:
     first = project.up("--module", "shop")
-    assert "Running: processor, compensator, console" in project.read()
+    assert "Running: processor, compensator, gateway, console" in project.read()
     (console,) = re.findall(r"Console: (\S+)", project.read())
     assert "Overview" in httpx.get(console, trust_env=False, timeout=DEADLINE_S).text
     assert first["AMENDS_KAFKA__LANES"] == "shop"

@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from amends.common.errors import SettingsWrong
-from amends.compensators.declarative.connections import require_tokens
+from amends.compensators.declarative.connections import Connection, require_tokens
 from amends.compensators.service.upkeep import prepare_upkeep
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.errors import KafkaFault
@@ -62,9 +62,13 @@ def up(
         int | None,
         typer.Option("--console-port", min=1, max=65_535, help="The console's port. Default: the last one, or 8470."),
     ] = None,
+    app_url: Annotated[
+        str | None,
+        typer.Option("--app", metavar="URL", help="The route that serves the undos of the gateway's clients."),
+    ] = None,
     sources: Annotated[list[str] | None, typer.Argument(help="The same as --module, without the option.")] = None,
 ) -> None:
-    """Run amends locally, for development. Starts Kafka, Redis, a processor, a compensator and the console.
+    """Run amends locally, for development. Starts Kafka, Redis, a processor, a compensator, the console and a gateway.
 
     It runs until Ctrl-C, and prints a line for each rollback, undo and incident. It uses the installed Java, Maven and
     Redis, and downloads those that are missing. Data, ports and logs are kept in .amends/up, which git ignores, so a
@@ -93,15 +97,26 @@ def up(
                 "--fresh deletes only the data in .amends/up. With --kafka or --data, start afresh by setting "
                 "AMENDS_KAFKA__TOPIC_PREFIX to an unused prefix"
             )
+        if app_url is not None:
+            _check_app_url(app_url)
         _require_tokens(modules)
         options = ServerOptions(kafka, redis, embedded, data)
-        ended = run(modules, lanes or (), options, console=console, port=port, fresh=fresh)
+        ended = run(modules, lanes or (), options, console=console, port=port, fresh=fresh, app_url=app_url)
     except (ServerUnavailable, ContractError, ImportError, SettingsWrong, KafkaFault, OSError) as error:
         typer.echo(f"amends up: {escape_lines(error)}", err=True)
         raise typer.Exit(1 if isinstance(error, KafkaFault) else 2) from error
     if ended is not None:
         typer.echo(escape_lines(ended), err=True)
         raise typer.Exit(1)
+
+
+def _check_app_url(url: str) -> None:
+    try:
+        Connection(url=url)
+    except ValueError:
+        raise SettingsWrong(
+            "--app needs a URL without user, password or query, such as http://127.0.0.1:3000/undo"
+        ) from None
 
 
 def _require_tokens(modules: Sequence[str]) -> None:

@@ -168,7 +168,7 @@ class CallbackDoor:
             return 404
         if scope["method"] != "POST":
             return 405
-        body = await _body(receive, self._settings.body_bytes_max)
+        body = await read_body(receive, self._settings.body_bytes_max)
         if body is None:
             return 413
         try:
@@ -292,7 +292,7 @@ def _signed_token(body: bytes) -> object:
         return None
 
 
-async def _body(receive: Receive, bytes_max: int) -> bytes | None:
+async def read_body(receive: Receive, bytes_max: int) -> bytes | None:
     """Return the whole body, or None if it exceeds `bytes_max`."""
     parts: list[bytes] = []
     size = 0

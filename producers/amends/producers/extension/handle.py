@@ -93,6 +93,14 @@ class WorkflowHandle:
         """Write an event in the background, after those that are pending. Never waits."""
         self._scope.events.queue(event)
 
+    def stand_in(self, is_heard: Callable[[], bool]) -> None:
+        """Send heartbeats only while `is_heard()`, because they stand for an agent in another process."""
+        self._scope.heartbeats.is_heard = is_heard
+
+    def disown(self) -> None:
+        """Record nothing of the cancellation that follows, so that the workflow is left as by a killed process."""
+        self._scope.events.is_disowned = True
+
     def read_earlier_events(self) -> History:
         """Read the events that this run of a resumed workflow had before this block was entered. Blocks."""
         status, started_offset = self._scope.latest_status, self._scope.started_offset

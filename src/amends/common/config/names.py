@@ -16,6 +16,7 @@ SECTIONS = frozenset(
         "callbacks",
         "compensator",
         "console",
+        "gateway",
         "kafka",
         "notifier",
         "postgres",
@@ -35,13 +36,16 @@ SHARED = frozenset({"mode"})
 IN_SEVERAL_SECTIONS = {
     "health_host": {"compensator", "notifier", "processor"},
     "health_port": {"compensator", "notifier", "processor"},
+    "host": {"console", "gateway"},
     "instance_id": {"compensator", "processor"},
     "lanes": {"compensator", "kafka"},
     "mode": {"compensator", "processor", "producer"},
+    "port": {"console", "gateway"},
     "request_ms": {"notifier", "schema_registry"},
     "session_timeout_ms": {"compensator", "processor"},
     "stall_ms": {"compensator", "notifier", "processor"},
-    "url": {"console", "postgres", "schema_registry"},
+    "token": {"console", "gateway"},
+    "url": {"console", "gateway", "postgres", "schema_registry"},
     "write_within_ms": {"callbacks", "producer"},
 }
 """The sections of each name that more than one has. A component does not import the other components' models."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import signal
-import socket
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -12,6 +11,7 @@ import uvicorn
 
 from amends.common.config.loader import load_settings
 from amends.common.errors import SettingsWrong
+from amends.common.listener import listen
 from amends.common.monitoring.gc_tuning import tune_garbage_collector
 from amends.console.actions.kafka_ledger import KafkaLedger
 from amends.console.advisor.service import Advisor
@@ -50,7 +50,7 @@ def serve(settings: ConsoleSettings, kafka: KafkaSettings, *, rebuild: bool = Fa
     client_logger.setLevel(logging.CRITICAL)
     open_schema_registry(learns=False)
     with ExitStack() as stack:
-        listener = stack.enter_context(_listen(settings.host, settings.port))
+        listener = stack.enter_context(listen(settings.host, settings.port))
         store = stack.enter_context(closing(_open_store(settings, kafka, keyring, processor.grace_ms)))
         if rebuild:
             store.clear()
@@ -75,23 +75,6 @@ def serve(settings: ConsoleSettings, kafka: KafkaSettings, *, rebuild: bool = Fa
         if token := app.state.access.login_token:
             print(f"Login token: {token}", flush=True)  # not logged, because logs are often collected
         server.run([listener])
-
-
-def _listen(host: str, port: int) -> socket.socket:
-    """Listen on one address of `host`, preferring IPv4. `::` listens on all addresses of both families."""
-    try:
-        if host.strip("[]") == "::" and not socket.has_dualstack_ipv6():
-            host = "0.0.0.0"  # noqa: S104 - all addresses were asked for, and this machine has no IPv6
-        family, *_, address = min(socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM))
-        listener = socket.create_server(address, family=family, backlog=2_048, dualstack_ipv6=address[0] == "::")
-    except (OSError, UnicodeError) as error:
-        reason = str(getattr(error, "strerror", None) or error).partition(" (while")[0]
-        raise SettingsWrong(
-            f"cannot listen on {host}:{port} ({reason}): choose another address with --host or --port"
-        ) from None
-    # Connections inherit this. Without it, each response on a kept-alive connection is delayed by 40 ms.
-    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return listener
 
 
 def _open_store(settings: ConsoleSettings, kafka: KafkaSettings, keyring: Keyring | None, grace_ms: int) -> Store:

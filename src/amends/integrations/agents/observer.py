@@ -28,7 +28,7 @@ from amends.producers.extension.model import Call, Result
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.tools.arguments.error_results import Source, find_text, reported_error
-from amends.tools.definition.agent_rules import AgentRules
+from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
 from amends.tools.errors import AmendsError, NotApproved
 from amends.tools.runner import BoundCall
 
@@ -59,6 +59,11 @@ def error_in_text(value: object, rules: AgentRules) -> Refused | ErrorText | Non
     if text is None or not rules.is_error(text):
         return None
     return Refused(text) if rules.is_refusal(text) else ErrorText(text)
+
+
+def reports_error(value: object) -> bool:
+    """Return whether a result reports an error, by the rules for a tool whose contract has none of its own."""
+    return reported_error(value, Source.AGENT_RESULT) is not None or error_in_text(value, DEFAULT_RULES) is not None
 
 
 def error_for_control(verdict: Verdict, rules: AgentRules, handle: WorkflowHandle | None) -> NotRun | Interrupted:

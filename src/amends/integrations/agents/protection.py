@@ -113,6 +113,12 @@ class Protection:
         child._settings, child.last_run = self._settings.for_child(), None
         return child
 
+    def _with_options(self, options: Options) -> Protection:
+        """Return a cheap copy with other options. Those that name tools or say how to treat them must be the same."""
+        changed = copy.copy(self)
+        changed._settings = read_options(options)
+        return changed
+
     def list_tools(self) -> list[tuple[str, Any, Callable[..., Any] | None]]:
         """Return the name, schema and function of each tool known at the start, also those of the `inner` agents."""
         return list(self._toolbox.listed)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import secrets
 import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -16,6 +17,8 @@ from pydantic import BaseModel, Field, ValidationError
 from amends.common.config.dev_server import FOLDER, READY_LOCK, SETTINGS_FILE
 from amends.local.errors import ServerUnavailable
 from amends.local.servers.launch import require_unused
+
+GATEWAY_FILE = "gateway.json"
 
 
 class KnownLedger(BaseModel):
@@ -34,10 +37,11 @@ class KnownLedger(BaseModel):
 
 
 class State(BaseModel):
-    """What one run leaves for the next: ports by server, and ledgers by their identity."""
+    """What one run leaves for the next: ports by server, ledgers by their identity, and the gateway's token."""
 
     ports: dict[str, Annotated[int, Field(ge=1, le=65_535)]] = {}
     ledgers: dict[str, KnownLedger] = {}
+    token: str = Field(default_factory=lambda: secrets.token_hex(16))
 
 
 class Project:
@@ -78,10 +82,15 @@ class Project:
         _replace(self.folder / SETTINGS_FILE, json.dumps(settings, indent=2))
 
     @contextmanager
-    def ready(self) -> Iterator[None]:
+    def ready(self, gateway: Mapping[str, object]) -> Iterator[None]:
+        """Let agents use this server. Those in other languages read only `gateway`, from a file of its own."""
         with (self.folder / READY_LOCK).open("ab") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # an agent that tests the lock holds it for a moment
-            yield
+            _replace(self.folder / GATEWAY_FILE, json.dumps(gateway, indent=2))
+            try:
+                yield
+            finally:
+                (self.folder / GATEWAY_FILE).unlink(missing_ok=True)
 
 
 @contextmanager

@@ -10,11 +10,12 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from amends.common.config.loader import names_installation
+from amends.gateway.settings import USUAL_PORT as GATEWAY_PORT
 from amends.kafka.client.options import logger as client_logger
 from amends.kafka.consume.group_consumer import PartitionReader
 from amends.local.dev_server.feed import POLL_MS, Feed
 from amends.local.dev_server.installation import Installation, ServerOptions, keep_port, started_servers
-from amends.local.dev_server.project import open_project
+from amends.local.dev_server.project import GATEWAY_FILE, Project, open_project
 from amends.local.dev_server.sources import Sources
 from amends.local.dev_server.supervisor import ComponentFailedError, Supervisor
 from amends.local.dev_server.terminal import StopSignals, say
@@ -23,7 +24,14 @@ from amends.local.supervision.components import PREFIX, ManagedProcesses
 from amends.local.supervision.console import USUAL_PORT, console_port
 from amends.schemas.text import shell_word
 
-SERVERS = ("AMENDS_KAFKA__", "AMENDS_COMPENSATOR__REDIS_", "AMENDS_CONFIG_FILE", "AMENDS_CONSOLE__URL")
+SERVERS = (
+    "AMENDS_KAFKA__",
+    "AMENDS_COMPENSATOR__REDIS_",
+    "AMENDS_CONFIG_FILE",
+    "AMENDS_CONSOLE__URL",
+    "AMENDS_GATEWAY__",
+)
+APP = "AMENDS_COMPENSATOR__CONNECTIONS__APP__"
 
 
 def run(
@@ -34,6 +42,7 @@ def run(
     console: bool = True,
     port: int | None = None,
     fresh: bool = False,
+    app_url: str | None = None,
 ) -> str | None:
     """Run until a signal arrives and return None, or until a component fails and return an error message.
 
@@ -61,6 +70,7 @@ def run(
         if fresh:
             dropped = "; ".join(project.delete_data())
             say(f"Starting afresh. Dropped: {dropped}. Their effects remain." if dropped else "Starting afresh.")
+        gateway = _configure_gateway(project, processes.environment, app_url)
         say(f"Starting. Data and logs: {project.folder}")
         servers = stack.enter_context(started_servers(project, options))
         signals.interrupts = False
@@ -74,12 +84,22 @@ def run(
         stack.callback(_stop, supervisor, installation)
         try:
             supervisor.start((chosen or keep_port(project, "the console", USUAL_PORT)) if console else None)
-            with project.ready():
+            say(f"Gateway: {gateway['url']} (its token is in {project.folder / GATEWAY_FILE})")
+            with project.ready(gateway):
                 say(_ready_message(installation, supervisor.running))
                 supervisor.watch()
         except ComponentFailedError as failed:
             return f"{failed}, so everything was stopped (logs: {project.logs}):\n{failed.log_tail}"
     return None
+
+
+def _configure_gateway(project: Project, env: dict[str, str], app_url: str | None) -> dict[str, object]:
+    """Add the settings of the gateway and of the connection `app` to `env`, and return what the clients need."""
+    port = keep_port(project, "the gateway", GATEWAY_PORT)  # this also saves the token, so clients outlast a restart
+    env |= {"AMENDS_GATEWAY__PORT": str(port), "AMENDS_GATEWAY__TOKEN": project.state.token}
+    if app_url is not None:
+        env |= {f"{APP}URL": app_url, f"{APP}TOKEN": env.get(f"{APP}TOKEN") or project.state.token}
+    return {"url": f"http://127.0.0.1:{port}", "token": project.state.token, "has_app": f"{APP}URL" in env}
 
 
 def split_settings_variables(given: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:

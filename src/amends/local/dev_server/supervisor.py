@@ -1,4 +1,4 @@
-"""Runs the processor, the compensator and the console, and replaces the compensator when the user's code changes.
+"""Runs the components of `amends up`, and replaces the compensator when the user's code changes.
 
 The old compensator stops before the new code is checked, and none runs while the code is broken. Undos then wait in
 their lanes and use no attempts. The old one would use them up: it lacks the handlers of new tools, and its pool
@@ -29,7 +29,7 @@ from amends.local.supervision.components import ManagedProcess, ManagedProcesses
 from amends.local.supervision.console import start_console
 from amends.schemas.topics import DAY_MS
 
-PROCESSOR, COMPENSATOR, CONSOLE = "processor", "compensator", "console"
+PROCESSOR, COMPENSATOR, CONSOLE, GATEWAY = "processor", "compensator", "console", "gateway"
 START_S = 180
 DRAIN_NOTE_S = 5
 
@@ -73,6 +73,8 @@ class Supervisor:
         """Start the components, and wait until they are ready."""
         self._start(PROCESSOR)
         self._start_compensator()
+        self._rotate_log(GATEWAY)
+        self.running[GATEWAY] = self._processes.amends(GATEWAY, GATEWAY)
         if console_port is not None:
             self._rotate_log(CONSOLE)
             database = self._installation.project.data / f"console-{self._installation.identity}.db"
@@ -81,6 +83,7 @@ class Supervisor:
             say(f"Console: {url}")
         self._wait_for_processor()
         self._wait_for_compensator()
+        self._wait_until(GATEWAY, lambda: answers(int(self._processes.environment["AMENDS_GATEWAY__PORT"])))
 
     def watch(self) -> None:
         """Reload after every change, until an exception ends the run."""

@@ -34,11 +34,11 @@ def serve(
     """Run a processor, a compensator, the console and the notifier on your Kafka, for production.
 
     Each service is a child process that reads its usual settings and writes to this command's output. The brokers must
-    be configured, and the topics must exist. Redis is used only if its URL is set, and the notifier runs only if it
-    has a sink. SIGTERM or Ctrl-C lets running undos finish.
+    be configured, and the topics must exist. Redis is used only if its URL is set, the notifier runs only if it has
+    a sink, and the gateway only if it has a token. SIGTERM or Ctrl-C lets running undos finish.
 
-    If the console or the notifier exits, it is restarted while undos continue. If the processor or the compensator
-    exits, everything stops, so run this command under a supervisor that restarts it.
+    If the processor or the compensator exits, everything stops, so run this command under a supervisor that restarts
+    it. Any other service is restarted while undos continue.
 
     /healthz answers 503 unless every service is healthy. /livez answers 503 only while the processor or the compensator
     is starting or needs a restart. For /metrics, set each service's own HEALTH_PORT.

@@ -20,6 +20,7 @@ from amends.console.cli.exit_codes import NO_ANSWER, USAGE, Stop
 from amends.console.notifier.settings import NotifierSettings
 from amends.console.server.serve import SHUTDOWN_S
 from amends.console.settings import ConsoleSettings
+from amends.gateway.settings import GatewaySettings
 from amends.kafka.access.acls import AclRole, required_acls
 from amends.kafka.access.reachability import why_unreachable
 from amends.kafka.admin.topics import require_topics
@@ -29,6 +30,7 @@ from amends.kafka.signing.keyring import load_keyring
 from amends.local.serve.service import Service
 from amends.local.supervision.child_process import can_be_bound, free_port
 from amends.processors.settings import ProcessorSettings
+from amends.producers.settings import ProducerSettings
 from amends.schemas.text import shell_word
 
 BROKERS = "AMENDS_KAFKA__BOOTSTRAP_SERVERS"
@@ -49,6 +51,8 @@ def prepare(modules: Sequence[str], lanes: Sequence[str], brokers: str | None) -
         Service("processor", *_with_health(processor, (), env), is_essential=True),
         _prepare_console(kafka, console, env),
     ]
+    if (gateway := load_settings(GatewaySettings, "gateway", env)).token is not None:
+        services.append(_prepare_gateway(gateway, env))
     _require_topics(kafka, processor, brokers)
     log.info("serving the topics %s.* on %s", kafka.topic_prefix, kafka.bootstrap_servers)
     if notifier is None:
@@ -84,6 +88,13 @@ def _prepare_console(kafka: KafkaSettings, settings: ConsoleSettings, env: Mappi
         raise SettingsWrong(f"the console cannot listen on port {port}: set AMENDS_CONSOLE__PORT to a free port")
     stop_ms = SHUTDOWN_S * 1000 + STOP_MS
     return Service("console", (f"--port={port}",), env, _build_url(settings.host, port), stop_ms=stop_ms)
+
+
+def _prepare_gateway(settings: GatewaySettings, env: Mapping[str, str]) -> Service:
+    load_settings(ProducerSettings, "producer", env)
+    if not can_be_bound(port := settings.port or free_port()):
+        raise SettingsWrong(f"the gateway cannot listen on port {port}: set AMENDS_GATEWAY__PORT to a free port")
+    return Service("gateway", (f"--port={port}",), env, _build_url(settings.host, port))
 
 
 def _prepare_notifier(kafka: KafkaSettings, console: ConsoleSettings, env: Mapping[str, str]) -> Service | None:

@@ -32,7 +32,7 @@ def stopped(tmp_path, monkeypatch):
 
 @pytest.fixture
 def running(stopped):
-    with stopped.ready():
+    with stopped.ready({}):
         yield stopped
 
 

@@ -89,7 +89,10 @@ class EventTracker:
         acknowledged_to: The highest offset at which a write to the workflow has been awaited.
         deletion: A call in this workflow or its children that destroyed data for good.
         deletion_before: Such a call that the parent knew of when this workflow started.
+        is_disowned: The scope queues nothing more, because another process may have continued its calls.
     """
+
+    is_disowned = False
 
     def __init__(
         self, opening: Opening, process: Process, status: StatusTracker, heartbeats: Heartbeats, lock: threading.RLock
@@ -299,6 +302,8 @@ class EventTracker:
 
     def queue_untracked(self, event: OutboxEvent) -> None:
         """Queue an event without noting it among this workflow's calls. Never waits."""
+        if self.is_disowned:
+            return
         with self._lock:
             if self.outbox is None:
                 self.outbox = Outbox(self._send, self._status.changed.announce)

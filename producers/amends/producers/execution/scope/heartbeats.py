@@ -15,6 +15,7 @@ thread. Heartbeats come from a greenlet too, so code that does not yield for a w
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 
 from msgspec import Struct
 
@@ -45,7 +46,10 @@ class Heartbeats:
         is_pausing: The block ends in a pause. Another heartbeat would end the pause and shorten the lease.
         sent_at_ms: When the scope last sent any event, which renews the agent's lease. Zero makes a heartbeat due.
         attempts: The attempts that are running, by name.
+        is_heard: If the agent is another process, tells whether it is known to be alive. Otherwise nothing is sent.
     """
+
+    is_heard: Callable[[], bool] | None = None
 
     def __init__(self, opening: Opening, status: StatusTracker, lock: threading.RLock) -> None:
         self.alive = False
@@ -106,6 +110,8 @@ class Heartbeats:
         that call forever. The same applies if all nested children are hung and the agent's own last call is as old as a
         hung one. Other events of the workflow, including the heartbeats of other calls, still renew the agent's lease.
         """
+        if self.is_heard is not None and not self.is_heard():
+            return []
         hangs = self._children_hang(now_ms)
         with self._lock:
             due: list[OutboxEvent] = []

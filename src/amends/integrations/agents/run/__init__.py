@@ -31,6 +31,7 @@ from amends.integrations.agents.run.start import start as start_run
 from amends.integrations.agents.run.states import Kind, Request, State
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Outcome, Story
+from amends.producers.extension import WorkflowHandle
 from amends.tools.errors import AmendsError
 
 logger = logging.getLogger(__name__)
@@ -97,6 +98,11 @@ class Run:
     def stopped(self) -> AmendsError | None:
         """The error that stops the run, such as a ledger failure. Every later call raises it, and so does the end."""
         return self._context.stopped
+
+    @property
+    def _handle(self) -> WorkflowHandle | None:
+        """The open workflow, for an adapter whose agent is another process. None unless the run has started."""
+        return None if self._context.calls is None else self._context.calls.handle
 
     # --- the start and the end --------------------------------------------------------------------------------------
 

@@ -1,0 +1,30 @@
+/** Throw this from a tool or an undo that has certainly done nothing. Any other error leaves the outcome unknown. */
+export class Refused extends Error {
+  override name = 'Refused'
+}
+
+/** A task was not started, or has not succeeded, whatever its model said. */
+export class TaskError extends Error {
+  override name = 'TaskError'
+  /** The task's outcome, such as `rolled_back`, or why it was not started, such as `already_running`. */
+  readonly code: string
+  /** Whether nothing ran, and the same request may succeed later. */
+  readonly retrySafe: boolean = false
+  /** Whether the rollback has finished and has left nothing for an operator. */
+  readonly isUndone: boolean = false
+  declare readonly workflowId?: string
+  /** The text that names the task in `previous` or `resume`. */
+  declare readonly state?: string
+
+  constructor(code: string, message: string, details: Partial<TaskError> = {}) {
+    super(message)
+    this.code = code
+    Object.assign(this, details)
+  }
+}
+
+// A bundler may load this module twice, and `instanceof` would then fail.
+export const isRefusal = (error: unknown): boolean => error instanceof Error && error.name === 'Refused'
+
+export const describe = (error: unknown): string =>
+  (error instanceof Error ? `${error.name}: ${error.message}` : String(error)).slice(0, 2000)

@@ -1,0 +1,150 @@
+/** One run's requests to the gateway. Each can be repeated, and a gateway that has lost the run is given it again. */
+
+import { describe, TaskError } from './errors.ts'
+import type { Gateway } from './settings.ts'
+
+export interface Opened {
+  workflow_id: string
+  state: string
+  lease_ms: number
+  note: string
+  unrecorded: string[]
+}
+
+export interface Instruction {
+  do: 'run' | 'return' | 'throw' | 'stop'
+  ticket?: string
+  key?: string
+  start_within_ms?: number
+  output?: unknown
+  message?: string
+}
+
+export interface Verdict {
+  outcome: 'succeeded' | 'paused' | 'rolled_back' | 'unconfirmed'
+  message: string
+  is_undone: boolean
+  state: string
+}
+
+interface Problem {
+  error: string
+  message: string
+  retry_safe?: boolean
+  ended?: Verdict
+}
+
+/** A refusal of the gateway, or the lack of an answer. */
+export class GatewayError extends TaskError {
+  readonly ended: Verdict | undefined
+
+  constructor({ error, message, retry_safe = false, ended }: Problem) {
+    super(error, message, { retrySafe: retry_safe })
+    this.ended = ended
+  }
+}
+
+/** The gateway answers within five seconds, if only to say that its reply is pending. */
+const TIMEOUT_MS = 10_000
+const TRANSIENT = ['unavailable', 'internal']
+// The gateway that had the run may still answer for it, and the new one may be full for a moment.
+const TRANSIENT_IN_TAKEOVER = [...TRANSIENT, 'already_running', 'too_many_runs']
+
+/** A frozen machine may stop the monotonic clock, and the wall clock may step back, so the longer time counts. */
+function stopwatch(): () => number {
+  const [wall, monotonic] = [Date.now(), performance.now()]
+  return () => Math.max(Date.now() - wall, performance.now() - monotonic)
+}
+
+export const toJson = (value: unknown): string =>
+  JSON.stringify(value ?? null, (_, part) =>
+    typeof part === 'bigint' ? String(part) : typeof part === 'string' ? part.toWellFormed() : part,
+  )
+
+export class Link {
+  /** Returns the milliseconds since the gateway last confirmed a request. */
+  sinceHeard = stopwatch()
+  /** Once this is set, the task is not opened again, because that would take it from its pause. */
+  isClosed = false
+  readonly #runId = crypto.randomUUID()
+  readonly #gateway: Gateway
+  readonly #declaration: object
+  #opened: Opened | undefined
+  #reopening: Promise<unknown> | undefined
+
+  constructor(gateway: Gateway, declaration: object) {
+    this.#gateway = gateway
+    this.#declaration = declaration
+  }
+
+  async open(start: object): Promise<Opened> {
+    this.#opened = await this.#repeat<Opened>('open', { ...this.#declaration, ...start }, TRANSIENT)
+    return this.#opened
+  }
+
+  /** Send a request until it is answered, refused, or has failed for a lease. */
+  async ask<Reply>(path: string, body: object): Promise<Reply & { sinceSent: () => number }> {
+    for (let takeovers = 0; ; takeovers++) {
+      try {
+        return await this.#repeat<Reply>(path, body, TRANSIENT)
+      } catch (error) {
+        if ((error as GatewayError).code !== 'run_gone' || this.isClosed || takeovers === 10) throw error
+        await this.reopen()
+      }
+    }
+  }
+
+  reopen(): Promise<unknown> {
+    const request = { ...this.#declaration, resume: this.#opened?.state }
+    this.#reopening ??= this.#repeat('open', request, TRANSIENT_IN_TAKEOVER).finally(() => {
+      this.#reopening = undefined
+    })
+    return this.#reopening
+  }
+
+  async #repeat<Reply>(path: string, body: object, transient: string[]) {
+    let sinceFailing: (() => number) | undefined
+    for (let waitMs = 50; ; ) {
+      try {
+        return await this.post<Reply>(path, body)
+      } catch (error) {
+        if ((error as GatewayError).code === 'pending') continue
+        sinceFailing ??= stopwatch()
+        const isOverdue = sinceFailing() >= (this.#opened?.lease_ms ?? TIMEOUT_MS)
+        if (isOverdue || !transient.includes((error as GatewayError).code)) throw error
+        waitMs = Math.min(waitMs * 2, 1000)
+        await new Promise((resolve) => setTimeout(resolve, waitMs * (0.5 + Math.random())))
+      }
+    }
+  }
+
+  /** Send a request once. */
+  async post<Reply>(path: string, body: object): Promise<Reply & { sinceSent: () => number }> {
+    const { url, token } = this.#gateway
+    const request = new Request(`${url.replace(/\/+$/, '')}/v1/${path}`, {
+      method: 'POST',
+      headers: { 'content-type': 'application/json', ...(token && { authorization: `Bearer ${token}` }) },
+      body: toJson({ ...body, run_id: this.#runId }),
+      signal: AbortSignal.timeout(TIMEOUT_MS),
+    })
+    const sinceSent = stopwatch()
+    let status = 0
+    let problem: Problem
+    try {
+      const response = await fetch(request)
+      status = response.status
+      const reply = await response.json()
+      if (response.ok) {
+        this.sinceHeard = stopwatch()
+        return { ...reply, sinceSent }
+      }
+      if (typeof reply.error !== 'string' || typeof reply.message !== 'string') throw new Error('not from a gateway')
+      problem = reply
+    } catch (error) {
+      const why = status ? `status ${status}` : describe((error as Error).cause ?? error)
+      const message = `The gateway at ${new URL(url).host} gave no usable answer (${why}).`
+      problem = { error: status === 413 ? 'too_large' : 'unavailable', message, retry_safe: status !== 413 }
+    }
+    throw new GatewayError(problem)
+  }
+}

@@ -1,0 +1,140 @@
+import assert from 'node:assert/strict'
+import { after, before, beforeEach, test } from 'node:test'
+import { type Contract, Refused, runTask, type Task, undoHandler } from '../src/index.ts'
+import { type Sandbox, startSandbox } from '../src/testing.ts'
+import { contracts, shop } from './shop.ts'
+
+let sandbox: Sandbox
+before(async () => {
+  sandbox = await startSandbox(contracts)
+})
+after(() => sandbox.stop())
+beforeEach(() => shop.reset())
+
+const undone = { name: 'TaskError', code: 'rolled_back', isUndone: true }
+const order = (task: Task<'order'>, item: string) => task.call('order', { item }, ({ key }) => shop.order(item, key))
+
+test('a task returns its value once its success is confirmed', async () => {
+  const { value, outcome } = await runTask({ contracts }, (task) => order(task, 'pen'))
+  assert.deepEqual([outcome, shop.orders.get(value.id)], ['succeeded', 'pen'])
+})
+
+test('an error undoes the task, and is the cause of the TaskError', async () => {
+  const cause = new Error('No courier.')
+  const failing = runTask({ contracts }, async (task) => {
+    await order(task, 'pen')
+    throw cause
+  })
+  await assert.rejects(failing, { ...undone, cause, message: /No courier/ })
+  assert.deepEqual(shop.log, ['order pen', 'cancel pen'])
+})
+
+test('a failure that the program swallows still fails the task', async () => {
+  const swallowing = runTask({ contracts }, async (task) => {
+    await order(task, 'pen')
+    await assert.rejects(order(task, 'sold out'), Refused)
+  })
+  await assert.rejects(swallowing, undone)
+  assert.deepEqual(shop.items(), [])
+})
+
+for (const [tool, isUndone, left] of [
+  ['order', true, []],
+  ['orderBlindly', false, ['pen']],
+] as const) {
+  test(`a lost answer of ${tool} is probed or left to an operator`, async () => {
+    const failing = runTask({ contracts }, (task) =>
+      task.call(tool, { item: 'pen' }, ({ key }) => {
+        shop.order('pen', key)
+        throw new Error('Timed out.')
+      }),
+    )
+    await assert.rejects(failing, { code: 'rolled_back', isUndone })
+    assert.deepEqual(shop.items(), left)
+  })
+}
+
+test('a refused call is retried as often as `retries` says', async () => {
+  const items = ['sold out', 'sold out', 'pen']
+  await runTask({ contracts, retries: 2 }, (task) => task.call('order', {}, () => shop.order(items.shift() ?? '')))
+  assert.deepEqual(shop.log, ['order pen'])
+})
+
+test('a call that was not awaited still belongs to its task', async () => {
+  const slowly = async () => {
+    await new Promise((resolve) => setTimeout(resolve, 300))
+    return shop.order('pen')
+  }
+  const { value: task } = await runTask({ contracts }, (task) => {
+    void task.call('order', {}, slowly)
+    return task
+  })
+  await assert.rejects(order(task, 'ink'), /its task has ended/)
+  assert.deepEqual(shop.log, ['order pen'])
+})
+
+test('unusual values are recorded, and a tool may change its input', async () => {
+  const input = { item: '😀'.slice(0, 1), count: 2n ** 70n, at: new Date(0) }
+  await runTask({ contracts }, (task) =>
+    task.call('order', input, () => shop.order(Object.assign(input, { item: 'pen' }).item)),
+  )
+  assert.deepEqual(shop.items(), ['pen'])
+})
+
+test('a result that is too large stops the task, and its effect is not lost', async () => {
+  const large = runTask({ contracts }, (task) =>
+    task.call('order', {}, ({ key }) => ({ ...shop.order('pen', key), text: 'x'.repeat(3e6) })),
+  )
+  await assert.rejects(large, { ...undone, message: /2000000 bytes/ })
+  assert.deepEqual(shop.items(), [])
+})
+
+test('each pause can be answered only once', async () => {
+  const step = (item: string, resume?: string) =>
+    runTask({ contracts, resume }, async (task) => {
+      await order(task, item)
+      task.pause('The customer must confirm.')
+    })
+  const first = await step('pen')
+  const second = await step('ink', first.state)
+  await assert.rejects(step('pad', first.state), { code: 'rejected' })
+  const last = await runTask({ contracts, resume: second.state }, () => {})
+  assert.deepEqual([last.outcome, last.workflowId, shop.items()], ['succeeded', first.workflowId, ['pen', 'ink']])
+})
+
+test('a wrong contract, option or token is refused before anything runs', async () => {
+  const body = () => assert.fail('The task ran.')
+  const wrong = { order: { effect: 'compensable', undo: { python: 'os:remove' } } as unknown as Contract }
+  await assert.rejects(runTask({ contracts: wrong }, body), { code: 'invalid', message: /names Python code/ })
+  await assert.rejects(runTask({ contracts, lease: 'soon' }, body), { code: 'invalid', message: /lease/ })
+  const gateway = { url: sandbox.url, token: 'wrong' }
+  await assert.rejects(runTask({ contracts, gateway }, body), { code: 'unauthorized' })
+})
+
+test('the undo route needs its token, and reports only what is certain', async (context) => {
+  context.mock.method(console, 'error', () => {})
+  const undo = (run: () => unknown): Contract => ({ effect: 'compensable', undo: { arguments: {}, run } })
+  const handlers = {
+    works: undo(() => shop.log.push('undone')),
+    refuses: undo(() => Promise.reject(new Refused('Busy.'))),
+    throws: undo(() => Promise.reject(new Error('The secret is 42.'))),
+    fetches: undo(() => new Response('', { status: 429 })),
+    forgets: { effect: 'compensable', verify: () => undefined as never } satisfies Contract,
+  }
+  async function send(tool: string, { role = 'undo', sent = 'token', expected = 'token' } = {}) {
+    const request = {
+      method: 'POST',
+      headers: { authorization: `Bearer ${sent}` },
+      body: JSON.stringify({ role, tool }),
+    }
+    const response = await undoHandler(handlers, expected)(new Request('http://localhost', request))
+    return `${response.status} ${await response.text()}`
+  }
+  assert.match(await send('works', { sent: 'wrong' }), /^401/)
+  assert.match(await send('works', { sent: '', expected: '' }), /^401/)
+  assert.deepEqual(shop.log, [])
+  assert.equal(await send('works'), '200 {"result":"undone"}')
+  for (const tool of ['refuses', 'constructor']) assert.equal(await send(tool), '422 {"result":"refused"}')
+  for (const tool of ['throws', 'fetches']) assert.equal(await send(tool), '503 {"result":"unknown"}')
+  assert.equal(await send('forgets', { role: 'verify' }), '503 {"result":"unknown"}')
+})

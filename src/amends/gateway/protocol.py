@@ -1,0 +1,120 @@
+"""The bodies of the gateway's requests and replies. The OpenAPI document is generated from them. No I/O."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+Id = Annotated[str, Field(min_length=1, max_length=400)]
+ToolName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}$")]
+
+
+class Body(BaseModel):
+    model_config = ConfigDict(extra="forbid", hide_input_in_errors=True, use_attribute_docstrings=True)
+
+
+class RunRequest(Body):
+    run_id: Annotated[str, Field(min_length=16, max_length=128)]
+    """A random id that the client chooses for each start or resume of a task, and sends with all of its requests."""
+
+
+class Open(RunRequest):
+    tools: Annotated[dict[ToolName, dict[str, Any] | None], Field(max_length=1_000)]
+    """Each tool's entry of a contract file, or null. A handler without a request is sent to `connection`."""
+    connection: str = "app"
+    """The compensator's connection to the route that serves the client's undos, probes and verifies."""
+    options: dict[str, Any] = {}
+    """The options of the task, such as `requires` and `lease`."""
+    thread: Id | None = None
+    """The id of the conversation."""
+    message: Id | None = None
+    """The id of the message or request that the task answers. A second delivery of it is refused."""
+    previous: str | None = None
+    """The `state` of the thread's last task."""
+    resume: str | None = None
+    """The `state` of the task to continue, after a pause or after status 410."""
+
+
+class Opened(Body):
+    workflow_id: str
+    state: str
+    """The text with which to name this task in `previous` or `resume`."""
+    lease_ms: int
+    """Send a request at least every third of this time."""
+    note: str
+    """What was undone in the thread's last task, for the model. It is empty if nothing was."""
+    unrecorded: list[str]
+    """The tools that the client may run without asking."""
+
+
+class Outcome(Body):
+    ticket: str
+    status: Literal["returned", "refused", "threw", "not_started"]
+    """`refused` means that the tool has certainly done nothing, and `not_started` that its permit had expired."""
+    output: Any = None
+    message: str = ""
+
+
+class Call(RunRequest):
+    id: Id
+    """The call's id, which must be unique in its `turn`. A repeated request gets the same instruction."""
+    turn: Id | None = None
+    """Names the model's response. The calls of one response never recover each other's failure."""
+    tool: str
+    input: dict[str, Any] = {}
+    outcome: Outcome | None = None
+    """What the tool did after the last instruction to `run`."""
+    invalid: bool = False
+    """Reports that the client has rejected the model's arguments, instead of asking to run the tool."""
+
+
+class Instruction(Body):
+    do: Literal["run", "return", "throw", "stop"]
+    """Run the tool and report its `outcome`, give the model a result or an error, or end the task as failed."""
+    ticket: str = ""
+    key: str = ""
+    """The idempotency key for the tool's service."""
+    start_within_ms: int = 0
+    """How long after this request was sent the tool may still start. Later, report `not_started`."""
+    output: Any = None
+    """If present, it replaces the tool's own result."""
+    message: str = ""
+    """If present, it explains the `output`, replaces the tool's own error, or says why the task must stop."""
+
+
+class Beat(Body):
+    stop: bool
+    """Whether the task is being rolled back or has been taken over. Abort its tools, and end it as failed."""
+
+
+class End(RunRequest):
+    how: Literal["finished", "failed", "paused"]
+    reason: str = ""
+
+
+class Ended(Body):
+    outcome: Literal["succeeded", "paused", "rolled_back", "unconfirmed"]
+    """Tell the user that the task is done only after `succeeded`."""
+    message: str
+    is_undone: bool
+    """Whether a rollback has finished and has left nothing for an operator."""
+    state: str
+
+
+class Problem(Body):
+    error: str
+    """The kind of refusal, such as `invalid`, `run_gone`, `already_running` or `pending`."""
+    message: str
+    retry_safe: bool = False
+    """Whether the same request may succeed later."""
+    ended: Ended | None = None
+    """How the task has ended, if that is why it cannot be resumed."""
+
+
+class RefusalError(Exception):
+    """Answers a request with an HTTP status and a `Problem`."""
+
+    def __init__(self, status: int, error: str, message: str, **more: Any) -> None:
+        super().__init__(message)
+        self.status, self.problem = status, Problem(error=error, message=message, **more)
