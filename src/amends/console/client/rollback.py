@@ -121,7 +121,11 @@ def report_rollbacks(
         events = [event for result in results for event in result.events]
         show_json({"requests": events, "written": written, **json_keys})
     else:
-        shows = (follow_up("workflows show", action.id, kafka) for action in wanted)
+        shows = (
+            follow_up("workflows show", action.id, kafka)
+            for action, each in zip(wanted, results, strict=True)
+            if each.outcome is not Outcome.NEEDS_SECOND
+        )
         print_write_result(backend, written, dry_run, "\n  ".join(shows))
     failed = [(action, result) for action, result in zip(wanted, results, strict=True) if not result.ok]
     if failed:

@@ -133,11 +133,9 @@ def _run(
         json_keys["forced"] = ran.forced
     report_rollbacks(backend, actions, ran.results, json_keys, dry_run=False, kafka=kafka)
     if waiting := sum(each.outcome is Outcome.NEEDS_SECOND for each in ran.results):
-        count, page = (
-            format_count(waiting, "workflow waits", "workflows wait"),
-            f"{backend.console_url}/rewinds/{preview.id}",
-        )
-        raise Stop(f"{count} until two operators have confirmed the rollback at {page}", NEEDS_ATTENTION)
+        count = format_count(waiting, "workflow waits", "workflows wait")
+        how_to = f"at {backend.console_url}/rewinds/{preview.id}, or with `amends rewind start {preview.id}`"
+        raise Stop(f"{count} until a second operator confirms the rollback {how_to}", NEEDS_ATTENTION)
     if ran.was_interrupted:
         raise Stop("interrupted, but every request has been written", INTERRUPTED)
 

@@ -194,7 +194,7 @@ class BulkMember:
     amounts: dict[str, str] = field(default_factory=dict[str, str])  # undo: by currency. `amount` is set if it has one.
     after: tuple[int, ...] = ()  # undo: the positions of the members whose rollbacks must finish first
     is_running: bool = False  # undo: It is rolled back without waiting, because that stops its agent.
-    overwrites: bool = False  # undo: An undo of it restores a value without comparing, so it never runs out of order.
+    overwrites: bool = False  # undo: An undo of it neither compares nor commutes, so it never runs out of order.
     written: tuple[Position, ...] = ()  # where its decision is in the ledger
     request: WorkflowEvent | None = None  # undo: the event at that position
     needs_second: bool = False  # undo: It is not written until a second operator confirms the rollback.

@@ -2,8 +2,9 @@
 
 Unlike a rewind, a bulk rollback is urgent. It includes running workflows, and requests their rollbacks at once, because
 that stops their agents. It skips no workflow for the sake of the order, and reports it as needing a check instead. If a
-newer rollback is stuck, or nothing has moved for 20 seconds, only the older workflows whose undos overwrite without
-comparing keep waiting. The others begin, and an undo that compares reports a mismatch.
+newer rollback is stuck, or nothing has moved for 20 seconds, only the older workflows whose undos neither compare nor
+commute keep waiting. The others begin, and an undo that compares reports a mismatch. Once it has waited for a second
+operator, it skips a workflow whose resources were used meanwhile, as a rewind does.
 """
 
 from __future__ import annotations

@@ -187,6 +187,8 @@ class Rollbacks:
                 if ended:
                     row.rewind = self._limits.with_counted(with_preview(row.rewind, members), members)
                     row.members = list(ended.values())
+            elif accept_irreversible and not before.accepts_irreversible:
+                raise Refused("only the operator who starts a rewind can accept its irreversible calls")
             second_person = awaited or self._limits.explain(row.rewind, by, recent)
             row.rewind = controls.start(row.rewind, version, by, reason, limit, second_person, now_ms)
             if before.started_by != row.rewind.started_by:

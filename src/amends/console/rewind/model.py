@@ -145,7 +145,7 @@ class Member:
     is_elsewhere: bool = False  # Its rollback was requested outside this rewind.
     is_running: bool = False  # Only a bulk rollback has such a member, which it rolls back without waiting.
     is_covered: bool = False  # It is a running child of another member, whose totals include it.
-    overwrites: bool = False  # An undo of it restores a value without comparing, so it never runs out of order.
+    overwrites: bool = False  # An undo of it neither compares nor commutes, so it never runs out of order.
     written: tuple[Position, ...] = ()  # in a bulk rollback: where its request is in the ledger
     request: WorkflowEvent | None = None  # the event at that position, without the reason
     receipts: tuple[Receipt, ...] = ()  # of its calls that have an external id or were marked as undone

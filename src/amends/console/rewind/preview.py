@@ -106,7 +106,7 @@ def build_members(
             settled=tuple(key for key, call in list_calls(tree) if call.is_settled),
             is_running=is_urgent and any(each.is_running for each in tree.values()),
             is_covered=row.id in below,
-            overwrites=any(call.overwrites for call in calls[index]),
+            overwrites=any(call.overwrites or call.is_unchecked for call in calls[index]),
         )
         members.append(member)
     unknown = Member(0, "", -1, MemberStatus.SKIPPED, cause=SkipCause.UNKNOWN_ID, note=SKIP_TEXTS[SkipCause.UNKNOWN_ID])

@@ -188,7 +188,7 @@ class Runner:
         """Return the members as begun, or as skipped if they turn out to have changed, by number."""
         self._state.refresh()
         trees, now_ms = self._runs.read_trees(list_runs(each)[0] for each in batch), self._clock()
-        if self._is_urgent or (store := self._runs.store) is None:
+        if (self._is_urgent and not rewind.confirmed_by) or (store := self._runs.store) is None:
             return {m.number: progress.begin_member(m, trees.get(list_runs(m)[0]), is_urgent=True) for m in batch}
         if now_ms - self._retention_at_ms >= RETENTION_EVERY_MS:
             self._retention, self._retention_at_ms = read_retention(store, with_time=False), now_ms
@@ -201,8 +201,10 @@ class Runner:
         expired.update(list_runs(m)[0] for m in batch if (list_runs(m)[0], m.started_at_ms) not in starts)
         for each in batch:
             tree = trees.get(list_runs(each)[0]) if expired.isdisjoint(list_runs(each)) else None
-            member = progress.begin_member(each, tree)
-            begun[each.number] = member if member.is_written else watch.skip_if_unsafe(each) or member
+            member = progress.begin_member(each, tree, is_urgent=self._is_urgent)
+            begun[each.number] = (
+                member if member.is_written or each.is_running else watch.skip_if_unsafe(each) or member
+            )
         self._begun_at_ms = now_ms
         return begun
 

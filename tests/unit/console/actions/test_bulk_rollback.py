@@ -10,6 +10,7 @@ from amends.console.rewind.storage import REPORT_KEPT_MS
 from amends.console.store import Store
 from amends.producers import workflow
 from amends.schemas.topics import Topics
+from amends.tools import reversible
 
 BAD = BulkFilter(agent="bad")
 
@@ -78,7 +79,19 @@ def test_older_workflows_go_on_in_order_after_a_newer_one_is_stuck(bench):
     assert (bulk.finished, bulk.states, bench.records) == (True, {"failed": 1, "done": 3}, {"ada": 0})
 
 
-def test_only_undos_that_overwrite_keep_waiting_while_nothing_moves(bench):
+@pytest.mark.parametrize("old_value", ["captured", "output"])
+def test_only_undos_that_overwrite_keep_waiting_while_nothing_moves(bench, old_value):
+    if old_value == "output":  # nothing shows that such an undo restores a value
+
+        @reversible("shop.swap", resources=["input.key"])
+        def swap(key: str, value: int) -> int:
+            return 0
+
+        @swap.undo(arguments={"key": "input.key", "value": "output"}, lane="shop")
+        def swap_back(key: str, value: int) -> None: ...
+
+        bench.overwrite = swap
+        bench.pipeline.tools.add(swap)
     for number in (1, 2):
         bench.run(f"set{number}", (bench.set, "ada", number))
         bench.run(f"overwrite{number}", (bench.overwrite, "bob", number))

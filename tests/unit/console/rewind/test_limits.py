@@ -188,3 +188,17 @@ def test_a_bulk_rollback_of_the_last_release_is_shown_but_not_continued_without_
     with pytest.raises(Refused, match="Preview it again"):
         console.actions.run("0a", "ann", "wrong")
     assert bench.decisions() == []
+
+
+def test_a_bulk_rollback_that_has_waited_for_a_second_operator_keeps_newer_work(bench):
+    console = bench.console(limit_all_rollbacks=True, rewind_alone_workflows_max=0)
+    for name in ("ada", "bob"):
+        bench.run(name, (bench.overwrite, name, 1))
+    bulk = contain(console)
+    bench.run("colleague", (bench.overwrite, "ada", 7), agent="other")
+    with pytest.raises(Refused, match="only the operator who starts"):
+        console.rewinds.start(bulk.id, console.rewinds.get(bulk.id).version, "bob", "", accept_irreversible=True)
+    console.actions.run(bulk.id, "bob", "agreed")
+    paid(bench, console)
+    assert bench.records == {"ada": 7, "bob": 0}
+    assert "colleague" in {each.id: each.note for each in console.actions.progress(bulk.id).members}["ada"]
