@@ -16,7 +16,8 @@ from http.server import ThreadingHTTPServer
 from typing import Any, Self
 from unittest import mock
 
-from prometheus_client import Counter, Gauge, Histogram
+import httpx
+from prometheus_client import Counter, Gauge, Histogram, generate_latest
 from tests.compatibility import web_console
 from tests.compatibility.isolation import replaced
 from tests.compatibility.json_output import key_paths
@@ -26,6 +27,9 @@ from amends.common.monitoring.health_server import Health
 from amends.compensators.service.metrics import Metrics
 from amends.compensators.service.worker import Worker
 from amends.console.notifier.health import check_notifier_health, render_notifier_metrics
+from amends.gateway.app import App
+from amends.gateway.service import Gateway
+from amends.gateway.settings import GatewaySettings
 from amends.kafka.monitoring.broker_check import BrokerHealthServer, BrokerMonitor
 from amends.kafka.schema_registry.lifecycle import (
     close_schema_registry,
@@ -38,6 +42,7 @@ from amends.processors.runtime.health import ProcessorHealth, prometheus_metrics
 from amends.processors.runtime.watchdog import Progress
 from amends.producers.callbacks.app import CallbackDoor
 from amends.producers.callbacks.settings import CallbackSettings
+from amends.testing import Sandbox
 
 SINK = "<sink>"
 HEALTH_PATHS = ("/healthz", "/livez")
@@ -78,7 +83,14 @@ def collect_health() -> dict[str, Any]:
             service: {path: sorted(key_paths(json.loads(_get(path, health)))) for path in HEALTH_PATHS}
             for service, health in services.items()
         }
-    return found | {"console": {path: sorted(key_paths(web_console.get_json(path))) for path in HEALTH_PATHS}}
+    found["console"] = {path: sorted(key_paths(web_console.get_json(path))) for path in HEALTH_PATHS}
+    return found | {"gateway": {path: sorted(asyncio.run(_get_from_gateway(path))) for path in HEALTH_PATHS}}
+
+
+async def _get_from_gateway(path: str) -> Any:
+    with Sandbox():
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(App(Gateway(GatewaySettings())))) as client:
+            return (await client.get(f"http://gateway{path}")).json()
 
 
 def metrics_by_service() -> dict[str, dict[str, dict[str, Any]]]:
@@ -94,7 +106,10 @@ def metrics_by_service() -> dict[str, dict[str, dict[str, Any]]]:
             service: _parse_metrics(_get("/metrics", lambda: Health(True), metrics))
             for service, metrics in services.items()
         }
-    return found | {"console": _parse_metrics(sample_metrics().decode())}
+    with Sandbox():
+        (gateway := Gateway(GatewaySettings())).requests.labels(200)
+    texts = {"console": sample_metrics(), "gateway": generate_latest(gateway.registry)}
+    return found | {service: _parse_metrics(text.decode()) for service, text in texts.items()}
 
 
 def collect_metrics() -> dict[str, Any]:

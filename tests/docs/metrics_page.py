@@ -58,7 +58,7 @@ def _blocks() -> Iterator[str]:
     yield paragraph(
         """The processor, the compensator and the notifier serve three HTTP endpoints at the address in their
         `health_host` and `health_port` [settings](settings.md). These endpoints have no authentication. The console
-        serves the same paths on its own port. If it has a login, its `/metrics` needs an API token, unless
+        and the gateway serve the same paths on their own ports. If the console has a login, its `/metrics` needs an API token, unless
         `public_metrics` is set."""
     )
     yield table(
