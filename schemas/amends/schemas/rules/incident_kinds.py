@@ -1,7 +1,7 @@
 """The kinds of incident: what each one means, which decisions it accepts, and what an operator should do.
 
 The processor puts this advice into an incident's `To do` line, unless it knows a narrower cause. The console, the CLI
-and the manual show it as the runbook. After a change, run `python -m tests.docs.runbook`.
+and the manual show it as the runbook. After a change, run `python -m docs.generators`.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ _KINDS = {
         at_stake="If the call took effect, it has not been undone.",
         check="Look the call up at the service, by its arguments and time.",
         press="Press `present` if it took effect; a rollback then undoes it. Press `mark-absent` if it did not. If "
-        "you have already reverted it, press `mark-undone`.",
+        "you have already reverted it, press `mark-undone`. If you cannot tell, leave the incident open.",
         decisions=(Decision.PRESENT, Decision.MARK_ABSENT, *_BY_HAND),
     ),
     "changed_since": IncidentKind(
@@ -136,7 +136,7 @@ _KINDS = {
         check="Compare the old value, the one that the call wrote and the current one, and find out who "
         "changed or used the data.",
         press="Press `accept-loss` unless the other writer's value is wrong too, in which case `undo-anyway` "
-        "overwrites it with the old one. If you repair the data yourself, press `mark-undone`.",
+        "restores the value from before the call. If you repair the data yourself, press `mark-undone`.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         risk_if_forced="The undo may overwrite or remove someone else's work, which amends cannot bring back.",
         not_retried_in_bulk="The data changed after the call. Check who changed it, and decide this incident on its "
@@ -161,7 +161,7 @@ _KINDS = {
         title="A call cannot be undone",
         happened="The rollback includes a call that is declared irreversible, such as a sent email.",
         at_stake=_IN_EFFECT,
-        check="Read the call's arguments to see who is affected.",
+        check="Find out what the call did, for example by reading the email, and who is affected.",
         press="Press `accept-loss` if the effect can stay. Otherwise make up for it, for example by sending a "
         "correction, and then press `mark-undone`.",
         decisions=_BY_HAND,
@@ -208,8 +208,8 @@ _KINDS = {
         at_stake="The call is still in effect. The service may reject a late undo, or charge for it.",
         check="Find out whether the call is still in effect, and whether the service accepts a late undo without a "
         "fee.",
-        press="Press `retry` to send the undo late. If you or the service have reverted the call, press "
-        "`mark-undone`. If it must stay, press `accept-loss`.",
+        press="If the service still accepts the undo, press `retry` to send it late. If you or the service have "
+        "reverted the call, press `mark-undone`. If it must stay, press `accept-loss`.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         not_retried_in_bulk="The time allowed for the undo has ended. Check the service, and decide this incident on "
         "its own.",
