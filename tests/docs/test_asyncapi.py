@@ -9,7 +9,6 @@ import fastavro
 import pytest
 from fastavro.schema import fingerprint, to_parsing_canonical_form
 from tests.architecture.source_roots import ROOT
-from tests.docs.asyncapi import COMMAND, DOCUMENT, NODE_SCHEMAS, render, render_node_schemas
 from tests.support.record_samples import full
 
 from amends.compensators.service.dead_letter import headers_for
@@ -22,6 +21,7 @@ from amends.schemas.contract import Contract
 from amends.schemas.serialization.codec import ON_TOPICS, RECORDS, UnreadableRecord, decode, encode
 from amends.schemas.serialization.headers import headers_of
 from amends.tools.described import contract_from
+from docs.generators.asyncapi import COMMAND, DOCUMENT, NODE_SCHEMAS, render, render_node_schemas
 
 API = json.loads(DOCUMENT.read_text("utf-8"))
 SCHEMAS, MESSAGES = API["components"]["schemas"], API["components"]["messages"]

@@ -20,8 +20,6 @@ from typing import Any
 
 import pytest
 from tests.architecture.source_roots import PARTS, ROOT, portion
-from tests.docs import state_tables
-from tests.docs.topics import code_map
 from tests.security.certificates import Authority
 from tests.support.key_pairs import key_pair
 
@@ -219,7 +217,7 @@ def prose(path: Path) -> str:
 @functools.cache
 def anchors(path: Path) -> set[str]:
     """Return the anchors that GitHub generates for a page's headings."""
-    found: set[str] = set()
+    found = set(re.findall(r'<a id="([\w-]+)">', prose(path)))
     for heading in re.findall(r"^#+ (.+)$", prose(path), re.MULTILINE):
         slug = re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
         candidates = itertools.chain([slug], (f"{slug}-{number}" for number in itertools.count(1)))
@@ -265,14 +263,6 @@ def test_modules_that_the_architecture_names_exist() -> None:
         assert name.split("/")[0] in (*PARTS, "tests"), f"{name} lacks its package, so it cannot be checked"
 
 
-def test_the_code_map_has_every_package_and_subpackage() -> None:
-    tables = dict(re.findall(r"^## (.+)\n\n((?:\|.*\n)+)", code_map.render(), re.MULTILINE))
-    for package in PARTS:
-        assert f"| `amends.{package}` |" in tables["Packages"]
-        for path in portion(package).glob("*/__init__.py"):
-            assert f"| `{path.parent.name}` |" in tables[f"`amends.{package}`"], path
-
-
 def test_every_guarantee_names_its_modules_and_its_tests() -> None:
     stated = re.findall(r"^### (\d)\. ", prose(ROOT / "docs" / "concepts.md"), re.MULTILINE)
     rows = re.findall(r"^\| (\d)\. .+ \| (.+) \| (.+) \|$", prose(INTERNALS / "architecture.md"), re.MULTILINE)
@@ -280,11 +270,6 @@ def test_every_guarantee_names_its_modules_and_its_tests() -> None:
     for number, modules, tests in rows:
         assert re.search(rf"`({'|'.join(PARTS)})/[\w/]+\.py`", modules), number
         assert tests.startswith("`tests/"), number
-
-
-def test_the_state_tables_are_those_of_the_code() -> None:
-    stale = "regenerate the page: .venv/bin/python -m tests.docs.state_tables"
-    assert state_tables.PAGE.read_text("utf-8") == state_tables.page(), stale
 
 
 def test_the_runbook_explains_every_decision() -> None:

@@ -8,14 +8,15 @@ import sys
 from pathlib import Path
 
 from tests.compatibility.modules import ROOT
-from tests.docs.markdown import documented_attributes, from_docstring, table
-from tests.docs.reference import COMMAND, check
+
+from docs.generators.__main__ import COMMAND, check
+from docs.generators.markdown import documented_attributes, from_docstring, table
 
 
 def test_the_reference_pages_are_up_to_date() -> None:
     # The pages must not depend on the terminal or on the settings of whoever generates them.
     environment = {**os.environ, "COLUMNS": "40", "AMENDS_KAFKA__PARTITIONS": "3", "AMENDS_UNKNOWN": "1"}
-    command = [sys.executable, "-m", "tests.docs.reference", "--check"]
+    command = [sys.executable, "-m", "docs.generators", "--check"]
     result = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
 
@@ -25,7 +26,7 @@ def test_stale_and_missing_pages_are_reported_with_the_command_to_run(tmp_path: 
     (tmp_path / "cli.md").write_text("old")
     assert check({"api.md": "current"}, tmp_path) is None
     message = check(dict.fromkeys(["api.md", "cli.md", "metrics.md"], "current"), tmp_path)
-    assert message == f"Out of date in docs/reference/: cli.md, metrics.md. Run `{COMMAND}`."
+    assert message == f"Out of date: cli.md, metrics.md. Run `{COMMAND}`."
 
 
 def test_a_docstring_becomes_markdown() -> None:

@@ -3,7 +3,6 @@
 import re
 
 import pytest
-from tests.docs import runbook
 
 from amends.console.decisions.runbook import RUNBOOK, runbook_section, runbook_url
 from amends.schemas.rules.incident_decisions import DECISION_NAMES, KINDS, decision_names
@@ -11,10 +10,6 @@ from amends.schemas.rules.incident_decisions import DECISION_NAMES, KINDS, decis
 
 def test_every_kind_has_a_section():
     assert set(RUNBOOK) == KINDS
-
-
-def test_the_manual_is_up_to_date():
-    assert runbook.PAGE.read_text() == runbook.render(), "run: python -m tests.docs.runbook"
 
 
 @pytest.mark.parametrize("kind", sorted(set(RUNBOOK) - {"lane_unserved"}))  # that one refers to other incidents

@@ -4,7 +4,7 @@ import json
 import subprocess
 
 import pytest
-from tests.docs.asyncapi import DOCUMENT
+from docs.generators.asyncapi import DOCUMENT
 from tests.services.npm_packages import install
 
 PACKAGES = {"@asyncapi/parser": "3.6.6", "@asyncapi/avro-schema-parser": "3.1.0"}

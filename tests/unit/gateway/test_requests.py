@@ -8,7 +8,7 @@ from uuid import uuid4
 import httpx
 import jsonschema
 import pytest
-from tests.docs import openapi
+from docs.generators import openapi
 
 from amends.common.config.loader import load_settings
 from amends.common.errors import SettingsWrong
@@ -83,7 +83,7 @@ def steps(sandbox):
 
 
 def test_the_checked_in_document_is_current():
-    assert openapi.DOCUMENT.read_text("utf-8") == openapi.render(), "run `python -m tests.docs.openapi`"
+    assert openapi.DOCUMENT.read_text("utf-8") == openapi.render(), "run `python -m docs.generators`"
 
 
 async def test_every_request_can_arrive_twice_at_once_and_again_later(start, sandbox):

@@ -5,14 +5,14 @@ from __future__ import annotations
 import ast
 from collections import defaultdict
 
+from docs.generators.markdown import code, page, paragraph, table
 from tests.compatibility.modules import ROOT
-from tests.docs.markdown import code, page, paragraph, table
 
 MARKER = "pytest.mark.failure_case"
 INTRODUCTION = f"""
 Each row is a failure that users have publicly reported for similar systems, restated as the behaviour that amends must
-show. `pytest -m failure_case` runs the tests. The [simulation and the chaos runs](../internals/testing.md) combine
-these cases. To add a case, describe it in `tests/docs/topics/failure_cases.py` and mark its tests, as in
+show. `pytest -m failure_case` runs the tests. The [simulation and the chaos runs](testing.md) combine
+these cases. To add a case, describe it in `docs/generators/failure_cases_page.py` and mark its tests, as in
 `@{MARKER}("C1")`.
 """
 CASES = {
@@ -86,7 +86,7 @@ CASES = {
         "C41": "After brokers restart, one by one or all at once, acknowledged records remain and processing resumes "
         "unaided. `make chaos` tests this on three brokers.",
         "C42": "The cost of an event grows with neither the length nor the number of workflows, with [a few "
-        "exceptions](../internals/performance.md). A 900 kB result is recorded whole, returned on resume and "
+        "exceptions](performance.md). A 900 kB result is recorded whole, returned on resume and "
         "used for the undo; a larger one is truncated.",
     },
 }

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from itertools import product
 
-from tests.docs.state_grids import Grid, change, grid
+from docs.generators.state_grids import Grid, change, grid
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.processors.model.state import Attempt, AttemptState, CallStatus, Step

@@ -1,7 +1,4 @@
-"""Generates `docs/reference/asyncapi.json`, the wire format as an AsyncAPI 3 document, from the code.
-
-python -m tests.docs.asyncapi
-"""
+"""Generates `docs/reference/asyncapi.json`, the wire format as an AsyncAPI 3 document, from the code."""
 
 from __future__ import annotations
 
@@ -10,8 +7,8 @@ import tomllib
 import typing
 from typing import Any
 
+from docs.generators.asyncapi_schemas import build_schemas, summary
 from tests.architecture.source_roots import ROOT
-from tests.docs.asyncapi_schemas import build_schemas, summary
 
 from amends.schemas import keys
 from amends.schemas.commands import Command
@@ -22,7 +19,7 @@ from amends.schemas.serialization.headers import CONTENT_TYPE
 from amends.schemas.serialization.registry_framing import SCHEMA_HEADER
 from amends.schemas.topics import Topics
 
-COMMAND = "python -m tests.docs.asyncapi"
+COMMAND = "python -m docs.generators"
 NODE_SCHEMAS = ROOT / "examples" / "node_producer" / "schemas.json"
 DOCUMENT = ROOT / "docs" / "reference" / "asyncapi.json"
 TOPICS = Topics(lanes=("{lane}",))
@@ -270,9 +267,3 @@ def render_node_schemas() -> str:
     """Return the schemas that the Node example carries, so that it runs outside the checkout."""
     schemas = build_document()["components"]["schemas"]
     return _format({name: schemas[name] for name in ("WorkflowEvent", "StepEvent", "Contract", "WorkflowEcho")}) + "\n"
-
-
-if __name__ == "__main__":
-    for path, text in ((DOCUMENT, render()), (NODE_SCHEMAS, render_node_schemas())):
-        path.write_text(text, "utf-8", newline="\n")
-        print(f"wrote {path.relative_to(ROOT)}")

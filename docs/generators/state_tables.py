@@ -1,18 +1,18 @@
-"""Generates `docs/reference/states.md`: `python -m tests.docs.state_tables`. A test checks that it is current."""
+"""Generates `docs/reference/states.md`: `python -m docs.generators`. A test checks that it is current."""
 
 from __future__ import annotations
 
 from textwrap import fill
 
+from docs.generators import owner_grids, step_grids, workflow_grids
+from docs.generators.state_grids import Grid
 from tests.architecture.source_roots import ROOT
-from tests.docs import owner_grids, step_grids, workflow_grids
-from tests.docs.state_grids import Grid
 
 PAGE = ROOT / "docs" / "reference" / "states.md"
 
 HEAD = """# State tables
 
-`python -m tests.docs.state_tables` generates this page by running the code. Do not edit it by hand.
+`python -m docs.generators` generates this page by running the code. Do not edit it by hand.
 
 In most tables, a row is an event, a column is a state, and a cell is the resulting state. An empty cell means that the
 event changes nothing. `+kind` opens an incident of that kind, and `-kind` closes one.
@@ -112,8 +112,3 @@ def page() -> str:
         for title, made, words in SECTIONS
     )
     return "\n".join((HEAD, *sections))
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page(), "utf-8")
-    print(f"wrote {PAGE}")

@@ -10,6 +10,19 @@ import typing
 from collections.abc import Iterator
 from typing import Any
 
+from docs.generators.markdown import (
+    WIDTH,
+    bullets,
+    code,
+    code_block,
+    escaped,
+    from_docstring,
+    link,
+    page,
+    paragraph,
+    table,
+)
+from docs.generators.source import class_assignments, docstring, module_assignment
 from pydantic import BaseModel
 from tests.compatibility.modules import DEPLOYED, DOCUMENTED, public_names
 from tests.compatibility.python_api import (
@@ -22,8 +35,6 @@ from tests.compatibility.python_api import (
     methods,
     overloads,
 )
-from tests.docs.markdown import WIDTH, bullets, code, code_block, escaped, from_docstring, link, page, paragraph, table
-from tests.docs.source import class_assignments, docstring, module_assignment
 
 PURPOSES = {
     "amends.integrations": "`intercept`, and the options, results and errors of `protect` for every framework.",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from tests.docs.state_grids import Grid, grid
+from docs.generators.state_grids import Grid, grid
 from tests.support.compensator_harness import AS_OF, entry, run_of
 
 from amends.compensators.core.effects import LedgerEvent

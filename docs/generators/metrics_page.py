@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from docs.generators.markdown import code, escaped, page, paragraph, table
 from tests.compatibility.endpoints import collect_health, metrics_by_service
-from tests.docs.markdown import code, escaped, page, paragraph, table
 
 HEALTH_KEYS = {
     "healthy": "Whether the service is healthy.",
@@ -58,8 +58,8 @@ def _blocks() -> Iterator[str]:
     yield paragraph(
         """The processor, the compensator and the notifier serve three HTTP endpoints at the address in their
         `health_host` and `health_port` [settings](settings.md). These endpoints have no authentication. The console
-        and the gateway serve the same paths on their own ports. If the console has a login, its `/metrics` needs an API token, unless
-        `public_metrics` is set."""
+        and the gateway serve the same paths on their own ports. If the console has a login, its `/metrics`
+        needs an API token, unless `public_metrics` is set."""
     )
     yield table(
         ["Path", "Response"],

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from tests.docs.state_grids import Grid, change, grid
+from docs.generators.state_grids import Grid, change, grid
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.processors.model import config

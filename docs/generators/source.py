@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.docs.markdown import documented_attributes
+from docs.generators.markdown import documented_attributes
 
 
 @dataclass(frozen=True)

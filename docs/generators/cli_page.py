@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from docs.generators.markdown import code, code_block, escaped, from_docstring, link, page, paragraph, table
 from tests.compatibility import command_line
-from tests.docs.markdown import code, code_block, escaped, from_docstring, link, page, paragraph, table
 
 COMMAND_EXITS = {
     "ok": "The command succeeded.",

@@ -11,10 +11,10 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
+from docs.generators.markdown import bullets, code, escaped, from_docstring, link, page, paragraph, table
+from docs.generators.source import class_assignments, docstring
 from pydantic import BaseModel, SecretStr
 from tests.compatibility.settings import Setting, settings_by_section
-from tests.docs.markdown import bullets, code, escaped, from_docstring, link, page, paragraph, table
-from tests.docs.source import class_assignments, docstring
 
 TYPE_NAMES = {str: "string", int: "integer", float: "number", bool: "boolean", Path: "path", SecretStr: "secret"}
 TYPE_NAMES[Decimal] = "number"

@@ -1,0 +1,85 @@
+"""The generated tables inside written pages. A page asks for one with `<!-- table: NAME -->` and `<!-- end -->`."""
+
+import re
+from functools import partial
+
+import yaml
+from docs.generators.markdown import code, table
+from tests.compatibility.modules import ROOT
+
+from amends.console.decisions.runbook import RUNBOOK
+from amends.integrations.catalog import aws, github, slack, stripe
+from amends.tools.contracts import entries
+from amends.tools.contracts.ready_made import ContractSet
+from amends.tools.definition.options import CaptureOptions, ProbeOptions, UndoOptions
+from amends.tools.overrides import from_data
+from amends.tools.overrides.request_spec import spec_keys
+
+MARKED = re.compile(r"(<!-- table: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+
+
+def list_kinds() -> str:
+    """The pages and alert rules of released versions link to these anchors, so they must stay in the runbook."""
+    rows = (
+        (f'<a id="{kind}"></a>`{kind}`', f"[{section.title}](../reference/incidents.md#{kind})")
+        for kind, section in RUNBOOK.items()
+    )
+    return table(("Kind", "What to check and press"), rows)
+
+
+def list_alerts() -> str:
+    groups = yaml.safe_load((ROOT / "deploy/monitoring/alerts.yml").read_text("utf-8"))["groups"]
+    return table(("Alert", "Severity", "Pending for", "Summary"), [_row(r) for group in groups for r in group["rules"]])
+
+
+def _row(rule: dict) -> tuple[str, ...]:
+    target = rule["annotations"]["runbook_url"].partition("}}docs/")[2]
+    target = target.replace("{{ $labels.kind }}", "kinds-of-incident")
+    summary = _with_placeholders(rule["annotations"]["summary"])
+    return f"[{code(rule['alert'])}](../{target})", rule["labels"]["severity"], rule.get("for", ""), summary
+
+
+def _with_placeholders(template: str) -> str:
+    """Drop the optional parts of a Prometheus template, and write its variables in capitals."""
+    text = re.sub(r"{{ with .*?{{ end }}", "", template).replace("}}{{", "}} or {{")
+    text = text.replace("{{ $value }}", "N").replace("{{ $value | humanizeDuration }}", "DURATION")
+    return re.sub(r"{{ \$labels\.(\w+) }}", lambda found: found[1].upper(), text)
+
+
+def list_contracts(contracts: ContractSet) -> str:
+    """Return a row for each contract of a set, with a link to the vendor's documentation."""
+    rows = [
+        (
+            f"[{code(name)}]({entry['docs']})",
+            "not recorded" if entry["effect"] == "read_only" else entry["effect"],
+            entry.get("settles_in", ""),
+            entry.get("residue") or entry.get("undo", {}).get("residue", ""),
+        )
+        for name, entry in contracts.tools.items()
+    ]
+    return table(("Contract", "Effect", "Wait after a lost response", "What remains after the undo"), rows)
+
+
+def list_keys() -> str:
+    """Return a table of the keys that the parsers accept."""
+    places = {
+        "Any entry": from_data._KEYS,
+        "An entry, except in the override file": [key for key in entries._KEYS if key not in from_data._KEYS],
+        "`undo` or `restore` in Python": ("python", *UndoOptions.__annotations__),
+        "`probe` in Python": ("python", *ProbeOptions.__annotations__),
+        "`capture` in Python": ("python", *CaptureOptions.__annotations__),
+        "`verify` or `preflight` in Python": ("python",),
+    }
+    for role, options in from_data._OPTIONS.items():
+        places[f"`{role}` as a request"] = (*spec_keys(role), from_data.CREDENTIALS, *options)
+    return table(("Place", "Keys"), ((place, ", ".join(map(code, keys))) for place, keys in places.items()))
+
+
+TABLES = {"incident-kinds": list_kinds, "alerts": list_alerts, "contract-keys": list_keys} | {
+    vendor.CONTRACTS.name: partial(list_contracts, vendor.CONTRACTS) for vendor in (aws, github, slack, stripe)
+}
+
+
+def fill(text: str) -> str:
+    """Return a page with its tables up to date."""
+    return MARKED.sub(lambda found: f"{found[1]}\n{TABLES[found[2]]()}\n\n{found[3]}", text)
