@@ -5,6 +5,7 @@
 #   docker compose run --rm demo --scene killed      kill an agent during a call and watch the rollback
 #   docker compose run --rm console workflows list   run any amends command
 #   docker compose --profile faust up -d             add a second installation that uses the Faust engine
+#   docker compose --profile gateway up -d           add the gateway for other languages; see its comment below
 #
 # For development only: there is one broker, one Redis and no password for either. Ports are published on loopback only.
 # Kafka is on 9092 (KAFKA_PORT), the console on 8470 (CONSOLE_PORT), and the example services, which accept injected
@@ -53,6 +54,9 @@ x-compensator: &compensator
   AMENDS_COMPENSATOR__MODULES: amends.local.story.tools
   AMENDS_COMPENSATOR__LANES: payments,warehouse,shipping,ledger
   AMENDS_COMPENSATOR__HEALTH_PORT: "8080"
+  # The undo route of the gateway's clients. A variable without a value is taken from your shell, if it is set there.
+  AMENDS_COMPENSATOR__CONNECTIONS__APP__URL:
+  AMENDS_COMPENSATOR__CONNECTIONS__APP__TOKEN:
 
 x-story: &story
   STORY_PAYMENTS_URL: http://payments:8080
@@ -196,6 +200,24 @@ services:
       AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN: "true"
     depends_on: *with-topics
     healthcheck: *progress
+
+  # The gateway, at http://127.0.0.1:8472 (GATEWAY_PORT). It does not start unless you export AMENDS_GATEWAY__TOKEN, with
+  # at least 16 characters. For undos, also export the two variables under x-compensator, and give each undo a `lane`
+  # from x-kafka.
+  gateway:
+    <<: *part
+    profiles: [gateway]
+    command: [gateway]
+    ports: ["127.0.0.1:${GATEWAY_PORT:-8472}:8080"]
+    environment:
+      <<: *kafka
+      AMENDS_GATEWAY__HOST: 0.0.0.0
+      AMENDS_GATEWAY__PORT: "8080"
+      AMENDS_GATEWAY__TOKEN:
+    depends_on: *with-topics
+    healthcheck: *progress
+    # It takes up to 15 seconds to answer its requests and let go of its tasks.
+    stop_grace_period: 20s
 
   # The demo's external services. localstripe is third-party code without fault injection, so `payments` is a
   # fault-injecting proxy in front of it.

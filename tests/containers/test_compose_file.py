@@ -7,6 +7,7 @@ import re
 import socket
 import subprocess
 import time
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -15,9 +16,11 @@ from tests.architecture.source_roots import ROOT, SOURCE_ROOTS
 from tests.containers.compose_file import FILE, compose, is_ours, runs_on, services
 
 from amends.common.config.loader import load_settings
+from amends.common.errors import SettingsWrong
 from amends.compensators.settings import CompensatorSettings
 from amends.console.commands.config import sections
 from amends.console.settings import ConsoleSettings
+from amends.gateway.settings import USUAL_PORT, GatewaySettings
 from amends.kafka.settings import KafkaSettings
 from amends.local.scenarios.services import PAYMENTS, SHIPPING, WAREHOUSE
 from amends.local.servers.kafka import KafkaServer
@@ -31,13 +34,20 @@ SERVICES = sorted(services())
 OURS = [name for name in SERVICES if is_ours(services()[name])]
 LONG = [name for name in SERVICES if runs_on(services()[name])]
 SECRET = re.compile(r"password|secret|token|credential|api[_-]?key|private", re.IGNORECASE)
+SHELL = {
+    "AMENDS_GATEWAY__TOKEN": "the-token-of-the-clients",
+    "AMENDS_COMPENSATOR__CONNECTIONS__APP__URL": "https://shop.example/api/amends",
+    "AMENDS_COMPENSATOR__CONNECTIONS__APP__TOKEN": "the-token-of-the-undo-route",
+}
+"""What a user of the gateway exports."""
 
 
-def environment(name: str) -> dict[str, str]:
-    """Return the variables of a service; compose hands every value on as a string."""
-    given: dict[str, Any] = services()[name].get("environment", {})
-    assert all(isinstance(value, str) for value in given.values()), f"{name}: quote what is not a word"
-    return dict(given)
+def environment(name: str, shell: Mapping[str, str] = SHELL) -> dict[str, str]:
+    """Return the variables of a service. Compose takes one without a value from the shell, or else leaves it unset."""
+    listed: dict[str, Any] = services()[name].get("environment", {})
+    assert all(isinstance(value, str | None) for value in listed.values()), f"{name}: quote what is not a word"
+    given = {variable: shell.get(variable) if value is None else value for variable, value in listed.items()}
+    return {variable: value for variable, value in given.items() if value is not None}
 
 
 def command(name: str) -> list[str]:
@@ -100,6 +110,27 @@ def test_the_console_starts_by_default_with_a_login_on_the_published_port() -> N
     assert settings.generate_login_token
     assert services()[name]["ports"] == [f"127.0.0.1:{urlsplit(settings.public_url).port}:{settings.port}"]
     assert f":{settings.port}/healthz" in services()[name]["healthcheck"]["test"][-1]
+
+
+def test_the_gateway_starts_only_with_its_profile_and_has_time_to_drain() -> None:
+    (name,) = parts("gateway")
+    service, settings = services()[name], load_settings(GatewaySettings, "gateway", environment(name))
+    assert service["profiles"] == ["gateway"]
+    assert (settings.host, settings.tokens) == ("0.0.0.0", [SHELL["AMENDS_GATEWAY__TOKEN"]])
+    assert service["ports"] == [f"127.0.0.1:{USUAL_PORT}:{settings.port}"]
+    assert f":{settings.port}/healthz" in service["healthcheck"]["test"][-1]
+    assert int(service["stop_grace_period"].removesuffix("s")) > 15
+
+
+def test_without_a_token_in_the_shell_the_gateway_says_what_to_set() -> None:
+    with pytest.raises(SettingsWrong, match="set AMENDS_GATEWAY__TOKEN"):
+        load_settings(GatewaySettings, "gateway", environment("gateway", shell={}))
+
+
+@pytest.mark.parametrize("name", parts("compensator"))
+def test_a_compensator_has_the_undo_route_only_if_the_shell_names_it(name: str) -> None:
+    assert set(load_settings(CompensatorSettings, "compensator", environment(name)).connections) == {"app"}
+    assert not load_settings(CompensatorSettings, "compensator", environment(name, shell={})).connections
 
 
 def test_the_faust_engine_has_its_own_topics_and_application_id() -> None:
@@ -205,7 +236,7 @@ def test_images_of_others_are_pinned_and_ours_are_built() -> None:
 
 def test_the_file_contains_no_secret() -> None:
     for name, service in services().items():
-        for variable, value in service.get("environment", {}).items():
+        for variable, value in environment(name, shell={}).items():
             is_switch = (variable, value) == ("AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN", "true")
             assert is_switch or not SECRET.search(variable), f"{name}: {variable}"
             assert "@" not in value or variable == "KAFKA_CONTROLLER_QUORUM_VOTERS", f"{name}: {variable}"

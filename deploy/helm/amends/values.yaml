@@ -230,6 +230,30 @@ notifier:
   affinity: {}
   priorityClassName: ""
 
+# The gateway for agents in other languages (docs/operations/deployment.md). It is deployed only if `tokenSecret` is set.
+# Its Service keeps each client address on one pod. An ingress bypasses that, so it must hash the client's address itself.
+gateway:
+  # A Secret with the clients' bearer token, of at least 16 characters. During a rotation it holds two, separated by a
+  # comma. Restart the pods after each change.
+  tokenSecret: {name: "", key: token}
+  replicas: 2
+  # Further gateway settings. Example: {runs_max: 500}
+  settings: {}
+  # The producer settings with which it records its clients' tasks. Example: {lease_ms: 60000}
+  producerSettings: {}
+  # Overrides the top-level `kafka` values, to give this component its own principal. It needs the ACLs of an agent.
+  kafka: {options: {}, secretOptions: {}, tlsExistingSecret: ""}
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  extraEnv: []
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  topologySpreadConstraints: []
+
 # No component calls the Kubernetes API, so the account has no permissions and its token is not mounted.
 serviceAccount:
   create: true
@@ -272,3 +296,7 @@ networkPolicy:
   consoleTo: []
   # The peers allowed to reach the console, such as your ingress and Prometheus. If empty, all peers are allowed.
   consoleFrom: []
+  # The gateway needs Kafka.
+  gatewayTo: []
+  # The peers allowed to reach the gateway: your agents or their ingress, and Prometheus. If empty, all peers are allowed.
+  gatewayFrom: []

@@ -211,6 +211,11 @@ component's overrides: options, secretOptions and tlsExistingSecret. */}}
 {{- end }}
 {{- end }}
 
+{{/* Not empty if the gateway has a token. It is never deployed without one. Reused values may lack `gateway`. */}}
+{{- define "amends.hasGateway" -}}
+{{- if ((.Values.gateway).tokenSecret).name }}yes{{ end }}
+{{- end }}
+
 {{/* The environment variable for the public keys that verify operators' decisions, if signing is on. */}}
 {{- define "amends.signingEnv" -}}
 {{- with .Values.signing.trustSecret }}

@@ -7,6 +7,9 @@
 {{- if include "amends.hasConsole" . }}
 {{- $_ := set $parts "console" .Values.networkPolicy.consoleTo }}
 {{- end }}
+{{- if include "amends.hasGateway" . }}
+{{- $_ := set $parts "gateway" .Values.networkPolicy.gatewayTo }}
+{{- end }}
 {{- range $component, $to := $parts }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -34,6 +37,8 @@ spec:
       {{- $from := $root.Values.networkPolicy.metricsFrom }}
       {{- if eq $component "console" }}
       {{- $from = $root.Values.networkPolicy.consoleFrom }}
+      {{- else if eq $component "gateway" }}
+      {{- $from = $root.Values.networkPolicy.gatewayFrom }}
       {{- end }}
       {{- with $from }}
       from:

@@ -15,7 +15,7 @@ spec:
       app.kubernetes.io/name: {{ include "amends.name" . }}
       app.kubernetes.io/instance: {{ .Release.Name }}
     matchExpressions:
-      - {key: app.kubernetes.io/component, operator: In, values: [processor, compensator, notifier]}
+      - {key: app.kubernetes.io/component, operator: In, values: [processor, compensator, notifier, gateway]}
   podMetricsEndpoints:
     - port: health
       path: /metrics
