@@ -115,7 +115,7 @@ def test_the_manual_names_every_field_and_header_of_a_dead_letter(processor: Man
     (copy,) = processor.read(processor.settings.topics.ledger_dead_letters)
     headers = [*headers_for(record, group="g", lane="default", reason="why", now_ms=1), *copy.headers]
     names = {field["name"] for field in schema_of(DeadLetter)["fields"]} | {name for name, _ in headers}
-    manual = (ROOT / "docs/reference/incidents.md").read_text("utf-8")
+    manual = (ROOT / "docs/operations/dead-letters.md").read_text("utf-8")
     assert [name for name in sorted(names) if f"`{name}`" not in manual] == []
 
 
