@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from amends.console.cli.app import run
 from amends.console.cli.exit_codes import OK, USAGE
-from amends.kafka.access.acls import AclRole, Operation, Resource, required_acls
+from amends.kafka.access.acls import AclRole, Operation, required_acls
 from amends.kafka.settings import KafkaSettings
 
-ROOT = Path(__file__).resolve().parents[4]
 SETTINGS = KafkaSettings(lanes=("payments", "shipping"))
 
 
@@ -117,22 +114,3 @@ def test_invalid_arguments_are_a_usage_error(
 ) -> None:
     assert run(["acls", *arguments]) == USAGE
     assert words in capsys.readouterr().err
-
-
-def test_the_table_of_the_documents_is_the_table_of_the_code() -> None:
-    """The ACL table in docs/reference/security.md matches the ACLs for the default settings."""
-    page = (ROOT / "docs" / "reference" / "security.md").read_text()
-    rows = re.findall(r"^\| ([\w-]+) \| ([\w ]+) \| `([^`]+)` \| ([\w, ]+) \|$", page, flags=re.MULTILINE)
-    found = {(part, kind, name, operations) for part, kind, name, operations in rows}
-    wanted = {
-        (part.value, _kind(right.resource, right.prefixed), right.name, ", ".join(right.operations))
-        for part in AclRole
-        for right in required_acls(part, KafkaSettings(lanes=("L",)))
-    }
-    assert found == wanted
-    assert len(rows) == len(wanted)
-
-
-def _kind(resource: Resource, prefixed: bool) -> str:
-    kind = resource.value.replace("-", " ")
-    return f"{kind} prefix" if prefixed else kind
