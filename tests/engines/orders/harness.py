@@ -40,8 +40,8 @@ def eventually(look, expected=True):
 
 
 def shown_on_page(engine):
-    """Returns the example that the engine's section of the reference shows."""
-    page = (ROOT / "docs/reference/engines.md").read_text()
+    """Returns the example that the engine's section of the guide shows."""
+    page = (ROOT / "docs/guide/durable-engines.md").read_text()
     [section] = [text for text in page.split("\n## ") if text.lower().startswith(f"{engine}\n")]
     return section.partition("```python framework\n")[2].partition("```")[0]
 
