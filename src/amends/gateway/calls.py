@@ -7,7 +7,7 @@ import time
 from typing import Any
 
 from amends.gateway.contracts import NotStarted
-from amends.gateway.protocol import Instruction, Outcome
+from amends.gateway.protocol import Instruction, Outcome, name_error
 from amends.gateway.tickets import Tickets
 from amends.integrations.agents import Answer, Run, ToolCall
 from amends.integrations.agents.errors import Refused, ToolError
@@ -55,12 +55,14 @@ class RemoteCall:
             with self._run.active():
                 result = await self._run.call_async(call, self._invoke)
         except Exception as error:
-            if self._run.stopped is not None:
-                return Instruction(do="stop", message=str(self._run.stopped))
+            if (why := self._run.stopped) is not None:
+                return Instruction(do="stop", message=str(why), error=name_error(why), retry_safe=why.retry_safe)
             if isinstance(error, NotStarted) and self._done is None:
                 return await self._make(call)
             if isinstance(error, Refused | ToolError):
                 return Instruction(do="throw")
+            if isinstance(error, TimeoutError):  # a sandbox has lost the request or the answer
+                return Instruction(do="throw", message=str(error))
             return Instruction(do="stop", message=f"{call.name} cannot be recorded: {error}")
         if not isinstance(result, Answer):
             return Instruction(do="return")

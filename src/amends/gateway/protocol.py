@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -57,7 +58,7 @@ class Outcome(Body):
 
 
 class Call(RunRequest):
-    id: Id
+    id: Annotated[str, Field(min_length=1, max_length=16_000)]  # some providers put a signature in it
     """The call's id, which must be unique in its `turn`. A repeated request gets the same instruction."""
     turn: Id | None = None
     """Names the model's response. The calls of one response never recover each other's failure."""
@@ -81,6 +82,10 @@ class Instruction(Body):
     """If present, it replaces the tool's own result."""
     message: str = ""
     """If present, it explains the `output`, replaces the tool's own error, or says why the task must stop."""
+    error: str = ""
+    """If present, the kind of refusal that stops the task, such as `earlier_task_open` or `ledger_unavailable`."""
+    retry_safe: bool = False
+    """With `error`, whether the task may be started again. It is false for a task that looks like a duplicate."""
 
 
 class Beat(Body):
@@ -110,6 +115,11 @@ class Problem(Body):
     """Whether the same request may succeed later."""
     ended: Ended | None = None
     """How the task has ended, if that is why it cannot be resumed."""
+
+
+def name_error(error: Exception) -> str:
+    """Return the `error` by which a reply names an exception's class."""
+    return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", type(error).__name__).lower()
 
 
 class RefusalError(Exception):
