@@ -7,7 +7,8 @@ import os
 
 import pytest
 from tests.frameworks import travel
-from tests.frameworks.driver import CORE_DRIVERS, FEATURES, load_driver, read_lacks, selected_frameworks
+from tests.frameworks.driver import CORE_DRIVERS, FEATURES, GATEWAY, load_driver, read_lacks, selected_frameworks
+from tests.frameworks.gateway_gaps import find_gap
 from tests.frameworks.servers import running_amends
 from tests.frameworks.world import VARIABLE, World
 
@@ -32,9 +33,12 @@ def pytest_collection_finish():
 
 
 def pytest_itemcollected(item):
-    """A rule that lives in the agent core needs two drivers. For the others, its test only repeats those."""
-    if item.get_closest_marker("core") and item.callspec.params["framework"] not in CORE_DRIVERS:
+    framework = item.callspec.params.get("framework") if hasattr(item, "callspec") else None
+    # A rule that lives in the agent core needs two drivers. For the others, its test only repeats those.
+    if item.get_closest_marker("core") and framework not in CORE_DRIVERS:
         item.add_marker("exhaustive")
+    if framework == GATEWAY and (gap := find_gap(item.nodeid)):
+        item.add_marker(pytest.mark.skip(f"{GATEWAY} lacks {gap}"))
 
 
 @pytest.fixture

@@ -27,6 +27,9 @@ FRAMEWORKS = {
     "tool_loop": "anthropic",
 }
 
+GATEWAY = "gateway"  # Its driver is a client of `amends gateway`. It is no adapter, so the guide's table omits it.
+DRIVERS = {**FRAMEWORKS, GATEWAY: "prometheus_client"}
+
 CORE_DRIVERS = ("langchain", "tool_loop")  # CI runs the tests marked `core` only with these
 
 # The guide's table of differences shows these descriptions: `python -m tests.docs.framework_table`.
@@ -187,7 +190,7 @@ def selected_frameworks() -> list[str]:
     """Return the frameworks named in the variable FRAMEWORKS, or else all that are installed."""
     if named := os.environ.get("FRAMEWORKS"):
         return named.split(",")
-    return [name for name, module in FRAMEWORKS.items() if _installed(module)]
+    return [name for name, module in DRIVERS.items() if _installed(module)]
 
 
 def load_driver(name: str) -> Driver:

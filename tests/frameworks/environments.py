@@ -18,7 +18,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from xml.etree import ElementTree
 
-from tests.frameworks.driver import CORE_DRIVERS
+from tests.frameworks.driver import CORE_DRIVERS, GATEWAY
 from tests.support.environments import CHECKOUT, Environment, UnlockedError, read_pins
 from tests.support.shared_broker import NEVER_RESTARTED
 
@@ -46,15 +46,15 @@ MCP_CLIENTS = {
     "google_adk": ["google-adk[mcp]"],
     "llama_index": ["llama-index-tools-mcp"],
 }
-PLAIN_LOOP = "tool_loop"  # it needs no environment of its own
-SUITES = [*FRAMEWORKS, PLAIN_LOOP]
+PLAIN_LOOP = "tool_loop"
+SUITES = [*FRAMEWORKS, PLAIN_LOOP, GATEWAY]  # the last two need no environment of their own
 # This model provider of deepagents, which no test uses, would hold back a package that LangChain shares with it.
 EXCLUDED = {"langchain": ("langchain-google-genai",)}
 # A file named `test_NAME*.py` runs only in that suite, and so do these. Every other file runs in all suites.
 OWNERS = {"test_deepagents": "langchain", "test_environments": PLAIN_LOOP, "test_real_approvals": PLAIN_LOOP}
 EXTRAS = "processors,compensators,overlay,console"
 COMMON = ["coverage", "psutil", "pytest", "pytest-timeout"]
-# The plain loop runs in the development environment, whose pytest-asyncio would warn of these settings.
+# Two suites run in the development environment, whose pytest-asyncio would warn of these settings.
 SUITE = ["-c", "tests/frameworks/pytest.ini", "--timeout=300", "-q", "-pno:cacheprovider", "-pno:asyncio"]
 TELEMETRY_OFF = {
     "ANONYMIZED_TELEMETRY": "false",

@@ -40,7 +40,7 @@ def test_each_file_runs_in_one_suite_or_in_all():
 
 
 def test_each_driver_has_a_suite():
-    assert set(SUITES) == set(driver.FRAMEWORKS)
+    assert set(SUITES) == set(driver.DRIVERS)
 
 
 def test_each_lock_has_the_release_that_the_constraints_pin():
