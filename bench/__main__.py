@@ -7,6 +7,7 @@ python -m bench [--seconds 6] [--loads 1,32,256,200/s,400/s] [--warm 60] [--json
     [--engine transactions|faust]
 python -m bench console [--workflows 1000000]: the console's pages, memory and ingest (`bench/console.py`)
 python -m bench drain [--workflows 10000]: a mass rollback while new work continues (`bench/drain.py`)
+python -m bench gateway [--rounds 5]: the CPU of a call through the gateway, as ratios to Python (`bench/gateway/`)
 python -m bench outage [--workflows 100000]: killed agents, and a processor killed in their rollback (`bench/outage/`)
 python -m bench peers [--peers restate,dbos] [--jobs S,H] [--rounds 3]: ratios to other engines (`bench/peers/`)
 python -m bench postgres [--undo-rows 10000,100000]: the cost of logging and undoing SQL writes (`bench/postgres.py`)
@@ -38,6 +39,7 @@ from amends.local.supervision.components import ManagedProcesses, environment
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from bench import alone, console, drain, floors, postgres, read_back, recovery, restore, rewind, takeover
 from bench.environment import ENGINE
+from bench.gateway import command as gateway
 from bench.loads import Agent
 from bench.outage import command as outage
 from bench.peers import command as peers
@@ -51,6 +53,7 @@ from bench.tools import LANE
 COMMANDS = {
     "console": console.main,
     "drain": drain.main,
+    "gateway": gateway.main,
     "outage": outage.main,
     "peers": peers.main,
     "postgres": postgres.main,
@@ -191,8 +194,9 @@ def main() -> int:
     print(table(figures))
     print(f"\nwritten to {options.json}\n", flush=True)
     postgres.main(["--json", str(options.json.with_stem(f"{options.json.stem}-postgres"))])
-    beside = options.json.with_stem(f"{options.json.stem}-protect")
-    return protect.main(["--json", str(beside), *(["--embedded"] if options.only == "embedded" else [])])
+    embedded = ["--embedded"] if options.only == "embedded" else []
+    protect.main(["--json", str(options.json.with_stem(f"{options.json.stem}-protect")), *embedded])
+    return gateway.main(["--json", str(options.json.with_stem(f"{options.json.stem}-gateway")), *embedded])
 
 
 if __name__ == "__main__":

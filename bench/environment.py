@@ -52,13 +52,13 @@ class BenchEnvironment:
 
 @contextlib.contextmanager
 def bench_environment(
-    purpose: str, partitions: int, engine: str = TRANSACTIONS, **kafka: Any
+    purpose: str, partitions: int, engine: str = TRANSACTIONS, *, embedded: bool = False, **kafka: Any
 ) -> Iterator[BenchEnvironment]:
     """Provide an environment for processors of `engine`, and remove it afterwards. `kafka` holds further settings.
 
     If the block raises SystemExit, the last output of every component is printed.
     """
-    with servers(quick_start=False) as found:
+    with servers(embedded=embedded, quick_start=False) as found:
         print(found, flush=True)
         settings = KafkaSettings(
             bootstrap_servers=found.kafka.bootstrap_servers,

@@ -1,0 +1,1 @@
+"""The cost of a call through the gateway. Start with `command.py`."""
