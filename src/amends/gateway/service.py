@@ -32,7 +32,7 @@ class Gateway:
 
     async def open(self, request: Open) -> Opened:
         """Start a task or resume one."""
-        if (session := self._sessions.get(request.run_id)) is None:
+        if (session := self._look_up(request)) is None:
             if default_runtime().settings.mode != "enforce":
                 raise RefusalError(409, "mode", "The gateway works only with AMENDS_MODE=enforce. Nothing ran.")
             if len(self._open) >= self.settings.runs_max:
@@ -53,10 +53,13 @@ class Gateway:
 
     async def call(self, request: Call) -> Instruction:
         """Ask before a tool runs, and report what it did."""
-        session, succeeded_step = self._sessions.get(request.run_id), None
+        session, succeeded_step = self._look_up(request), None
         if request.outcome is not None and (session is None or not session.take(request)):
             succeeded_step = await self._tickets.record(request.outcome)  # it counts even if the task is over
-        return await self._find(request).instruct(request, succeeded_step)
+        instruction = await self._find(request).instruct(request, succeeded_step)
+        if instruction.do == "stop":
+            self._find(request)  # the call may be the first to learn that its session has been replaced
+        return instruction
 
     async def heartbeat(self, request: RunRequest) -> Beat:
         """Show that the client is alive."""
@@ -78,8 +81,14 @@ class Gateway:
         if self._drops:
             await asyncio.wait(self._drops, timeout=HOLD_S)
 
+    def _look_up(self, request: RunRequest) -> Session | None:
+        """Return a request's session, unless it has been replaced. Its client must then ask for the task again."""
+        if (session := self._sessions.get(request.run_id)) is not None and session.is_replaced:
+            self._forget(request.run_id, session)
+        return self._sessions.get(request.run_id)
+
     def _find(self, request: RunRequest) -> Session:
-        session = self._sessions.get(request.run_id)
+        session = self._look_up(request)
         if session is None or not session.is_open:
             raise RefusalError(410, "run_gone", "Send `open` with the task's state as `resume`, then this request.")
         session.heard_at_s = time.monotonic()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import re
 import time
 from contextlib import nullcontext
 from dataclasses import replace
@@ -16,7 +15,7 @@ from typing import Any
 
 from amends.gateway import contracts
 from amends.gateway.calls import ENDED, RemoteCall
-from amends.gateway.protocol import Call, End, Ended, Instruction, Open, Opened, RefusalError
+from amends.gateway.protocol import Call, End, Ended, Instruction, Open, Opened, RefusalError, name_error
 from amends.gateway.tickets import Tickets
 from amends.integrations.agents import ToolCall, answering
 from amends.integrations.tool_loop.state import State, parse_state
@@ -100,8 +99,7 @@ class Session:
                 ended = self._build_ended("rolled_back", "", found.story)
             elif found.phase is Phase.SUCCEEDED or found.pause_reason is not None:
                 ended = self._build_ended("succeeded" if found.phase is Phase.SUCCEEDED else "paused")
-        kind = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", type(error).__name__).lower()
-        return RefusalError(409, kind, str(error), retry_safe=error.retry_safe, ended=ended)
+        return RefusalError(409, name_error(error), str(error), retry_safe=error.retry_safe, ended=ended)
 
     # --- calls ------------------------------------------------------------------------------------------------------
 
@@ -111,8 +109,14 @@ class Session:
         return self._handle is not None
 
     @property
+    def is_replaced(self) -> bool:
+        """Whether another run has taken the task over, as when the client has been on another gateway meanwhile."""
+        status = None if self._handle is None else self._handle.status
+        return self.ending is None and status is not None and status.superseded
+
+    @property
     def must_stop(self) -> bool:
-        """Whether the task is being rolled back, or has been taken over."""
+        """Whether the task is being rolled back, or its run has been stopped."""
         status = None if self._handle is None else self._handle.status
         return self._run.stopped is not None or (status is not None and status.phase in TURNED_PHASES)
 
