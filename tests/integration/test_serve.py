@@ -22,6 +22,7 @@ from amends.local.serve.preparation import prepare
 from amends.local.supervision.child_process import free_port
 
 DEADLINE_S = 120
+TOKEN = "the-token-of-the-gateway"
 SHOP = """
 import asyncio, pathlib, sys
 from amends.producers import workflow
@@ -71,8 +72,11 @@ class Replica:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 self.process.wait(0.3)
 
+    def find_services(self, name: str) -> list[psutil.Process]:
+        return [each for each in psutil.Process(self.process.pid).children() if name in each.cmdline()]
+
     def kill_service(self, name: str) -> None:
-        [child] = [each for each in psutil.Process(self.process.pid).children() if name in each.cmdline()]
+        [child] = self.find_services(name)
         child.kill()
         eventually(lambda: f"the {name} was killed by signal 9" in self.log.read_text())
 
@@ -105,6 +109,12 @@ def fail_after(tool: str, *orders: str) -> None:
     subprocess.run([sys.executable, "shop.py", tool, *orders], check=True, timeout=DEADLINE_S)
 
 
+def open_task(port: int, token: str) -> httpx.Response:
+    url, headers = f"http://127.0.0.1:{port}/v1/open", {"authorization": f"Bearer {token}"}
+    request = {"run_id": "a-run-of-this-test", "tools": {}, "options": {"lease": "10m"}}
+    return httpx.post(url, headers=headers, json=request, timeout=DEADLINE_S, trust_env=False, verify=False)
+
+
 def refunds() -> list[str]:
     return sorted(Path("refunds").read_text().split()) if Path("refunds").exists() else []
 
@@ -114,11 +124,16 @@ def test_two_replicas_undo_once_through_crashes_and_a_drain(start, kafka, topic_
     with pager.serving() as slack:
         unpaged = start("shop")
         monkeypatch.setenv("AMENDS_NOTIFIER__SLACK_URL", slack.url)
+        monkeypatch.setenv("AMENDS_GATEWAY__TOKEN", TOKEN)
+        monkeypatch.setenv("AMENDS_GATEWAY__PORT", str(gateway_port := free_port()))
         paged = start("shop")
         unpaged.wait_until_healthy()
         paged.wait_until_healthy()
         assert "NO PAGER" in unpaged.log.read_text()
         assert "NO PAGER" not in paged.log.read_text()
+        assert not unpaged.find_services("gateway")
+        assert open_task(gateway_port, "another-token-of-a-client").status_code == 401
+        assert eventually(lambda: open_task(gateway_port, TOKEN).json().get("workflow_id"), interval_s=0.5)
         fail_after("charge", *"abcdef")
         eventually(lambda: refunds() == list("abcdef"), DEADLINE_S)
 
