@@ -109,7 +109,8 @@ def test_a_wrong_block_is_noticed(text: str, error: str, run_block: RunBlock) ->
 @pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
 def test_no_python_block_escapes_these_checks(path: Path) -> None:
     fences = re.findall(r"^[ >]*```+ *py.*$", path.read_text("utf-8"), re.MULTILINE | re.IGNORECASE)
-    with_server = ["```python server"] * (path.name == "rest-services.md")  # test_rest_guide.py runs these
+    # test_rest_guide.py and test_recipes.py run these.
+    with_server = ["```python server"] * (path.name == "rest-services.md" or path.parent.name == "recipes")
     assert set(fences) <= {"```python", "```python run", "```python framework", *with_server}
 
 
