@@ -9,7 +9,7 @@ STAMP  := $(VENV)/.installed
 # Without cached bytecode, each of the many processes that the demo and the tests start would compile amends again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service typescript up clean install
+.PHONY: demo test test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service typescript docs up clean install
 
 demo: $(PRODUCT)
 ifneq ($(findstring trip,$(ARGS)),)
@@ -71,6 +71,10 @@ NPM := $(BIN)/python -m tests.support.typescript
 typescript: $(STAMP)
 	mkdir -p dist
 	$(NPM) pack --pack-destination $(CURDIR)/dist
+
+# Builds the manual as a site, which opens from build/site/index.html without a server. A broken link is an error.
+docs: $(STAMP)
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --config-file docs/site/mkdocs.yml
 
 check: $(STAMP)
 	$(NPM) run check

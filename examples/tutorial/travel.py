@@ -16,6 +16,8 @@ def cancel_flight(booking_id: str) -> None:
 
 
 def book_hotel(city: str) -> dict[str, str]:
+    if city == "Troy":
+        raise TimeoutError("the hotel did not answer")
     return {"booking_id": _book(f"hotel in {city}")}
 
 

@@ -31,6 +31,7 @@ OWN = [
     "console",
     "contain",
     "dead-letters",
+    "docs",
     "incidents",
     "keys",
     "ledger",
@@ -205,6 +206,8 @@ def test_the_console_extra_runs_the_operators_commands_and_names_the_extra_for_t
     listed = {line.split()[0]: line for line in run([amends, "--help"], tmp_path).splitlines() if line.strip()}
     assert [listed[name] for name in OWN if "requires amends[" in listed[name] or "Failed" in listed[name]] == []
     assert "advisor" in run([amends, "config", "show"], tmp_path)
+    pages = {str(page.relative_to(ROOT / "docs").with_suffix("")) for page in (ROOT / "docs").rglob("*.md")}
+    assert pages <= set(run([amends, "docs"], tmp_path).split())
     assert run([amends, "tokens", "create", "robot", "--role", "viewer", "--file", "tokens.json"], tmp_path)
     output = run([amends, "console"], tmp_path, status=1)
     assert ".whl[web]'" in output

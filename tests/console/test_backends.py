@@ -145,7 +145,7 @@ def test_both_backends_print_the_same(deployment, scene, command, code, style):
     assert direct[0] == code, direct
     # With a console, the runbook is a link to it.
     through_api = tuple(
-        str(part).replace(f"{deployment.url}/runbook", "docs/operations/runbook.md") for part in through_api
+        str(part).replace(f"{deployment.url}/runbook", "amends docs operations/runbook.md") for part in through_api
     )
     # Only a console can count the workflows past the grace period, or look for later ones.
     direct = (*direct[:2], re.sub("^Not included: workflows that ended before .*\n", "", direct[2]))

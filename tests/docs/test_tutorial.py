@@ -23,9 +23,12 @@ from fastapi.testclient import TestClient
 from amends.testing import Sandbox
 import app, travel
 
-with Sandbox():
+with Sandbox() as sandbox:
     client = TestClient(app.app, raise_server_exceptions=False)
-    print([client.post(f"/trips/{city}").status_code for city in ("Lisbon", "Atlantis")], travel.list_bookings())
+    print([client.post(f"/trips/{city}").status_code for city in ("Lisbon", "Atlantis", "Troy")])
+    [incident] = sandbox.incidents()
+    sandbox.decide(incident, "mark-absent")
+    print(incident.kind, sandbox.phase(incident.workflow_id), travel.list_bookings())
 """
 SHOP = """
 from amends.tools import compensable, contract
@@ -102,7 +105,8 @@ def test_the_tutorial_protects_the_agent():
     assert follow("amends check").count("in some cases") == 2
     assert "2 passed" in follow("python -m pytest")
     assert not Path("bookings.sqlite").exists()
-    assert "[200, 500] ['flight to Lisbon', 'hotel in Lisbon']" in run(f"python -c {shlex.quote(REQUESTS)}")
+    printed = run(f"python -c {shlex.quote(REQUESTS)}")
+    assert "[200, 500, 500]\nunknown COMPENSATED ['flight to Lisbon', 'hotel in Lisbon']" in printed
 
     service = yaml.safe_load(Path("compose.amends.yaml").read_text())["services"]["amends"]
     assert f"$ amends {shlex.join(service['command'])}\n" in PAGE
@@ -149,3 +153,10 @@ def test_an_unusable_module_gets_one_message_and_no_files(text, message):
     [line] = run("amends init shop", 2).splitlines()
     assert message in line
     assert not Path("contracts.yaml").exists()
+
+
+def test_the_readmes_first_undo_prints_what_the_readme_shows():
+    readme = (ROOT / "README.md").read_text("utf-8")
+    Path("hotel.py").write_text(re.search(r"```python\n(.*?)```", readme, re.DOTALL)[1])
+    assert f"$ python hotel.py --sandbox\n{run('python hotel.py --sandbox')}```" in readme
+    assert list(Path().glob("*.booking")) == []

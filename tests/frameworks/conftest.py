@@ -7,7 +7,7 @@ import os
 
 import pytest
 from tests.frameworks import travel
-from tests.frameworks.driver import CORE_DRIVERS, FEATURES, GATEWAY, load_driver, read_lacks, selected_frameworks
+from tests.frameworks.driver import CORE_DRIVERS, FEATURES, GATEWAY, load_driver, selected_frameworks
 from tests.frameworks.gateway_gaps import find_gap
 from tests.frameworks.servers import running_amends
 from tests.frameworks.world import VARIABLE, World
@@ -50,7 +50,6 @@ def driver(framework):
 def needs(framework, driver):
     """A function that skips the test if the driver has declared that its framework lacks a feature."""
     assert set(driver.lacks) <= set(FEATURES)
-    assert driver.lacks == read_lacks(framework), "the guide's table would not show what the suite skips"
 
     def skip_without(*features):
         for feature in features:

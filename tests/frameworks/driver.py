@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import abc
-import ast
 import importlib
 import importlib.util
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
@@ -27,12 +25,11 @@ FRAMEWORKS = {
     "tool_loop": "anthropic",
 }
 
-GATEWAY = "gateway"  # Its driver is a client of `amends gateway`. It is no adapter, so the guide's table omits it.
+GATEWAY = "gateway"  # Its driver is a client of `amends gateway`.
 DRIVERS = {**FRAMEWORKS, GATEWAY: "prometheus_client"}
 
 CORE_DRIVERS = ("langchain", "tool_loop")  # CI runs the tests marked `core` only with these
 
-# The guide's table of differences shows these descriptions: `python -m tests.docs.framework_table`.
 FEATURES = {
     "approvals": "the framework itself can pause a run for an approval, before the tool starts",
     "call_ids": "a tool call carries the id that the model gave it",
@@ -122,8 +119,8 @@ class Reply:
 class Driver(abc.ABC):
     """Builds and runs a real agent of one framework, as its users do. A driver catches no exception."""
 
-    # The keys of FEATURES that the framework does not have, each with the reason. It must be a literal, and true of
-    # the framework itself, because the guide shows it.
+    # The keys of FEATURES that the framework does not have, each with the reason. It must be true of the framework
+    # itself.
     lacks: ClassVar[dict[str, str]] = {}
 
     @abc.abstractmethod
@@ -195,16 +192,6 @@ def selected_frameworks() -> list[str]:
 
 def load_driver(name: str) -> Driver:
     return importlib.import_module(f"tests.frameworks.drivers.{name}").DRIVER
-
-
-def read_lacks(name: str) -> dict[str, str]:
-    """Return a driver's `lacks` from its source, for environments in which its framework cannot be imported."""
-    source = (Path(__file__).parent / "drivers" / f"{name}.py").read_text("utf-8")
-    for node in ast.walk(ast.parse(source)):
-        match node:
-            case ast.Assign(targets=[ast.Name("lacks")], value=value) | ast.AnnAssign(ast.Name("lacks"), value=value):
-                return ast.literal_eval(value)
-    return {}
 
 
 def _installed(module: str) -> bool:

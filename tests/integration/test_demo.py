@@ -19,7 +19,7 @@ from tests.support.processes import left_running, new_mark
 from amends.local.servers.kafka import KafkaServer
 from amends.local.supervision.components import AMENDS
 
-QUICKSTART = Path(__file__).parents[2] / "examples" / "quickstart"
+TRAVEL = Path(__file__).parents[1] / "support" / "sqlite_travel.py"
 LIMIT_S = 170
 
 
@@ -88,8 +88,8 @@ def test_up_runs_a_users_own_tools_until_it_is_stopped(
     is_embedded: bool, given: list[str], topic_prefix: str, tmp_path: Path
 ) -> None:
     mark = new_mark()
-    shutil.copy(QUICKSTART / "travel.py", tmp_path)
-    database = tmp_path / "bookings.sqlite"  # a path relative to where both commands are given, as the README has it
+    shutil.copy(TRAVEL, tmp_path / "travel.py")
+    database = tmp_path / "bookings.sqlite"  # a path relative to where both commands are given
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("AMENDS_", "BOOKINGS"))}
     environment = {**kept, **mark, "AMENDS_KAFKA__TOPIC_PREFIX": topic_prefix, "AMENDS_COMPENSATOR__PROCESSES": "1"}
     servers = ["--embedded"] if is_embedded else [*given, "--no-console"]

@@ -8,7 +8,7 @@ export class TaskError extends Error {
   override name = 'TaskError'
   /** The task's outcome, such as `rolled_back`, or why it was not started, such as `already_running`. */
   readonly code: string
-  /** Whether nothing ran, and the same request may succeed later. */
+  /** Whether nothing remains, and the same request may succeed later. */
   readonly retrySafe: boolean = false
   /** Whether the rollback has finished and has left nothing for an operator. */
   readonly isUndone: boolean = false

@@ -18,6 +18,8 @@ export interface Instruction {
   start_within_ms?: number
   output?: unknown
   message?: string
+  error?: string
+  retry_safe?: boolean
 }
 
 export interface Verdict {

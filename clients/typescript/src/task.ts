@@ -213,7 +213,7 @@ export class OpenTask implements Task {
     try {
       const reply = await this.#link.ask<Instruction>('call', { ...call, outcome })
       if (reply.do !== 'stop') return reply
-      throw new TaskError('stopped', reply.message ?? '')
+      throw new TaskError(reply.error ?? 'stopped', reply.message ?? '', { retrySafe: reply.retry_safe ?? false })
     } catch (error) {
       this.#stopper.abort(error)
       throw error
@@ -226,7 +226,7 @@ export class OpenTask implements Task {
     }
     try {
       const { stop } = await this.#link.post<{ stop: boolean }>('heartbeat', {})
-      if (stop) this.#stopper.abort(new TaskError('stopped', 'The task is being rolled back, or was taken over.'))
+      if (stop) this.#stopper.abort(new TaskError('stopped', 'The task is being rolled back, or was stopped.'))
     } catch (error) {
       if ((error as GatewayError).code !== 'run_gone' || this.#hasSentEnd) return
       await this.#link.reopen().catch((refusal) => this.#stopper.abort(refusal))
@@ -254,7 +254,12 @@ export class OpenTask implements Task {
     const workflowId = this.workflowId
     if (how !== 'failed' && (outcome === 'succeeded' || outcome === 'paused')) return { outcome, workflowId, state }
     this.#stopper.abort()
-    throw new TaskError(outcome, message || (reason ?? outcome), { workflowId, state, isUndone: is_undone, cause })
+    const details = { workflowId, state, isUndone: is_undone, cause }
+    // A task that was stopped as a duplicate must not look like a failure that is worth another try.
+    const isRefused = cause instanceof TaskError && cause.code === 'earlier_task_open'
+    if (isRefused)
+      throw new TaskError(cause.code, cause.message, { ...details, retrySafe: cause.retrySafe && is_undone })
+    throw new TaskError(outcome, message || (reason ?? outcome), details)
   }
 
   /** Wait for the running tools, so that their outcomes are known. A task that has failed waits only for a lease. */

@@ -102,6 +102,16 @@ test('each pause can be answered only once', async () => {
   assert.deepEqual([last.outcome, last.workflowId, shop.items()], ['succeeded', first.workflowId, ['pen', 'ink']])
 })
 
+test('a duplicate without a message id is stopped, and must not be sent again', async () => {
+  const thread = crypto.randomUUID()
+  await runTask({ contracts, thread }, async (task) => {
+    await order(task, 'pen')
+    const duplicate = runTask({ contracts, thread }, (other) => order(other, 'pen'))
+    await assert.rejects(duplicate, { code: 'earlier_task_open', retrySafe: false })
+  })
+  assert.deepEqual(shop.log, ['order pen'])
+})
+
 test('a wrong contract, option or token is refused before anything runs', async () => {
   const body = () => assert.fail('The task ran.')
   const wrong = { order: { effect: 'compensable', undo: { python: 'os:remove' } } as unknown as Contract }

@@ -32,7 +32,7 @@ class ProducerSettings(Section):
             undoes a call. `off` runs tools without recording them.
         agent_id: The agent name for workflows that do not specify one.
         overlay_file: A YAML or JSON file of contracts that override those from code and MCP servers. See
-            docs/guide/contracts.md.
+            `amends docs guide/contracts`.
         lease_ms: How long an agent may go without a heartbeat before its workflow counts as failed.
         call_max_ms: How long a call may run before it counts as hung, unless its own `timeout` or lease is longer.
             Heartbeats for the call and its agent then stop, so the outcome becomes unknown and the workflow fails.
@@ -53,7 +53,7 @@ class ProducerSettings(Section):
             `single-step` runs it as a workflow of its own. Takes effect once `use(default_runtime())` has been called.
         encryption_key: The public key (PEM) used to encrypt secret arguments that an undo needs. Without it, calls with
             such arguments are rejected.
-        gate_connections: The URLs and credentials for the requests of pre-flight checks, keyed by the connection name
+        gate_connections: The URLs and credentials for the requests of the gate's checks, keyed by the connection name
             used in contracts, with the keys of a compensator's connection, as in
             `AMENDS_PRODUCER__GATE_CONNECTIONS__SHOP__TOKEN`. Use the credentials of the agent's tools.
     """

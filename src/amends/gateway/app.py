@@ -45,9 +45,8 @@ class App:
         if scope["path"] == "/metrics":
             status, body, kind = 200, generate_latest(self._gateway.registry), CONTENT_TYPE_LATEST
         elif scope["path"] in ("/healthz", "/livez"):  # a restart does not help against an outage
-            outage = await asyncio.to_thread(self._find_outage)
-            status = 503 if outage and scope["path"] == "/healthz" else 200
-            body = json.dumps({"healthy": not outage, "reason": outage}).encode()
+            outage = await asyncio.to_thread(self._find_outage) if scope["path"] == "/healthz" else ""
+            status, body = 503 if outage else 200, json.dumps({"healthy": not outage, "reason": outage}).encode()
         else:
             status, reply = await self._answer(scope, receive)
             body = reply.model_dump_json(exclude_unset=True, fallback=str).encode()

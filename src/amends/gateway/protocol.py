@@ -90,7 +90,7 @@ class Instruction(Body):
 
 class Beat(Body):
     stop: bool
-    """Whether the task is being rolled back or has been taken over. Abort its tools, and end it as failed."""
+    """Whether the task is being rolled back or must stop. Abort its tools, and end it as failed."""
 
 
 class End(RunRequest):

@@ -14,7 +14,7 @@ from amends.common.errors import SettingsWrong as SettingsWrong
 
 PARTITIONS_ADVICE = (
     "If the topics were created with that count, change the setting. If partitions were added, do not: follow "
-    "docs/operations/disaster-recovery.md#after-partitions-were-added"
+    "`amends docs operations/disaster-recovery#after-partitions-were-added`"
 )
 
 

@@ -53,7 +53,7 @@ class KafkaSettings(Section):
         topic_check: With `read`, the topics' configuration and replica counts are checked at startup. With `trust`,
             only their existence and partition counts are, and you must make sure that the rest is right.
         records_of: An older release whose record format is written while its processes are still running. If unset, the
-            current format is written. See docs/operations/upgrades.md.
+            current format is written. See `amends docs operations/upgrades`.
         embedded: Ignored, with a warning if it is true. Up to 0.3.0, it switched off checks for an in-memory broker.
         options: Additional client options, under their librdkafka names.
     """

@@ -51,7 +51,7 @@ def written_before_start(tool_name: str, workflow_id: str, workflow_offset: int)
         f"{tool_name} in workflow {workflow_id!r}: the ledger's offsets are not the ones that amends recorded. The "
         f"workflow started at offset {workflow_offset}, but this call's STARTED event did not land after that, so the "
         "ledger is now a mirror, was created again or has lost records. The tool was not called. See "
-        "docs/operations/disaster-recovery.md."
+        "`amends docs operations/disaster-recovery`."
     )
 
 
@@ -340,7 +340,7 @@ def input_too_large(subject: str, size: int, limit: int, sizes: dict[str, int] |
 def no_encryption_key(subject: str, parameter: str) -> AmendsError:
     return Rejected(
         f"{subject}: its undo needs the secret {parameter!r}, but no encryption key is configured. Set "
-        "AMENDS_PRODUCER__ENCRYPTION_KEY_FILE to the compensators' public key (see docs/operations/security.md).",
+        "AMENDS_PRODUCER__ENCRYPTION_KEY_FILE to the compensators' public key (see `amends docs operations/security`).",
         which="encryption",
     )
 

@@ -28,6 +28,7 @@ OWN = {
     "console": "amends.console.server.command:app",
     "contain": "amends.console.commands.contain:app",
     "dead-letters": "amends.console.commands.dead_letters:app",
+    "docs": "amends.console.commands.docs:app",
     "incidents": "amends.console.commands.incidents:app",
     "keys": "amends.console.commands.keys:app",
     "ledger": "amends.console.commands.ledger:app",
@@ -41,6 +42,18 @@ OWN = {
     "topics": "amends.console.commands.topics:app",
     "workflows": "amends.console.commands.workflows:app",
 }
+
+SECTIONS = {
+    "To start": ("demo", "up", "init", "docs"),
+    "For agent developers": ("check", "discover", "postgres", "mcp-proxy"),
+    "For operators": (
+        *("incidents", "approvals", "workflows", "contain", "rewind", "pause", "resume", "dead-letters"),
+        *("report", "audit", "ledger"),
+    ),
+    "To run the services": ("serve", "processor", "compensator", "console", "notifier", "gateway"),
+    "To set up a deployment": ("doctor", "topics", "config", "acls", "keys", "tokens", "schemas"),
+}
+"""The order of `amends --help`. The commands of other packages follow."""
 
 _EXTRAS = {
     "compensator": "compensators",
@@ -76,6 +89,8 @@ def load_command(name: str, target: str) -> Any:
 def _make_plain(command: Any) -> None:
     """Give all commands the same help style: plain text, without per-command shell completion options."""
     command.rich_markup_mode = None
+    summary = " ".join((command.help or "").partition("\n\n")[0].split()).partition(". ")[0].removesuffix(".")
+    command.short_help = command.short_help or f"{summary}."  # by default, a list of commands would cut it off
     command.params = [p for p in command.params if p.name not in ("install_completion", "show_completion")]
     for inner in getattr(command, "commands", {}).values():
         _make_plain(inner)
@@ -113,6 +128,13 @@ class LazyCommandGroup(typer.core.TyperGroup):
 
     def list_commands(self, ctx: Any) -> list[str]:
         return sorted(commands())
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        others = sorted(commands().keys() - {name for names in SECTIONS.values() for name in names})
+        for title, names in (SECTIONS | {"Other commands": others}).items():
+            if rows := [(name, found.short_help) for name in names if (found := self.get_command(ctx, name))]:
+                with formatter.section(title):
+                    formatter.write_dl(rows)
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         target = commands().get(cmd_name)

@@ -52,7 +52,7 @@ from amends.console.client.decide import decide, print_write_result
 from amends.console.client.incident_values import read_values, show_call, show_values
 from amends.console.commands.actions.bulk import add_bulk_commands
 from amends.console.decisions.model import Action, ActionRequest, ActionResult, Target
-from amends.console.decisions.runbook import runbook_section, runbook_url
+from amends.console.decisions.runbook import point_to_runbook, runbook_section
 from amends.console.operations.write_decision import AcceptRisk, By, DryRun, Reason, Yes, require_reason
 from amends.console.views.causes import simplify_error
 from amends.console.views.read_model import IncidentFilter
@@ -160,7 +160,7 @@ def show_incident(
         section = runbook_section(row.kind)
         show_title(f"Runbook: {section.title}")
         show_text("\n".join(f"{label}: {text}" for label, text in section.parts if text not in row.detail))
-        show_text(runbook_url(row.kind, backend.console_url))
+        show_text(point_to_runbook(row.kind, backend.console_url))
     if row.workflow_id:
         show_text(f"\nFull timeline: {follow_up('workflows show', row.workflow_id, kafka)}")
 

@@ -42,6 +42,11 @@ def runbook_section(kind: str) -> RunbookSection:
 RUNBOOK: Mapping[str, RunbookSection] = MappingProxyType({kind: runbook_section(kind) for kind in INCIDENT_KINDS})
 
 
+def point_to_runbook(kind: str, console_url: str | None) -> str:
+    """Return the address of a kind's section or, if there is no console, the command that prints it."""
+    return runbook_url(kind, console_url) if console_url else f"amends docs {runbook_url(kind).removeprefix('docs/')}"
+
+
 def runbook_url(kind: str, console_url: str | None = "") -> str:
     """Return the address of a kind's section in the console or, if there is no console, in the manual."""
     page = f"{console_url.rstrip('/')}/runbook" if console_url else MANUAL_PAGE

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
-from amends.console.decisions.runbook import runbook_section, runbook_url
+from amends.console.decisions.runbook import point_to_runbook, runbook_section, runbook_url
 from amends.console.notifier.page import Impact, Page
 from amends.console.views.causes import find_cause
 from amends.console.views.incident_versions import is_open
@@ -90,7 +90,7 @@ def _overview(page: Page, console_url: str) -> Iterator[str]:
         yield f"So far: {workflows}{stake}. Further incidents with this cause send no new page."
     if console_url:
         yield f"Console: {page_link(page, console_url)}"
-    yield f"Runbook: {page_runbook(page, console_url)}"
+    yield f"Runbook: {point_to_runbook(page.incident.kind, console_url)}"
     if not page.acknowledged:
         yield f"Acknowledge: {shell_command('amends incidents acknowledge', impact.example.incident_id)}"
     yield "\nThe oldest incident:" if impact.incidents > 1 else ""

@@ -14,9 +14,8 @@ result.
   workflow in the preview, the report says "Needs a check" and names it. A change made outside amends is overwritten
   unnoticed, so the preview names the tools that restore a value in this way.
 - An undo that compares cannot notice a write of the same value. If it runs although another workflow has written its
-  record since the call, the report says "Needs a check" too. A PostgreSQL undo [finds most such writes
-  itself](postgres.md#writes-of-the-same-value), even from before the preview or [outside
-  workflows](postgres.md#writes-outside-workflows). For the others, the report says "Needs a check" and names the rows.
+  record since the call, the report says "Needs a check" too. A PostgreSQL undo finds most such writes itself, even from
+  before the preview or outside workflows. For the others, the report says "Needs a check" and names the rows.
 """
 
 from __future__ import annotations

@@ -87,7 +87,7 @@ def _list_steps(project: Project) -> list[str]:
     )
     return [
         review,
-        f"Protect your agent with protect(..., contracts={list(project.sources)}); see docs/tutorial.md.",
+        f"Protect your agent with protect(..., contracts={list(project.sources)}); see `amends docs tutorial`.",
         "Complete the TODOs in test_undos.py, and run it:\n     python -m pytest test_undos.py",
         f"Run amends on this machine, and start your agent in this directory:\n     amends up {sources}",
         f"For production, complete {SETTINGS}, and follow the top of compose.amends.yaml.",

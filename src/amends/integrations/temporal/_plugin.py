@@ -36,7 +36,7 @@ class AmendsPlugin(Plugin, ClientPlugin):
     Args:
         watch: Whether the worker also runs a watcher. If none does, run `watch(client)` in another process.
         options: `contracts`, `unclassified`, `agent_name`, `lease`, `policy`, `preflight`, `gate`, `tenant`,
-            `release` and `runtime`. See docs/guide/durable-engines.md.
+            `release` and `runtime`. See `amends docs guide/durable-engines`.
 
     Raises:
         ContractError: A contract is invalid. Creating the worker raises it if one does not fit its activity.

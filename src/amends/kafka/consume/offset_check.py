@@ -42,7 +42,7 @@ FindReferences = Callable[[Iterable[Record]], list[Reference]]
 
 _WHAT_TO_DO = (
     "amends does not act on this ledger, because it could miss undos or repeat them. List the unfinished workflows "
-    "with `amends ledger export`, and follow docs/operations/disaster-recovery.md"
+    "with `amends ledger export`, and follow `amends docs operations/disaster-recovery`"
 )
 
 

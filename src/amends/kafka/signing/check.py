@@ -34,7 +34,7 @@ def check_signing(kafka: KafkaSettings) -> SigningStatus:
     if keyring is None:
         summary = (
             "signing is off: any process that can write to the ledger, including an agent, can approve calls and "
-            "resolve incidents under any name. `amends keys init` turns it on; see docs/operations/security.md"
+            "resolve incidents under any name. `amends keys init` turns it on; see `amends docs operations/security`"
         )
         return SigningStatus(False, summary)
     return check_keyring(kafka, keyring)

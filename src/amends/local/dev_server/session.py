@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -80,13 +80,15 @@ def run(
         feed = Feed(reader, installation.kafka, project, installation.ledger)
         if installation.ledger.pending:
             say(f"Continuing with {installation.ledger.pending}.")
+        say(_list_exports(installation))
         supervisor = Supervisor(installation, processes, sources, lanes, feed, signals)
         stack.callback(_stop, supervisor, installation)
         try:
             supervisor.start((chosen or keep_port(project, "the console", USUAL_PORT)) if console else None)
             say(f"Gateway: {gateway['url']} (its token is in {project.folder / GATEWAY_FILE})")
             with project.ready(gateway):
-                say(_ready_message(installation, supervisor.running))
+                say(f"Running: {', '.join(supervisor.running)}. Kafka: {installation.kafka.bootstrap_servers}")
+                say("\nReady. Agents and commands in this directory or below need no variables. Press Ctrl-C to stop.")
                 supervisor.watch()
         except ComponentFailedError as failed:
             return f"{failed}, so everything was stopped (logs: {project.logs}):\n{failed.log_tail}"
@@ -109,21 +111,14 @@ def split_settings_variables(given: Mapping[str, str]) -> tuple[dict[str, str], 
     return {name: given[name] for name in names if name not in ignored}, ignored
 
 
-def _ready_message(installation: Installation, running: Iterable[str]) -> str:
+def _list_exports(installation: Installation) -> str:
     exports = (
         f"  # and {name}, as given with --redis"  # the URL may contain a password
         if "@" in value or "?" in value
         else f"  export {name}={shell_word(value)}"
         for name, value in installation.variables().items()
     )
-    return "\n".join(
-        [
-            f"Running: {', '.join(running)}. Kafka: {installation.kafka.bootstrap_servers}",
-            "Optional, only for programs in other directories:",
-            *exports,
-            "Ready. Agents and commands in this directory or below need no variables. Press Ctrl-C to stop.",
-        ]
-    )
+    return "\n".join(["Optional, only for programs in other directories:", *exports, ""])
 
 
 def _stop(supervisor: Supervisor, installation: Installation) -> None:

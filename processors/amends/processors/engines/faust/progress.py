@@ -59,7 +59,7 @@ class ProgressReporter:
             raise LedgerReplacedError(
                 f"ledger partition {partition} ends at offset {self._ends[partition]}, but this processor has applied "
                 f"events up to {applied_to[partition] - 1}. The topic was deleted and created again, has lost records, "
-                "or is a mirror. Follow docs/operations/disaster-recovery.md"
+                "or is a mirror. Follow `amends docs operations/disaster-recovery`"
             )
         self._shrunk = shrunk
 

@@ -1,4 +1,4 @@
-# Contracts for postgres-mcp, tested with 0.3.0. It must connect as a guarded role: see docs/guide/postgres.md.
+# Contracts for postgres-mcp, tested with 0.3.0. It must connect as a guarded role: see `amends docs guide/postgres`.
 tools:
   execute_sql: {postgres_sql: sql}
   explain_query: {effect: none}  # with `analyze` it runs the statement without a tag, so the guard refuses a write

@@ -1,1 +1,0 @@
-"""Generates the reference pages of the manual from the code. See `reference.py`."""

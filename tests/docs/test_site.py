@@ -1,0 +1,98 @@
+"""The site builds strictly and works from its files alone, and `amends docs` opens what messages point to."""
+
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+from tests.architecture.source_roots import ROOT, SOURCE_ROOTS
+from tests.console.browser.chromium import FLAGS
+
+from amends.console.cli import plugins
+from amends.console.cli.app import run
+from docs.generators import recording
+
+SEARCHES = {
+    "refund twice": "guide/tools.html#keep-a-refund-from-being-paid-twice",
+    "migration": "guide/postgres.html#schema-migrations",
+    "approval": "recipes/chat-approval.html",
+}
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("site")
+    options = ["--strict", "--config-file", ROOT / "docs" / "site" / "mkdocs.yml", "--site-dir", folder]
+    built = subprocess.run([sys.executable, "-m", "mkdocs", "build", *options], capture_output=True, text=True)
+    assert built.returncode == 0, built.stderr
+    return folder
+
+
+def test_llms_txt_lists_the_markdown_of_every_page(site):
+    listed = re.findall(r"\]\((.+)\)", (site / "llms.txt").read_text("utf-8"))
+    assert {str(page.relative_to(ROOT / "docs")) for page in (ROOT / "docs").rglob("*.md")} < set(listed)
+    assert all((site / name).read_text("utf-8").startswith("# ") for name in listed)
+
+
+@pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")
+def test_the_search_works_without_a_network(site):
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
+        page, requested = browser.new_page(offline=True), []
+        page.set_default_timeout(180_000)
+        page.on("request", lambda request: requested.append(request.url))
+        page.goto((site / "index.html").as_uri())
+        for words, target in SEARCHES.items():
+            (box := page.get_by_role("textbox", name="Search")).clear()
+            box.press_sequentially(words)
+            first_three = page.locator(".md-search-result__item:nth-child(-n+3)")
+            expect(first_three.locator(f'a[href*="{target}"]').first).to_be_attached(timeout=180_000)
+        browser.close()
+    assert [url for url in requested if url.startswith("http")] == []
+
+
+def find_pointers():
+    """Return what the source and the alert rules tell a user to open."""
+    files = [
+        path for root in SOURCE_ROOTS for path in (ROOT / root).rglob("*") if path.suffix in (".py", ".in", ".yaml")
+    ]
+    found = {name for path in files for name in re.findall(r"`amends docs ([\w/#-]+)`", path.read_text("utf-8"))}
+    return sorted(
+        found | set(re.findall(r"(docs/[\w/-]+\.md#[\w-]+)'", (ROOT / "deploy/monitoring/alerts.yml").read_text()))
+    )
+
+
+@pytest.mark.parametrize("pointer", find_pointers())
+def test_each_pointer_opens_its_page_or_section(pointer, capsys):
+    assert run(["docs", pointer]) == 0
+    assert re.match(r"#{2,3} " if "#" in pointer else "# ", capsys.readouterr().out)
+
+
+def test_a_section_ends_at_the_next_one_and_an_unknown_page_is_named(capsys):
+    assert run(["docs", "operations/runbook#unknown"]) == 0
+    assert re.findall(r"^#.*", capsys.readouterr().out, re.MULTILINE) == ["## `unknown`"]
+    assert run(["docs", "../../README"]) == 3
+    assert "`amends docs` lists its pages" in capsys.readouterr().err
+
+
+def test_help_puts_each_command_in_a_section_and_cuts_off_no_description(capsys):
+    assert run(["--help"]) == 0
+    text = capsys.readouterr().out.partition("Show this message and exit.")[2]
+    listed = re.findall(r"^  (\S+)  ", text, re.MULTILINE)
+    assert (listed[:3], sorted(listed)) == (["demo", "up", "init"], sorted(plugins.commands()))
+    assert not re.search(r"\.\.\.|Other commands", text)
+
+
+def test_the_recording_keeps_the_lines_of_its_run_from_the_workflow_on():
+    output = (
+        "  9.00 s  demo   started Kafka\n 10.00 s  agent   calls <charge>\n 40.50 s  processor   rolls back\n\nDone.\n"
+    )
+    shown = re.findall(r"<text [^>]*>(.*)</text>", recording.draw(recording.list_lines(output)))
+    assert [" ".join(line.split()) for line in shown] == [
+        "$ amends demo",
+        "0.0 s agent calls &lt;charge&gt;",
+        "30.5 s processor rolls back",
+        "Done.",
+    ]
