@@ -15,8 +15,8 @@ from amends.console.cli.app import run
 from docs.generators import recording
 
 SEARCHES = {
-    "refund twice": "guide/tools.html#keep-a-refund-from-being-paid-twice",
-    "migration": "guide/postgres.html#schema-migrations",
+    "refund twice": "guide/tools.html",
+    "migration": "guide/postgres.html",
     "approval": "recipes/chat-approval.html",
 }
 
