@@ -7,7 +7,7 @@ import kubernetes_validate
 import pytest
 import yaml
 from tests.deploy.rendered import CHART, RELEASE, Objects, environment
-from tests.deploy.test_chart import DEFAULT, KUBERNETES, TLS, WATCHED, merged
+from tests.deploy.values import DEFAULT, KUBERNETES, TLS, WATCHED, merged
 
 from amends.gateway.settings import GatewaySettings
 from amends.kafka import load_settings
