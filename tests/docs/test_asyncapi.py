@@ -7,6 +7,7 @@ from hashlib import sha256
 
 import fastavro
 import pytest
+from docs.generators.asyncapi import COMMAND, DOCUMENT, NODE_SCHEMAS, render, render_node_schemas
 from fastavro.schema import fingerprint, to_parsing_canonical_form
 from tests.architecture.source_roots import ROOT
 from tests.support.record_samples import full
@@ -21,7 +22,6 @@ from amends.schemas.contract import Contract
 from amends.schemas.serialization.codec import ON_TOPICS, RECORDS, UnreadableRecord, decode, encode
 from amends.schemas.serialization.headers import headers_of
 from amends.tools.described import contract_from
-from docs.generators.asyncapi import COMMAND, DOCUMENT, NODE_SCHEMAS, render, render_node_schemas
 
 API = json.loads(DOCUMENT.read_text("utf-8"))
 SCHEMAS, MESSAGES = API["components"]["schemas"], API["components"]["messages"]

@@ -7,10 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.compatibility.modules import ROOT
-
 from docs.generators.__main__ import COMMAND, check
 from docs.generators.markdown import documented_attributes, from_docstring, table
+from tests.compatibility.modules import ROOT
 
 
 def test_the_reference_pages_are_up_to_date() -> None:

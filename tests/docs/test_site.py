@@ -6,13 +6,13 @@ import subprocess
 import sys
 
 import pytest
+from docs.generators import recording
 from playwright.sync_api import expect, sync_playwright
 from tests.architecture.source_roots import ROOT, SOURCE_ROOTS
 from tests.console.browser.chromium import FLAGS
 
 from amends.console.cli import plugins
 from amends.console.cli.app import run
-from docs.generators import recording
 
 SEARCHES = {
     "refund twice": "guide/tools.html",

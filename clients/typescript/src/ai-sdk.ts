@@ -54,9 +54,7 @@ export function protect<Given, Result>(
     const options = { ...common, ...own }
     const { prompt, tools = {} } = settings
     const messages = settings.messages ?? (typeof prompt === 'string' ? [{ role: 'user', content: prompt }] : prompt)
-    if (messages?.at(-1)?.role === 'tool' && !options.resume) {
-      throw new TaskError('invalid', 'These messages continue a paused task. Pass its `state` as `resume`.')
-    }
+    checkMessages(messages ?? [], options)
     const names = Object.keys(tools).filter((name) => tools[name]?.execute)
     for (const name of options.unclassified ? [] : names.filter((name) => !contracts[name] && !warnedOf.has(name))) {
       warnedOf.add(name)
@@ -76,6 +74,19 @@ export function protect<Given, Result>(
       return task.fail(error)
     }
   }
+}
+
+/** Refuse messages that would repeat an approved call, or that the SDK would reject and so end a paused task. */
+function checkMessages(messages: Message[], { resume }: TaskOptions): void {
+  if (messages.at(-1)?.role === 'tool' && !resume) {
+    throw new TaskError('invalid', 'These messages continue a paused task. Pass its `state` as `resume`.')
+  }
+  const parts = (resume ? messages : []).flatMap(({ content }): Part[] => (Array.isArray(content) ? content : []))
+  const decided = parts.filter((part) => part.type === 'tool-approval-response').map((part) => part.approvalId)
+  const answers = parts.filter((part) => part.type === 'tool-result' || decided.includes(part.approvalId))
+  const isOpen = (call: Part) => !call.providerExecuted && !answers.some((part) => part.toolCallId === call.toolCallId)
+  const open = parts.find((part) => part.type === 'tool-call' && isOpen(part))
+  if (open) throw new TaskError('invalid', `The call of ${open.toolName} has no answer, so its task stays paused.`)
 }
 
 /** Return the settings with every local tool recorded, and with the note about the thread's last task. */
@@ -166,7 +177,9 @@ class StreamJudge {
   /** Read the stream, because without a reader the loop would stall while its heartbeats continue. */
   follow(result: Streamed): void {
     const { signal, ended } = this.#task
-    signal.addEventListener('abort', () => void this.#fail(signal.reason))
+    const stop = () => void this.#fail(signal.reason)
+    signal.addEventListener('abort', stop)
+    ended.finally(() => signal.removeEventListener('abort', stop)).catch(() => {}) // or Node would keep the task
     result.consumeStream({ onError: (error: unknown) => void this.#fail(error) }).then(() => {
       this.#fail(new Error('The stream ended without a final answer.'))
     })

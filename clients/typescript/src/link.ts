@@ -1,6 +1,7 @@
 /** One run's requests to the gateway. Each can be repeated, and a gateway that has lost the run is given it again. */
 
 import { describe, TaskError } from './errors.ts'
+import { toJson } from './json.ts'
 import type { Gateway } from './settings.ts'
 
 export interface Opened {
@@ -58,11 +59,6 @@ function stopwatch(): () => number {
   return () => Math.max(Date.now() - wall, performance.now() - monotonic)
 }
 
-export const toJson = (value: unknown): string =>
-  JSON.stringify(value ?? null, (_, part) =>
-    typeof part === 'bigint' ? String(part) : typeof part === 'string' ? part.toWellFormed() : part,
-  )
-
 export class Link {
   /** Returns the milliseconds since the gateway last confirmed a request. */
   sinceHeard = stopwatch()
@@ -110,10 +106,11 @@ export class Link {
       try {
         return await this.post<Reply>(path, body)
       } catch (error) {
-        if ((error as GatewayError).code === 'pending') continue
+        const { code } = error as GatewayError
+        if (code === 'pending' && path !== 'open') sinceFailing = undefined // an `open` is also pending in an outage
+        if (code === 'pending') continue
         sinceFailing ??= stopwatch()
-        const isOverdue = sinceFailing() >= (this.#opened?.lease_ms ?? TIMEOUT_MS)
-        if (isOverdue || !transient.includes((error as GatewayError).code)) throw error
+        if (sinceFailing() >= (this.#opened?.lease_ms ?? TIMEOUT_MS) || !transient.includes(code)) throw error
         waitMs = Math.min(waitMs * 2, 1000)
         await new Promise((resolve) => setTimeout(resolve, waitMs * (0.5 + Math.random())))
       }

@@ -1,6 +1,7 @@
 import { type Contracts, type Duration, declare } from './contracts.ts'
 import { describe, isRefusal, Refused, TaskError } from './errors.ts'
-import { GatewayError, type Instruction, Link, type Opened, toJson, type Verdict } from './link.ts'
+import { toJson } from './json.ts'
+import { GatewayError, type Instruction, Link, type Opened, type Verdict } from './link.ts'
 import { findGateway, type Gateway } from './settings.ts'
 
 /** What describes a task. The options from `agent_name` on are those of `protect` in Python. */
@@ -185,7 +186,7 @@ export class OpenTask implements Task {
     const use = (this.#uses.get(`${turn}/${id}`) ?? 0) + 1 // some providers repeat an id within a response
     this.#uses.set(`${turn}/${id}`, use)
     const ownId = !id ? crypto.randomUUID() : use === 1 ? id : `${id}~${use}`
-    const call = { tool, turn, id: ownId, input: JSON.parse(toJson(input)) } // a copy, because the tool may change it
+    const call = { tool, turn, id: ownId, input: this.#copy(input) }
     let outcome: Outcome | undefined
     let result: unknown
     for (;;) {
@@ -205,6 +206,16 @@ export class OpenTask implements Task {
         result = error
         outcome = { ticket, status: isRefusal(error) ? 'refused' : 'threw', message: describe(error) }
       }
+    }
+  }
+
+  /** Return a copy of an input, which its tool may change. */
+  #copy(input: unknown): unknown {
+    try {
+      return JSON.parse(toJson(input, true))
+    } catch (error) {
+      this.#stopper.abort(error)
+      throw error
     }
   }
 
@@ -235,9 +246,10 @@ export class OpenTask implements Task {
 
   async #end(): Promise<Ended> {
     if (this.#running.size) await this.#awaitCalls()
-    const cause: unknown = this.signal.reason
-    const [how, reason] = this.signal.aborted
-      ? ['failed', describe(cause)]
+    const { aborted: wasStopped, reason: cause } = this.signal
+    const code = cause instanceof TaskError && cause.code
+    const [how, reason] = wasStopped
+      ? [code === 'approval_pending' ? 'paused' : 'failed', describe(cause)]
       : [this.#pauseReason === undefined ? 'finished' : 'paused', this.#pauseReason]
     this.#hasSentEnd = true
     const { outcome, message, state, is_undone } = await this.#link.ask<Verdict>('end', { how, reason }).catch(
@@ -252,13 +264,12 @@ export class OpenTask implements Task {
     this.#link.isClosed = true
     clearInterval(this.#timer)
     const workflowId = this.workflowId
-    if (how !== 'failed' && (outcome === 'succeeded' || outcome === 'paused')) return { outcome, workflowId, state }
+    if (!wasStopped && (outcome === 'succeeded' || outcome === 'paused')) return { outcome, workflowId, state }
     this.#stopper.abort()
+    const retrySafe = is_undone && cause?.retrySafe
     const details = { workflowId, state, isUndone: is_undone, cause }
     // A task that was stopped as a duplicate must not look like a failure that is worth another try.
-    const isRefused = cause instanceof TaskError && cause.code === 'earlier_task_open'
-    if (isRefused)
-      throw new TaskError(cause.code, cause.message, { ...details, retrySafe: cause.retrySafe && is_undone })
+    if (code === 'earlier_task_open') throw new TaskError(code, cause.message, { ...details, retrySafe })
     throw new TaskError(outcome, message || (reason ?? outcome), details)
   }
 

@@ -3,7 +3,7 @@
 import type { Server } from 'node:http'
 import type { Contracts } from './contracts.ts'
 import { isRefusal, Refused } from './errors.ts'
-import { toJson } from './link.ts'
+import { toJson } from './json.ts'
 import { findUndoToken } from './settings.ts'
 
 const reply = (status: number, body: object) =>
@@ -43,9 +43,9 @@ async function run(contracts: Contracts, asked: { role: string; tool: string; ar
   const { role, tool, arguments: values, key } = asked
   const contract = Object.hasOwn(contracts, tool) ? contracts[tool] : undefined
   if (role === 'undo' && contract?.undo) {
-    const result = await contract.undo.run(values, { key })
-    // `fetch` does not throw for an error status, and `run: () => fetch(...)` must not report that as undone.
-    if (result instanceof Response && (!result.ok || result.status === 202)) throw new Error(`status ${result.status}`)
+    const result = Object(await contract.undo.run(values, { key })) // `fetch` and some SDKs return their failures
+    const hasFailed = result instanceof Error || result.error || result.ok === false || result.success === false
+    if (hasFailed || result.status === 202) throw new Error('Its result is not a plain success.', { cause: result })
     return { result: 'undone' }
   }
   if (role === 'verify' && contract?.verify) {

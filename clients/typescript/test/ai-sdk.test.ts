@@ -131,6 +131,8 @@ for (const sdkFunction of [generateText, streamText]) {
       const { settings, resume } = await pauseForApproval()
       const click = (options: TaskOptions = { resume }) => run({ ...settings, model: scripted('Ordered.') }, options)
       await assert.rejects(click({}), /Pass its `state` as `resume`/)
+      const messages = [...settings.messages.slice(0, -1), { role: 'user', content: 'How much is it?' }]
+      await assert.rejects(run({ ...settings, messages, model: scripted('Two euros.') }, { resume }), /stays paused/)
       const both = await Promise.allSettled([click(), click()])
       assert.deepEqual(both.map((each) => each.status).toSorted(), ['fulfilled', 'rejected'])
       await assert.rejects(click(), { code: 'rejected' })

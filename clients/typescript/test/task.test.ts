@@ -81,6 +81,36 @@ test('unusual values are recorded, and a tool may change its input', async () =>
   assert.deepEqual(shop.items(), ['pen'])
 })
 
+test('inputs that JSON would empty are told apart or refused', async () => {
+  const send = (task: Task<'order'>, items: object) => task.call('order', { items }, () => shop.order('pen'))
+  await runTask({ contracts }, (task) => Promise.all(['a', 'b'].map((item) => send(task, new Set([item])))))
+  const swallowing = runTask({ contracts }, (task) => send(task, new Blob(['a'])).catch(() => {}))
+  await assert.rejects(swallowing, { ...undone, message: /items is a Blob/ })
+  assert.deepEqual(shop.items(), ['pen', 'pen'])
+})
+
+for (const failure of [
+  new Response('', { status: 429 }),
+  new Error('Busy.'),
+  { data: null, error: new Error('Busy.') },
+]) {
+  test(`a tool that returns a failed ${failure.constructor.name} has not succeeded`, async () => {
+    await assert.rejects(
+      runTask({ contracts }, (task) => task.call('order', {}, () => failure)),
+      undone,
+    )
+  })
+}
+
+test('a call that no operator has approved pauses its task', async () => {
+  const approved = { order: { ...contracts.order, approval: true } }
+  await assert.rejects(
+    runTask({ contracts: approved }, (task) => order(task, 'pen')),
+    { code: 'paused' },
+  )
+  assert.deepEqual(shop.log, [])
+})
+
 test('a result that is too large stops the task, and its effect is not lost', async () => {
   const large = runTask({ contracts }, (task) =>
     task.call('order', {}, ({ key }) => ({ ...shop.order('pen', key), text: 'x'.repeat(3e6) })),
@@ -129,6 +159,7 @@ test('the undo route needs its token, and reports only what is certain', async (
     refuses: undo(() => Promise.reject(new Refused('Busy.'))),
     throws: undo(() => Promise.reject(new Error('The secret is 42.'))),
     fetches: undo(() => new Response('', { status: 429 })),
+    returns: undo(() => ({ data: null, error: 'busy' })),
     forgets: { effect: 'compensable', verify: () => undefined as never } satisfies Contract,
   }
   async function send(tool: string, { role = 'undo', sent = 'token', expected = 'token' } = {}) {
@@ -145,6 +176,6 @@ test('the undo route needs its token, and reports only what is certain', async (
   assert.deepEqual(shop.log, [])
   assert.equal(await send('works'), '200 {"result":"undone"}')
   for (const tool of ['refuses', 'constructor']) assert.equal(await send(tool), '422 {"result":"refused"}')
-  for (const tool of ['throws', 'fetches']) assert.equal(await send(tool), '503 {"result":"unknown"}')
+  for (const tool of ['throws', 'fetches', 'returns']) assert.equal(await send(tool), '503 {"result":"unknown"}')
   assert.equal(await send('forgets', { role: 'verify' }), '503 {"result":"unknown"}')
 })

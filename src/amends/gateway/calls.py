@@ -64,7 +64,7 @@ class RemoteCall:
             if isinstance(error, TimeoutError):  # a sandbox has lost the request or the answer
                 return Instruction(do="throw", message=str(error))
             return Instruction(do="stop", message=f"{call.name} cannot be recorded: {error}")
-        if not isinstance(result, Answer):
+        if not isinstance(result, Answer) or (self._done is not None and not result.is_error):
             return Instruction(do="return")
         if result.is_error:
             return Instruction(do="throw", message=result.note)

@@ -163,7 +163,7 @@ class Session:
         except AlreadyRunning as error:
             return self._build_ended("unconfirmed", str(error))
         except AmendsError as error:
-            why = error.message.partition("\n")[0]
+            why = "A call waits for an operator's approval." if run.paused else error.message.partition("\n")[0]
         if run.report is not None:
             return self._build_ended("rolled_back", why, run.report)
         if run.paused or isinstance(run.outcome, Succeeded):
