@@ -192,7 +192,7 @@ console:
   # Overrides the top-level `kafka` values, to give this component its own principal.
   kafka: {options: {}, secretOptions: {}, tlsExistingSecret: ""}
   resources:
-    # Each open workflow of a replica's partitions takes about 17 kB if it has ten steps, up to 120,000 of them.
+    # The limit fits about 80,000 open workflows per replica. See docs/operations/sizing.md.
     requests: {cpu: 250m, memory: 256Mi}
     limits: {memory: 3Gi}
   extraEnv: []

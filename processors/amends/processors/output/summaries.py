@@ -237,7 +237,7 @@ def incident_summary(header: Header, step: Step | None, incident: StoredIncident
 def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncident, incident_id: str) -> str:
     """Return an incident's text for operators: what happened, what was undone, what is open, and what to do."""
     header = workflow.header
-    parts = [f"Why: {incident.reason}."]
+    parts = [f"Why: {incident.reason.removesuffix('.')}."]
     if step is not None:
         parts.append(f"Step {step.step_id} ({step.tool_name}, first seen at offset {step.first_offset}).")
         if step.undo is not None and step.undo.started:
