@@ -286,7 +286,7 @@ def test_the_build_context_holds_only_what_the_build_needs() -> None:
     lines = [line for line in (ROOT / ".dockerignore").read_text("utf-8").splitlines() if line[:1] not in {"#", ""}]
     assert lines[0] == "*"
     taken = {line[1:] for line in lines if line.startswith("!")}
-    assert taken == {*SOURCE_ROOTS, "docs", "LICENSE", "README.md", "constraints.txt", "pyproject.toml"}
+    assert taken == {*SOURCE_ROOTS, "docs", "CHANGELOG.md", "LICENSE", "README.md", "constraints.txt", "pyproject.toml"}
 
 
 def test_the_header_comment_names_existing_services_and_profiles() -> None:

@@ -110,7 +110,7 @@ class UndoTerms:
     key_ttl_ms: int | None = None
     lease_ms: int = 30_000
     settle_ms: int = 5_000
-    attempts_max: int = 5
+    attempts_max: int = 5  # For a record without it. A tool's `attempts` has its own default.
     backoff_ms: int = 1_000  # Doubles with each counted attempt.
     backoff_cap_ms: int = 60_000
     window_ms: int | None = None  # How long after STARTED the undo remains possible. None: forever.

@@ -113,6 +113,7 @@ def _unavailable(name: str, help_text: str, message: str) -> Any:
     app.command(help=help_text, context_settings=options)(_stopping(message))
     command = typer.main.get_command(app)
     command.name = name
+    _make_plain(command)
     return command
 
 

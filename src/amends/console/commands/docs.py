@@ -30,13 +30,16 @@ def docs(
     The pages are Markdown. A path from a message or an alert, such as docs/operations/alerts.md, works too.
     """
     pages = {path.relative_to(MANUAL).as_posix().removesuffix(".md"): path for path in sorted(MANUAL.rglob("*.md"))}
+    pages.setdefault("changelog", MANUAL.parent / "CHANGELOG.md")  # a checkout keeps it outside the manual
     if page is None:
         rows = ((name, path.read_text("utf-8").partition("\n")[0].lstrip("# ")) for name, path in pages.items())
         show_table(["page", "title"], rows, none="no pages")
         typer.echo(f"\nStart with `amends docs tutorial`. The files are in {MANUAL}.")
         return
     name, _, anchor = page.removeprefix("docs/").partition("#")
-    name = name.removesuffix(".md").lstrip("./")
+    name = name.removesuffix(".md").lstrip("./").replace("CHANGELOG", "changelog")
+    if name not in pages and len(found := [each for each in pages if each.endswith(f"/{name}")]) == 1:
+        (name,) = found
     if name == "operations/runbook" and anchor in RUNBOOK:  # the runbook only links to these sections
         name = "reference/incidents"
     if name not in pages:

@@ -97,7 +97,7 @@ def check_notifier(kafka: KafkaSettings) -> Finding:
                 return Finding("notifier", Status.OK, f"a notifier serves the {sink} sink")
         except KafkaFault as fault:
             return _not_described("notifier", fault, group)
-    advice = "Start `amends notifier`; see `amends docs operations/alerts`."
+    advice = "Set a pager, and start `amends notifier` or restart `amends serve`; see `amends docs operations/alerts`."
     return Finding("notifier", Status.WARNING, "none is running, so incidents page no operator", advice)
 
 
