@@ -8,6 +8,7 @@ export async function ask(path: string, body: object) {
 
 const withoutProbe = {
   effect: 'compensable',
+  settles_in: '5s',
   undo: { arguments: { guest: 'output.guest' }, run: ({ guest }) => ask('cancel', { guest }) },
 } satisfies Contract
 

@@ -81,12 +81,12 @@ function checkMessages(messages: Message[], { resume }: TaskOptions): void {
   if (messages.at(-1)?.role === 'tool' && !resume) {
     throw new TaskError('invalid', 'These messages continue a paused task. Pass its `state` as `resume`.')
   }
-  const parts = (resume ? messages : []).flatMap(({ content }): Part[] => (Array.isArray(content) ? content : []))
+  const parts = messages.flatMap(({ content }): Part[] => (Array.isArray(content) ? content : []))
   const decided = parts.filter((part) => part.type === 'tool-approval-response').map((part) => part.approvalId)
   const answers = parts.filter((part) => part.type === 'tool-result' || decided.includes(part.approvalId))
   const isOpen = (call: Part) => !call.providerExecuted && !answers.some((part) => part.toolCallId === call.toolCallId)
   const open = parts.find((part) => part.type === 'tool-call' && isOpen(part))
-  if (open) throw new TaskError('invalid', `The call of ${open.toolName} has no answer, so its task stays paused.`)
+  if (open) throw new TaskError('invalid', `The call of ${open.toolName} has no result, so its task stays paused.`)
 }
 
 /** Return the settings with every local tool recorded, and with the note about the thread's last task. */

@@ -1,3 +1,5 @@
+import { TaskError } from './errors.ts'
+
 /** A number with a unit, such as `30s`, `5m` or `24h`. */
 export type Duration = string
 
@@ -41,6 +43,7 @@ export interface Contract {
   /** What happens to a call that equals an earlier one of its task. Default: it gets the recorded `result`. */
   duplicates?: 'result' | 'refuse' | 'allow'
   lease?: Duration
+  /** The longest time for which the service can keep working on a request whose answer was lost. Default: `1m`. */
   settles_in?: Duration
   key_ttl?: Duration
   resources?: string[]
@@ -56,8 +59,9 @@ export interface Contract {
 export type Contracts = Record<string, Contract>
 
 /** Return a contract as the gateway takes it. JSON leaves out the undo's function. */
-export const declare = ({ probe, verify, ...entry }: Contract): object => ({
-  ...entry,
-  probe: probe && {},
-  verify: verify && {},
-})
+export function declare(tool: string, { probe, verify, ...entry }: Contract): object {
+  for (const [name, handler] of Object.entries({ probe, verify, 'undo.run': entry.undo && (entry.undo.run ?? {}) })) {
+    if (handler && typeof handler !== 'function') throw new TaskError('invalid', `${tool}.${name} must be a function.`)
+  }
+  return { ...entry, probe: probe && {}, verify: verify && {} }
+}

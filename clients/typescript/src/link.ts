@@ -42,7 +42,7 @@ export class GatewayError extends TaskError {
   readonly ended: Verdict | undefined
 
   constructor({ error, message, retry_safe = false, ended }: Problem) {
-    super(error, message, { retrySafe: retry_safe })
+    super(error, message, { retrySafe: retry_safe, isUndone: ended?.is_undone ?? false })
     this.ended = ended
   }
 }

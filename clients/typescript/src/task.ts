@@ -124,7 +124,7 @@ export class OpenTask implements Task {
     const { thread, message, previous, resume, signal, gateway, connection, ...options } = given
     signal?.throwIfAborted()
     const found = names.map((name) => [name, Object.hasOwn(contracts, name) ? contracts[name] : undefined] as const)
-    const tools = Object.fromEntries(found.map(([name, contract]) => [name, contract ? declare(contract) : null]))
+    const tools = Object.fromEntries(found.map(([name, each]) => [name, each ? declare(name, each) : null]))
     const needsUndoRoute = !connection && found.some(([, contract]) => contract?.undo ?? contract?.probe)
     const link = new Link(gateway ?? findGateway(needsUndoRoute), { tools, connection, options })
     return new OpenTask(link, await link.open({ thread, message, previous, resume }), signal)

@@ -114,9 +114,9 @@ for (const sdkFunction of [generateText, streamText]) {
       assert.match(JSON.stringify([model.doGenerateCalls, model.doStreamCalls]), /order.*undone.*Order it\./s)
     })
 
-    async function pauseForApproval() {
+    async function pauseForApproval(options: TaskOptions = {}) {
       const toolApproval = { order: ({ item }: { item: string }) => (item === 'ink' ? 'user-approval' : undefined) }
-      const paused = await run({ model: scripted(pen, ink), toolApproval })
+      const paused = await run({ model: scripted(pen, [{ item: 'ink', id: 'ink' }]), toolApproval }, options)
       const approvalId = /"approvalId":"(.+?)"/.exec(JSON.stringify(paused.messages))?.[1] ?? ''
       const messages: ModelMessage[] = [
         { role: 'user', content: 'Order it.' },
@@ -141,8 +141,29 @@ for (const sdkFunction of [generateText, streamText]) {
 
     test('a failure after a pause also undoes the calls before it', async () => {
       const { settings, resume } = await pauseForApproval()
-      await assert.rejects(run({ ...settings, model: scripted(new Error('Overloaded.')) }, { resume }), undone)
+      const click = () => run({ ...settings, model: scripted(new Error('Overloaded.')) }, { resume })
+      await assert.rejects(click(), undone)
+      await assert.rejects(click(), undone)
       assert.deepEqual(shop.log, ['order pen', 'order ink', 'cancel ink', 'cancel pen'])
+    })
+
+    test('a message instead of an approval continues the task, and the approval is then refused', async () => {
+      const thread = crypto.randomUUID()
+      const { settings, resume } = await pauseForApproval({ thread, message: '1' })
+      const output = { type: 'execution-denied' }
+      const denial = { role: 'tool', content: [{ type: 'tool-result', toolCallId: 'ink', toolName: 'order', output }] }
+      const messages = [...settings.messages.slice(0, -1), denial, { role: 'user', content: 'Only the pen.' }]
+      await run({ ...settings, messages, model: scripted(pen, 'Ordered.') }, { thread, message: '2', resume })
+      await assert.rejects(run({ ...settings, model: scripted('Ordered.') }, { thread, resume }), { code: 'rejected' })
+      assert.deepEqual(shop.log, ['order pen'])
+    })
+
+    test("the model of a new task is told of its thread's paused task", async () => {
+      const thread = crypto.randomUUID()
+      await pauseForApproval({ thread })
+      const model = scripted('Please answer first.')
+      await run({ model }, { thread })
+      assert.match(JSON.stringify([model.doGenerateCalls, model.doStreamCalls]), /is paused.*do not repeat/)
     })
   })
 }

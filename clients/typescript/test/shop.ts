@@ -34,6 +34,7 @@ const undo = { arguments: { id: 'output.id' }, run: ({ id }: { id: string }) => 
 export const contracts = {
   order: {
     effect: 'compensable',
+    settles_in: '5s',
     undo,
     probe: (_, { key }) =>
       shop.keys.has(key) ? { present: true, output: { id: shop.keys.get(key) } } : { present: false },

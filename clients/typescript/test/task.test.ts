@@ -144,7 +144,7 @@ test('a duplicate without a message id is stopped, and must not be sent again', 
 
 test('a wrong contract, option or token is refused before anything runs', async () => {
   const body = () => assert.fail('The task ran.')
-  const wrong = { order: { effect: 'compensable', undo: { python: 'os:remove' } } as unknown as Contract }
+  const wrong = { order: { effect: 'compensable', undo: { run() {}, python: 'os:remove' } } as unknown as Contract }
   await assert.rejects(runTask({ contracts: wrong }, body), { code: 'invalid', message: /names Python code/ })
   await assert.rejects(runTask({ contracts, lease: 'soon' }, body), { code: 'invalid', message: /lease/ })
   const gateway = { url: sandbox.url, token: 'wrong' }
@@ -179,3 +179,14 @@ test('the undo route needs its token, and reports only what is certain', async (
   for (const tool of ['throws', 'fetches', 'returns']) assert.equal(await send(tool), '503 {"result":"unknown"}')
   assert.equal(await send('forgets', { role: 'verify' }), '503 {"result":"unknown"}')
 })
+
+for (const [name, wrong] of [
+  ['probe', { probe: { run: contracts.order.probe } }],
+  ['undo.run', { undo: { arguments: {} } }],
+] as const) {
+  test(`a task does not start unless its contract's ${name} is a function`, async () => {
+    const order = { ...contracts.order, ...wrong } as never
+    const starting = runTask({ contracts: { order } }, () => assert.fail('The task has started.'))
+    await assert.rejects(starting, { code: 'invalid', message: `order.${name} must be a function.` })
+  })
+}

@@ -88,4 +88,5 @@ def _build_entry(tool: str, given: object, connection: str) -> dict[str, Any]:
             entry[role] = request | _MEANINGS[role] | handler
     if parse_effect(where, entry.get("effect")) is Effect.NONE:
         return entry
-    return {"idempotency": "neither", "key_argument": "amends_key", **entry}  # every tool gets a key, used or not
+    # Every tool gets a key, used or not. A request that its client has aborted may still be running in the service.
+    return {"idempotency": "neither", "key_argument": "amends_key", "settles_in": "1m", **entry}

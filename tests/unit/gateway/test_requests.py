@@ -12,10 +12,12 @@ from docs.generators import openapi
 
 from amends.common.config.loader import load_settings
 from amends.common.errors import SettingsWrong
-from amends.gateway import session
+from amends.gateway import contracts, session
 from amends.gateway.app import BODY_BYTES_MAX, App
+from amends.gateway.protocol import Open
 from amends.gateway.service import Gateway
 from amends.gateway.settings import GatewaySettings
+from amends.integrations.agents import ToolCall
 from amends.producers import ProducerSettings
 from amends.schemas.facts import StepEvent
 from amends.testing import Sandbox
@@ -275,3 +277,9 @@ def test_unsafe_settings_are_refused(variables, message):
             GatewaySettings, "gateway", {f"AMENDS_GATEWAY__{name}": value for name, value in variables.items()}
         )
     assert "hunter2" not in str(refusal.value)
+
+
+@pytest.mark.parametrize(("given", "wait_ms"), [({}, 60_000), ({"settles_in": "9s"}, 9_000)])
+def test_a_probe_leaves_the_service_time_to_finish_an_aborted_request(given, wait_ms):
+    protection = contracts.protect(Open(run_id="r" * 32, tools={"book": BOOK | {"probe": {}} | given}))
+    assert protection.find_contract(ToolCall("book", {})).call.settle_ms == wait_ms

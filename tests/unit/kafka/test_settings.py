@@ -61,7 +61,7 @@ def test_lists_nested_names_and_shared_names_are_understood() -> None:
         # Nobody would read it.
         (
             "AMENDS_REGISTRY__REDIS_URL",
-            "sections are advisor, callbacks, compensator, console, kafka, notifier, postgres, processor",
+            "sections are advisor, callbacks, compensator, console, gateway, kafka, notifier, postgres, processor",
         ),
         ("AMENDS_MOD", "did you mean AMENDS_MODE?"),
         ("AMENDS_PROCESSOR_ENGINE", "unknown setting AMENDS_PROCESSOR_ENGINE"),

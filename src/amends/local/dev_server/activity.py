@@ -18,7 +18,7 @@ _ROLLED_BACK = (Phase.TURNED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS)
 _OUTCOMES = {
     UndoStatus.UNDONE: "is undone",
     UndoStatus.NOTHING_TO_UNDO: "left nothing to undo",
-    UndoStatus.FAILED: "could not be undone",
+    UndoStatus.FAILED: "was not undone by this attempt",
     UndoStatus.UNKNOWN: "may not be undone",
 }
 

@@ -19,7 +19,7 @@ def record(topic, value):
 def test_a_failed_undo_is_one_line_without_escapes_or_the_errors_message():
     event = UndoEvent("w\x1b[2J\n", "s", 0, 0, UndoStatus.FAILED, "o", error=Failure("Denied", "key hunter2"))
     line = Activity(TOPICS).apply(record(TOPICS.ledger, event))
-    assert "could not be undone (Denied)" in line
+    assert "was not undone by this attempt (Denied)" in line
     assert line.isprintable()
     assert "hunter2" not in line
 

@@ -75,6 +75,7 @@ class EarlierTasks:
         self._watched: dict[str, TaskEvents | None] = {}  # the tasks that were running, and may yet be stopped
         self._running_statuses: dict[str, WorkflowEcho] = {}  # possibly old, but they show where the events begin
         self._undone: list[str] = []
+        self._paused_id: str | None = None  # the thread's latest task, if it is paused
         self._overlapping: set[str] = set()  # the thread's tasks that were in the middle of a run during this one
         self._has_warned = False
         self.paused_calls = PausedCalls()
@@ -119,6 +120,10 @@ class EarlierTasks:
         latest = max(ended, key=lambda each: each.started_at_ms, default=None)
         if latest is not None and latest.phase in TURNED_PHASES and latest.workflow_id not in self._undone:
             self._undone.append(latest.workflow_id)
+        others = (each for id, each in self._statuses.items() if each and id != self._id)
+        last = max(others, key=lambda each: each.started_at_ms, default=None)
+        if last is not None and last.phase is Phase.RUNNING and PAUSED in last.attributes:
+            self._paused_id = last.workflow_id
         return list(self._watched)
 
     def watch(self, id: str) -> None:
@@ -167,6 +172,7 @@ class EarlierTasks:
 
         Only the previous task's report is quoted. Another application may use the same thread id for other people.
         """
+        previous_id = previous_id or self._paused_id
         if previous_id is not None and previous_id != self._id and previous_id not in self._watched:
             status = self._read_status(previous_id)
             if status is not None and status.phase in TURNED_PHASES:
