@@ -38,7 +38,11 @@ def docs(
         return
     name, _, anchor = page.removeprefix("docs/").partition("#")
     name = name.removesuffix(".md").lstrip("./").replace("CHANGELOG", "changelog")
-    if name not in pages and len(found := [each for each in pages if each.endswith(f"/{name}")]) == 1:
+    if (
+        "/" not in page
+        and name not in pages
+        and len(found := [each for each in pages if each.endswith(f"/{name}")]) == 1
+    ):
         (name,) = found
     if name == "operations/runbook" and anchor in RUNBOOK:  # the runbook only links to these sections
         name = "reference/incidents"
