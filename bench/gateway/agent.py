@@ -18,6 +18,7 @@ CONTRACT = {
     "effect": "compensable",
     "idempotency": "neither",
     "key_argument": "amends_key",
+    "settles_in": "1m",
     "undo": {
         "http": {
             "method": "POST",

@@ -99,9 +99,6 @@ class Session:
                 ended = self._build_ended("rolled_back", "", found.story)
             elif found.phase is Phase.SUCCEEDED or found.pause_reason is not None:
                 ended = self._build_ended("succeeded" if found.phase is Phase.SUCCEEDED else "paused")
-        if isinstance(error, AlreadyRunning) and ended is None:  # the other run's client may have died
-            advice = f"{error.message} If the request is sent again later, it runs only if that run has died."
-            return RefusalError(409, name_error(error), advice)
         return RefusalError(409, name_error(error), str(error), retry_safe=error.retry_safe, ended=ended)
 
     # --- calls ------------------------------------------------------------------------------------------------------
