@@ -10,7 +10,15 @@ from confluent_kafka import TopicPartition as ClientPartition
 
 from amends.kafka.client.fork_safety import Consumer
 from amends.kafka.client.options import consumer_options, logger
-from amends.kafka.consume.base import HEAD, OWNERSHIP_ERRORS, REQUEST_MS, TAIL, BaseConsumer, request_with_retries
+from amends.kafka.consume.base import (
+    HEAD,
+    OWNERSHIP_ERRORS,
+    REQUEST_MS,
+    TAIL,
+    Answer,
+    BaseConsumer,
+    request_with_retries,
+)
 from amends.kafka.consume.partition_reader import PartitionConsumer, PartitionReader
 from amends.kafka.errors import KafkaFault, OwnershipLost
 from amends.kafka.records import TopicPartition
@@ -120,6 +128,16 @@ class GroupConsumer(BaseConsumer):
     def group_metadata(self) -> object:
         """Return the metadata for `Checkpointer.commit`, which lets the broker reject a replaced member."""
         return self._owned_consumer().consumer_group_metadata()
+
+    def _request_offsets(
+        self, request: Callable[[float], Answer], partitions: Iterable[TopicPartition], deadline_ms: int
+    ) -> Answer:
+        """Retry without asking for metadata, which a member refreshes by itself.
+
+        After `list_topics` in a rebalance callback, confluent-kafka aborts the process at that poll's next callback.
+        """
+        topics = sorted({partition.topic for partition in partitions})
+        return request_with_retries(request, f"offsets of {', '.join(topics)}", deadline_ms)
 
     def _handle_assign(self, consumer: ClientConsumer, partitions: list[ClientPartition]) -> None:
         self._assignments += 1

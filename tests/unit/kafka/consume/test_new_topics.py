@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 
 import pytest
 from tests.support.kafka_helpers import DEADLINE_S
 from tests.support.mock_cluster import MockCluster
 
-from amends.kafka import PartitionConsumer, PartitionReader, ReadTimedOut, TopicPartition
+from amends.kafka import GroupConsumer, PartitionConsumer, PartitionReader, ReadTimedOut, TopicPartition
 
 NEW = TopicPartition("new", 0)
 REQUESTS: dict[str, tuple[Callable[[PartitionReader, int], object], object]] = {
@@ -34,3 +35,20 @@ def test_a_topic_that_is_still_unknown_at_the_deadline_is_reported_with_advice()
         pytest.raises(ReadTimedOut, match=r"offsets of new: .* within 0.2 s. Run `amends doctor`"),
     ):
         consumer.observe_ends([NEW], 200)
+
+
+def test_a_member_survives_a_retry_inside_its_rebalance_callback() -> None:
+    """The client's debug log supplies the further callback at which confluent-kafka would abort the process."""
+    cluster, assigned = MockCluster(), []
+    cluster.write("known")
+
+    def take(partitions: list[TopicPartition]) -> None:
+        with pytest.raises(ReadTimedOut, match="offsets of new"):
+            member.watermarks(NEW, 1_000)
+        assigned.extend(partitions)
+
+    with GroupConsumer(cluster.settings({"debug": "all"}), group="g", topics=["known"], on_assigned=take) as member:
+        give_up_at = time.monotonic() + DEADLINE_S
+        while not assigned and time.monotonic() < give_up_at:
+            member.poll_batch(2_000)
+    assert TopicPartition("known", 0) in assigned
