@@ -13,25 +13,26 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import NamedTuple
 
+ONE_ARENA = {"MALLOC_ARENA_MAX": "1"}
+"""The environment in which resident memory follows the memory in use. librdkafka replaces its threads whenever it
+loses all brokers, and glibc keeps the freed memory of each thread's arena. Over 24 outages, that adds 10 MB to an agent
+whose heap grows by 1 MB."""
+
 SAMPLE_EVERY_S = 5.0
 WARM_AFTER_S = 120.0
-"""Until then a compensator fills its index of the ledger, which holds what was read in the last two minutes."""
+"""Until then, a compensator fills its index of the ledger, which holds what was read in the last two minutes."""
 SEEN_FOR_S = 60.0
-"""Over less the steps in which memory is taken are larger than what they add up to."""
+"""Over a shorter time, single allocations hide the trend."""
 
 STEADY_MB = 1.0
 KEPT_KB = 5.0
-"""A part may grow by so much a minute, and by so much for each workflow that is begun in the run. A processor keeps
-what closed for its grace, as bytes: 2 to 3 kB each. One in ten workflows here waits for a person and is kept decoded,
-at 25 kB. A processor folds half of all: that makes 3 kB. One that kept all of them decoded held 12 kB for each, and is
-found; it did until 2026-12-24."""
+"""A component may grow by `STEADY_MB` a minute, and by `KEPT_KB` for each workflow of the run. A processor keeps a
+closed workflow as 2 to 3 kB of bytes, and the one in ten that waits for an operator decoded, at 25 kB. It owns half of
+the workflows, which makes 3 kB for each. A processor that kept all of them decoded would need 12 kB, and fail."""
 
 STEP_MB = {"processor": 100.0, "compensator": 10.0, "agents": 5.0}
-"""What a part may take once where partitions move, which over a minute or two looks like a slope. With a state that did
-not grow a processor held 91 to 197 MB through 72 takeovers (Faust: 179 to 232 through 36), and 130 (185) after
-`malloc_trim`. Compensators that were spared for a quarter of an hour grew by 0.5 to 0.9 MB a minute, in such steps.
-Agents take 2 to 4 MB at once, all at the same moments, and are flat between: 57 MB at first, 66 at most in 12
-minutes."""
+"""What a component may allocate once in a run with faults, such as for a takeover. Over a minute or two, such a step
+looks like a slope."""
 
 
 class Sample(NamedTuple):

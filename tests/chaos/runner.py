@@ -20,7 +20,7 @@ from tests.chaos.external_services import ExternalServices
 from tests.chaos.faults import Faults
 from tests.chaos.handover import FOLDER, parent_of
 from tests.chaos.invariants import Case, judge
-from tests.chaos.memory import SAMPLE_EVERY_S, Memory, growth_max
+from tests.chaos.memory import ONE_ARENA, SAMPLE_EVERY_S, Memory, growth_max
 from tests.chaos.proxy import Link, network
 from tests.chaos.schedule import EVERY_S, schedule
 from tests.chaos.tools import LANES, PORT
@@ -108,7 +108,8 @@ class Chaos:
         outer = self.settings.model_copy(update={"bootstrap_servers": cluster.bootstrap_servers})
         redis_url = f"redis://127.0.0.1:{redis_link.port}/0"
         variables = {
-            **environment(outer, redis_url), **PATIENCE, ENGINE: engine, PORT: str(outside.port), FOLDER: str(folder),
+            **environment(outer, redis_url), **PATIENCE, **ONE_ARENA,
+            ENGINE: engine, PORT: str(outside.port), FOLDER: str(folder),
         }  # fmt: skip
         self.registry = registry
         self.parts = ManagedProcesses(variables, folder)
