@@ -86,7 +86,9 @@ function checkMessages(messages: Message[], { resume }: TaskOptions): void {
   const answers = parts.filter((part) => part.type === 'tool-result' || decided.includes(part.approvalId))
   const isOpen = (call: Part) => !call.providerExecuted && !answers.some((part) => part.toolCallId === call.toolCallId)
   const open = parts.find((part) => part.type === 'tool-call' && isOpen(part))
-  if (open) throw new TaskError('invalid', `The call of ${open.toolName} has no result, so its task stays paused.`)
+  if (!open) return
+  const message = `The call of ${open.toolName} has no result. Add its result or a denial to the messages.`
+  throw new TaskError('invalid', resume ? `${message} Its task stays paused.` : message)
 }
 
 /** Return the settings with every local tool recorded, and with the note about the thread's last task. */

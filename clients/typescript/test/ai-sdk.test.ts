@@ -158,6 +158,15 @@ for (const sdkFunction of [generateText, streamText]) {
       assert.deepEqual(shop.log, ['order pen'])
     })
 
+    test('a message that leaves the approval unanswered is refused, and the task stays paused', async () => {
+      const { settings, resume } = await pauseForApproval()
+      const messages = [...settings.messages.slice(0, -1), { role: 'user', content: 'Hello?' }]
+      const refusal = { code: 'invalid', message: /order has no result.*stays paused/ }
+      await assert.rejects(run({ ...settings, messages, model: scripted('Hello.') }, { resume }), refusal)
+      await run({ ...settings, model: scripted('Ordered.') }, { resume })
+      assert.deepEqual(shop.log, ['order pen', 'order ink'])
+    })
+
     test("the model of a new task is told of its thread's paused task", async () => {
       const thread = crypto.randomUUID()
       await pauseForApproval({ thread })

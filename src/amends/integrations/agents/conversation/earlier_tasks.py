@@ -172,7 +172,13 @@ class EarlierTasks:
 
         Only the previous task's report is quoted. Another application may use the same thread id for other people.
         """
-        previous_id = previous_id or self._paused_id
+        note = self._describe_tasks(previous_id)
+        # A framework that has saved nothing of a paused task names an older task, or none.
+        if self._paused_id is not None and self._paused_id not in self._watched and note != _PAUSED:
+            return f"{note} {_PAUSED}".lstrip()
+        return note
+
+    def _describe_tasks(self, previous_id: str | None) -> str:
         if previous_id is not None and previous_id != self._id and previous_id not in self._watched:
             status = self._read_status(previous_id)
             if status is not None and status.phase in TURNED_PHASES:
