@@ -63,6 +63,8 @@ def main() -> None:
     parser.add_argument("only", nargs="*", help="only the files whose path contains one of these, such as `cli`")
     options = parser.parse_args()
     files = render(options.only)
+    if not files:
+        parser.error(f"no generated file matches {' or '.join(options.only)}")
     if options.check:
         sys.exit(check(files, ROOT))
     for name, text in files.items():

@@ -1,5 +1,6 @@
 """The site builds strictly and works from its files alone, and `amends docs` opens what messages point to."""
 
+import io
 import re
 import shutil
 import subprocess
@@ -70,11 +71,33 @@ def test_each_pointer_opens_its_page_or_section(pointer, capsys):
     assert re.match(r"#{2,3} " if "#" in pointer else "# ", capsys.readouterr().out)
 
 
-def test_a_section_ends_at_the_next_one_and_an_unknown_page_is_named(capsys):
-    assert run(["docs", "operations/runbook#unknown"]) == 0
+@pytest.mark.parametrize(
+    "page", ["operations/runbook#unknown", "Runbook#Unknown", "https://git.example/docs/operations/runbook.md#unknown"]
+)
+def test_a_section_ends_at_the_next_one(page, capsys):
+    assert run(["docs", page]) == 0
     assert re.findall(r"^#.*", capsys.readouterr().out, re.MULTILINE) == ["## `unknown`"]
-    assert run(["docs", "../../README"]) == 3
-    assert "`amends docs` lists its pages" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("page", "code", "hint"),
+    [
+        ("../../README", 3, "`amends docs` lists its pages"),
+        ("README", 3, "`amends docs` lists its pages"),
+        ("runbook#dead-leters", 3, "dead-letters"),
+        ("rewind", 2, "operations/rewind, recipes/rewind"),
+    ],
+)
+def test_a_wrong_page_or_section_is_answered_with_the_choices(page, code, hint, capsys):
+    assert run(["docs", page]) == code
+    printed = capsys.readouterr()
+    assert (printed.out, hint in printed.err) == ("", True)
+
+
+def test_a_page_is_printed_on_a_terminal_that_lacks_some_of_its_characters(monkeypatch):
+    monkeypatch.setattr(sys, "stdout", terminal := io.TextIOWrapper(io.BytesIO(), "latin-1"))
+    assert run(["docs", "internals/testing"]) == 0
+    assert "?²-bench" in terminal.buffer.getvalue().decode("latin-1")
 
 
 def test_help_puts_each_command_in_a_section_and_cuts_off_no_description(capsys):

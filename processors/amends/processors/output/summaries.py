@@ -231,7 +231,8 @@ def find_sent_key(step: Step, contract: Contract | None) -> str:
 
 def incident_summary(header: Header, step: Step | None, incident: StoredIncident) -> str:
     subject = step.tool_name if step is not None else "workflow"
-    return escape_line(f"{subject} of {header.workflow_id}: {incident.kind.replace('_', ' ')}")
+    what = "unknown outcome" if incident.kind == "unknown" else incident.kind.replace("_", " ")
+    return escape_line(f"{subject} of {header.workflow_id}: {what}")
 
 
 def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncident, incident_id: str) -> str:

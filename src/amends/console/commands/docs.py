@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+import sys
+from collections.abc import Collection
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from amends.console.cli.exit_codes import NOT_FOUND, Stop
+from amends.console.cli.exit_codes import NOT_FOUND, USAGE, Stop
 from amends.console.cli.output import show_table
 from amends.console.decisions.runbook import RUNBOOK
 
@@ -29,33 +31,46 @@ def docs(
 
     The pages are Markdown. A path from a message or an alert, such as docs/operations/alerts.md, works too.
     """
-    pages = {path.relative_to(MANUAL).as_posix().removesuffix(".md"): path for path in sorted(MANUAL.rglob("*.md"))}
+    pages = {_name(path.relative_to(MANUAL).as_posix()): path for path in sorted(MANUAL.rglob("*.md"))}
     pages.setdefault("changelog", MANUAL.parent / "CHANGELOG.md")  # a checkout keeps it outside the manual
     if page is None:
         rows = ((name, path.read_text("utf-8").partition("\n")[0].lstrip("# ")) for name, path in pages.items())
         show_table(["page", "title"], rows, none="no pages")
         typer.echo(f"\nStart with `amends docs tutorial`. The files are in {MANUAL}.")
         return
-    name, _, anchor = page.removeprefix("docs/").partition("#")
-    name = name.removesuffix(".md").lstrip("./").replace("CHANGELOG", "changelog")
-    if (
-        "/" not in page
-        and name not in pages
-        and len(found := [each for each in pages if each.endswith(f"/{name}")]) == 1
-    ):
-        (name,) = found
+    path, _, anchor = page.lower().partition("#")
+    name = _find_page(pages, _name(path))
     if name == "operations/runbook" and anchor in RUNBOOK:  # the runbook only links to these sections
         name = "reference/incidents"
-    if name not in pages:
+    text = pages[name].read_text("utf-8")
+    sections = _split_sections(text)
+    if anchor and anchor not in sections:
+        raise Stop(f"the page {name} has no section {anchor!r}. It has {', '.join(sections)}", NOT_FOUND)
+    encoding = sys.stdout.encoding or "utf-8"
+    typer.echo(sections.get(anchor, text).rstrip().encode(encoding, "replace").decode(encoding))
+
+
+def _name(path: str) -> str:
+    """Return the name of the page at a path or a link."""
+    return path.rpartition("docs/")[2].lstrip("./").lower().removesuffix(".md").removesuffix("/readme")
+
+
+def _find_page(names: Collection[str], name: str) -> str:
+    """Return the page with this name. Its folder may be left out."""
+    found = [name] if name in names else [each for each in names if each.endswith(f"/{name}")]
+    if not found:
         raise Stop(f"the manual has no page {name!r}. `amends docs` lists its pages", NOT_FOUND)
-    typer.echo(_find_section(pages[name].read_text("utf-8"), anchor).rstrip())
+    if len(found) > 1:
+        raise Stop(f"several pages are named {name!r}. Give one of these: {', '.join(found)}", USAGE)
+    return found[0]
 
 
-def _find_section(text: str, anchor: str) -> str:
-    """Return the section that has this anchor, or else the whole text."""
+def _split_sections(text: str) -> dict[str, str]:
+    """Return a page's sections by anchor, each with its subsections."""
     headings = [found for found in _HEADING.finditer(text) if found[1]]
+    sections: dict[str, str] = {}
     for number, heading in enumerate(headings, 1):
-        if re.sub(r"[^\w -]", "", heading[2].lower()).replace(" ", "-") == anchor:
-            end = next((later.start() for later in headings[number:] if len(later[1]) <= len(heading[1])), None)
-            return text[heading.start() : end]
-    return text
+        anchor = re.sub(r"[^\w -]", "", heading[2].lower()).replace(" ", "-")
+        end = next((later.start() for later in headings[number:] if len(later[1]) <= len(heading[1])), None)
+        sections.setdefault(anchor, text[heading.start() : end])
+    return sections

@@ -18,7 +18,7 @@ from amends.processors.model.state import UndoState
 from amends.processors.runtime.owned_partition import OwnedPartition
 from amends.processors.state_machine.partition import Partition
 from amends.processors.store.changelog import PARTITION_KEY
-from amends.schemas.commands import UndoCommand
+from amends.schemas.commands import Incident, UndoCommand
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import (
     Decision,
@@ -88,6 +88,16 @@ def test_retrying_a_step_without_an_automatic_undo_leaves_the_incident_open(kind
     assert open_kinds(ledger) == [kind]
     ledger.append(Resolution("w", Decision.ACCEPT_LOSS, Party.PERSON, "someone", step_id="x"))
     assert ledger.phase == "CLOSED_WITH_LOSS"
+
+
+def test_an_incidents_summary_says_that_the_outcome_is_what_is_unknown() -> None:
+    ledger = Ledger()
+    ledger.start()
+    ledger.started("x", IMPOSSIBLE["unknown"], undo_arguments=None)
+    ledger.ended("x", StepStatus.UNKNOWN)
+    ledger.report(WorkflowStatus.FAILED)
+    ledger.wait(20_000)
+    assert ledger.of(Incident)[-1].summary.endswith(" of w: unknown outcome")
 
 
 # --- what comes to light after a close --------------------------------------------------------------------------------
