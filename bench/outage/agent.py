@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 
 import uvloop
 
@@ -32,6 +33,8 @@ async def hold(name: str, count: int, lease: str) -> None:
 
 
 if __name__ == "__main__":
+    # The opening saturates a small machine, and is not what the benchmark measures.
+    os.environ["AMENDS_PRODUCER__STANDING_WITHIN_MS"] = "60000"
     parser = argparse.ArgumentParser()
     parser.add_argument("name")
     parser.add_argument("count", type=int)

@@ -1,7 +1,7 @@
 """Open many workflows with long leases, kill their agents, and kill one of two processors during the rollback.
 
 The service's own journal must show every effect undone once. Another agent must keep finishing workflows throughout,
-and the console must then count all the rollbacks. With 100,000 workflows, this takes about ten minutes on two cores.
+and the console must then count all the rollbacks. With 100,000 workflows, this takes about 15 minutes on two cores.
 """
 
 from __future__ import annotations
