@@ -208,7 +208,10 @@ def test_the_console_extra_runs_the_operators_commands_and_names_the_extra_for_t
     assert [listed[name] for name in OWN if "requires amends[" in listed[name] or "Failed" in listed[name]] == []
     assert "advisor" in run([amends, "config", "show"], tmp_path)
     pages = {str(page.relative_to(ROOT / "docs").with_suffix("")) for page in (ROOT / "docs").rglob("*.md")}
-    assert pages <= set(run([amends, "docs"], tmp_path).split())
+    assert {page.removesuffix("/README") for page in pages} <= set(run([amends, "docs"], tmp_path).split())
+    assert run([amends, "docs", "internals/decisions"], tmp_path) == run(
+        [amends, "docs", "docs/internals/decisions/README.md"], tmp_path
+    )
     assert "Before you upgrade" in run([amends, "docs", "changelog"], tmp_path)
     assert run([amends, "docs", "runbook"], tmp_path) == run([amends, "docs", "operations/runbook"], tmp_path)
     assert run([amends, "tokens", "create", "robot", "--role", "viewer", "--file", "tokens.json"], tmp_path)
