@@ -103,6 +103,27 @@ class Turn:
                 connection.commit()
             self.kill()
 
+    def use_crm(self, url, token):
+        """Declare a resource, and return its contracts. It needs release 0.5.0."""
+        from amends.compensators.declarative.connections import Connection
+        from amends.integrations import resource
+
+        self.pipeline.connections["crm"] = Connection(url=url, token=token)
+        contracts = resource("crm.contact", collection=f"{url}/contacts", referenced_by=[])
+        self.pipeline.tools.load([contracts])
+        return contracts
+
+    def rest_agent(self, url, token, requests):
+        """Send each request in the workflow, and be killed."""
+        import httpx
+
+        from amends.integrations import intercept
+
+        with intercept(contracts=self.use_crm(url, token)), workflow("w"):
+            for method, path, body in requests:
+                httpx.request(method, url + path, json=body, headers={"Authorization": f"Bearer {token}"})
+            self.kill()
+
     def set(self, name):
         setattr(self, name, True)
 
@@ -135,7 +156,7 @@ def take_turn(world, steps, records_of=None):
         for offset, (at_ms, data) in enumerate(world["ledger"]):
             pipeline._entries.append(Entry(offset, at_ms, b"w", data))
             pipeline._facts.append(decode(data))
-        config = replace(pipeline.partition._terms, lanes=frozenset({"default", "shop", "postgres"}))
+        config = replace(pipeline.partition._terms, lanes=frozenset({"default", "shop", "postgres", "crm"}))
         if records_of is not None:
             kafka = KafkaSettings(records_of=records_of)
             config = replace(

@@ -51,6 +51,14 @@ def test_the_terms_that_an_unpaid_confirmation_set_do_not_keep_an_intent(method,
     assert (kinds(sandbox), shop.get(intent)["status"]) == ([], "canceled")
 
 
+def test_a_key_that_may_not_read_events_still_undoes_an_unpaid_confirmation(shop, protected):
+    with protected(shop) as sandbox, sandbox.failing_workflow():
+        intent = shop.api.payment_intents.create(INTENT).id
+        shop.api.payment_intents.confirm(intent, {**TERMS, "payment_method": "pm_card_authenticationRequired"})
+        shop.front.answer = lambda request: DENIED if request.path.endswith("/events") else shop.double(request)
+    assert (kinds(sandbox), shop.get(intent)["status"]) == ([], "canceled")
+
+
 def test_a_payment_record_does_not_keep_an_intent(shop, protected):
     with protected(shop) as sandbox, sandbox.failing_workflow():
         intent = shop.api.payment_intents.create(INTENT).id

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
+from amends.integrations.catalog.rest.leaves import list_differences
 from amends.integrations.catalog.service import Json
 from amends.schemas.payload.codec import contains_not_kept
-
-_EMPTY: tuple[Any, ...] = (None, "", [], {})
 
 
 def without_fields(value: Any, paths: Collection[str]) -> Any:
@@ -26,14 +25,7 @@ def without_fields(value: Any, paths: Collection[str]) -> Any:
 
 def find_differences(one: Json, other: Json) -> list[str]:
     """Return the paths of the fields that differ. A missing field equals an empty one."""
-    paths = []
-    for name in sorted(one.keys() | other.keys()):
-        left, right = one.get(name), other.get(name)
-        if isinstance(left, dict) and isinstance(right, dict):
-            paths += [f"{name}.{path}" for path in find_differences(left, right)]
-        elif left != right and not (left in _EMPTY and right in _EMPTY):
-            paths.append(name)
-    return paths
+    return [".".join(path) for path in list_differences(one, other)]
 
 
 def find_changes(reported: Json, found: Json, ignored: Collection[str] = ()) -> list[str]:

@@ -48,7 +48,8 @@ def tenants(crm):
 
     @habit(crm)
     def select(usual, *_):
-        crm.contacts = tables[crm.headers["X-Tenant"] or crm.headers["X-Odd"] or "home"]
+        default = "b" if crm.headers["Host"] == "b.example" else "home"
+        crm.contacts = tables[crm.headers["X-Tenant"] or crm.headers["X-Odd"] or default]
         return usual()
 
     return tables
@@ -349,3 +350,19 @@ def test_the_check_does_not_advise_ignoring_what_the_update_has_changed(crm, che
         check({}, **samples)
     assert "ignore: [" not in str(raised.value)
     check({"as_sent": {"owner_id": "owner.id"}}, **samples)
+
+
+def test_a_host_header_that_selects_a_tenant_holds_the_undo(crm, client, tenants):
+    with failing(crm) as box:
+        client.patch("/contacts/ada", json={"city": "Paris"}, headers={"Host": "b.example"})
+    assert (tenants["home"]["ada"]["city"], "the call's host" in told(box)) == ("Paris", True)
+
+
+@pytest.mark.parametrize("city", ["Paris", "Rome"])
+@pytest.mark.parametrize("field", ["created_at", "uuid", "tenantId"])
+def test_another_object_at_the_same_url_is_neither_written_nor_taken_for_restored(crm, client, field, city):
+    crm.contacts["ada"][field] = "1"
+    with failing(crm) as box:
+        client.patch("/contacts/ada", json={"city": "Paris"})
+        crm.contacts["ada"] = ADA | {"city": city, field: "2"}
+    assert (crm.contacts["ada"]["city"], f"another {field}" in told(box)) == (city, True)

@@ -67,11 +67,7 @@ class ObjectClient:
 
     def write(self, method: str, body: Any = None) -> Reply:
         """Write the object, unless the service can tell that it has changed since `read`. Raises UnclearError too."""
-        headers = {}
-        # A weak ETag never matches, except in services that demand it of every caller.
-        can_match = self._etag.startswith('"') or self._was_conditional
-        if self._etag and can_match and not self._of.ignores_header("if-match"):
-            headers["if-match"] = self._etag
+        headers = self._of.build_precondition(self._etag, is_demanded=self._was_conditional)
         data = None
         if body is not None:
             headers["content-type"], data = self._encode(body)

@@ -19,7 +19,7 @@ from amends.tools.step import Step
 
 _ALWAYS_RECORDED = ("accept", "accept-language", "content-type", "if-match")
 _HARMLESS = re.compile(
-    r"host|connection|keep-alive|origin|referer|date|expect|te|pragma|cache-control|prefer|priority|baggage|b3"
+    r"connection|keep-alive|origin|referer|date|expect|te|pragma|cache-control|prefer|priority|baggage|b3"
     r"|newrelic|x-requested-with|x-forwarded-for|.*user-agent|.*(trace|idempoten|csrf).*"
     r"|(accept-(encoding|charset)|(if|sec|proxy|transfer|amends|x-b3|x-datadog|x-stainless)-.*)"
     r"|content-(length|encoding|md5|digest)|.*(req|request|correlation|span)[-_]?(uu)?id"

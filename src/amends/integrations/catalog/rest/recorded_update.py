@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Any
 
@@ -13,6 +14,7 @@ from amends.integrations.catalog.rest.leaves import (
     describe,
     is_empty,
     is_same,
+    list_differences,
     list_leaves,
     mentions,
     value_at,
@@ -22,6 +24,9 @@ from amends.integrations.catalog.rest.operations import as_fields, as_operations
 from amends.integrations.catalog.rest.resource import BESIDE, Resource, find_steady_blocks
 from amends.integrations.catalog.service import Json, NeedsOperatorError
 from amends.tools.step import Step
+
+_IDENTITY = re.compile(r"(date)?creat(ed|ion)(at|on|date|time|timestamp)?|[gu]?uid|(tenant|workspace|realm)(id)?")
+"""The fields that an object keeps for life, in lowercase and without separators."""
 
 
 class RecordedUpdate:
@@ -64,6 +69,20 @@ class RecordedUpdate:
 
     def view(self, body: Any) -> Json:
         return self._of.view(body, self._beside)
+
+    def list_signs_of_another_object(self) -> list[Path]:
+        """Return the fields which show that the URL leads to another object now, as another tenant's token can."""
+        known = self.evidence
+        return [
+            path
+            for path in list_differences(known.before, known.now)
+            if path[:-1] in ((), ("meta",), ("metadata",))  # a deeper one may belong to a linked object
+            and _IDENTITY.fullmatch(re.sub("[-_]", "", path[-1].lower()))
+            and not (is_empty(value_at(known.before, path)) or is_empty(value_at(known.now, path)))
+            and not _is_below(
+                path, [*self.leaves.own, *list_differences(known.before, known.read_back or known.before)]
+            )
+        ]
 
     def list_unrestored(self, paths: Iterable[Path], present: Json) -> list[Path]:
         """Return those of some leaves that do not have their previous values."""

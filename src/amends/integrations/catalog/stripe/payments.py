@@ -206,7 +206,12 @@ def _was_attempted(step: Step, intent: Json) -> bool:
         return True
     # An undone confirmation that waited for the customer leaves only an event.
     with skip_if_unavailable(), suppress(UnclearError):
-        return any(list_events(step, intent, ["payment_intent.requires_action"]))
+        try:
+            return any(list_events(step, intent, ["payment_intent.requires_action"]))
+        except NoEffectError as error:
+            if error.status != 403:
+                raise
+            return True  # a key that may not read events skips this check
     return False
 
 
