@@ -81,3 +81,15 @@ def test_a_partial_undo_with_long_names_keeps_its_advice_and_both_warnings(datab
     assert re.search(r"Among the rows left, the row \(id = .*repair them and use mark-undone", incident.detail)
     sandbox.decide(incident, "accept-loss")
     assert re.search("needs a check: .*A counter is wrong", sandbox.status().steps[0].fate)
+
+
+@pytest.mark.parametrize(("others", "left"), [(0, None), (2, 2)])
+def test_a_counter_that_began_as_null_counts_from_zero(database, sandbox, others, left):
+    database.run("create table pages (id int primary key, views int); insert into pages values (1, null)")
+    database.install(counters=["views"])
+    view = "update pages set views = coalesce(views, 0) + 1"
+    with sandbox.failing_workflow():
+        commit(database, view)
+        for _ in range(others):
+            database.run(view)
+    assert (sandbox.incidents(), database.run("select views from pages")) == ([], [(left,)])

@@ -34,7 +34,7 @@ create table entries (id serial primary key, account text references accounts on
 insert into accounts select unnest(array{list(SCENES)}), 100;
 insert into entries (account) select name from accounts, generate_series(1, 3);
 insert into amends.changes (tag, relation, operation)
-values ('{OLD_TAG}', 'entries', 'I'), ('{FUTURE_TAG}', 'entries', 'I')
+values ('{OLD_TAG}', 'entries'::regclass, 'I'), ('{FUTURE_TAG}', 'entries'::regclass, 'I')
 """
 
 

@@ -114,7 +114,8 @@ def test_a_renamed_counter_is_still_one(database, sandbox):
     database.install(counters=["items.n"])
     with sandbox.failing_workflow():
         commit(database, "update items set n = n + 10 where id = 1")
-        database.run("alter table items rename n to m; update items set m = m + 100")
+        database.run("alter table items rename n to m")
+        database.run("update items set m = m + 100")
     assert (sandbox.incidents(), column(database, "select m from items where id = 1")) == ([], [101])
 
 
@@ -231,7 +232,8 @@ def test_a_decision_overrules_only_what_its_incident_named(shop, sandbox, last, 
     shop.run(KEYED)
     with sandbox.failing_workflow():
         commit(shop, "update items set n = 0 where id < 3")
-        shop.run(f"{TALLY}; update items set n = 77 where id = 2")
+        shop.run(TALLY)
+        shop.run("update items set n = 77 where id = 2")
     if last != "skip":
         sandbox.lose_undo_answer("postgres.transaction")
     sandbox.decide(*sandbox.incidents(), "undo-anyway")

@@ -5,6 +5,7 @@ import sys
 
 import pytest
 from tests.postgres.databases import Database, column
+from tests.postgres.replication import catch_up, logical_server, new_pair, subscribe
 from tests.support.console_databases import new_postgres_database
 from tests.upgrades.history import release, turns_of
 from tests.upgrades.previous import path_of
@@ -91,3 +92,28 @@ def test_a_table_that_may_have_been_replaced_goes_to_an_operator(logged):
     database, _, roll_back = logged
     database.run("alter table drafts rename to old; create table drafts (id int primary key)")
     assert ({"TURNED", "changed_since"} <= set(roll_back()), database.contents()["old"]) == (True, [])
+
+
+def test_a_dump_of_the_log_is_undone(logged):
+    database, before, roll_back = logged
+    programs = database.server.programs
+    dump = subprocess.check_output([programs / "pg_dump", "-Fc", database.url])
+    subprocess.run([programs / "pg_restore", "--clean", "-1", "-d", database.url], input=dump, check=True)
+    assert (roll_back(), database.contents()) == (["COMPENSATED"], before)
+
+
+def test_a_subscriber_follows_through_the_upgrade(install_script, turn):
+    with logical_server() as one, logical_server() as other, new_pair(one, other) as (publisher, subscriber):
+        publisher.run(TABLES + "alter table tags replica identity full")
+        publisher.run(install_script)
+        before = publisher.contents()
+        dump = subprocess.check_output([one.programs / "pg_dump", "-Fc", "--schema-only", publisher.url])
+        subprocess.run([one.programs / "pg_restore", "-d", subscriber.url], input=dump, check=True)
+        subscribe(publisher, subscriber)
+        subscriber.install()
+        world = turn(new_world(), ("sql_agent", publisher.url, TRANSACTIONS))
+        publisher.install()
+        publisher.run("create table scratch (id int); drop table scratch")
+        take_turn(world, [("use_postgres", publisher.url), ("work", 120)])
+        catch_up(publisher, subscriber)
+        assert publisher.contents() == subscriber.contents() == before

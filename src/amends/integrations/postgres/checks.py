@@ -28,6 +28,7 @@ import psycopg
 from amends.integrations.postgres.database import Database, describe, fetch_one, is_installed
 from amends.integrations.postgres.transactions import new_tag
 from amends.integrations.postgres.undo.constraints import UNCHECKED
+from amends.integrations.postgres.undo.copies import is_unnoted_copy
 from amends.integrations.postgres.undo.handlers import SETTINGS
 from amends.integrations.postgres.undo.restore import Decisions, restore
 
@@ -37,6 +38,7 @@ _CANNOT_UNDO = (
     "no undo works until a superuser or your provider's administrative role runs GRANT SET ON PARAMETER "
     "session_replication_role for the compensator's role"
 )
+_COPY = "the database is a copy: run `amends postgres install`, so that undos can follow its migrations"
 _TRIAL = """
 set transaction isolation level read committed, read write;
 create table pg_temp.amends_trial (id int primary key, n int); insert into pg_temp.amends_trial values (1, 0);
@@ -66,8 +68,8 @@ select format('agents cannot use %s: run `amends postgres install` again', what)
     limit 1
 ) t (what)
 union all
-select 'the tables of amends are empty, as after a schema-only copy: run `amends postgres install`, unless a '
-    'subscription is about to fill them' where not exists (select from amends.installation)
+select 'the tables of amends are empty, as after a schema-only copy: to undo earlier writes, copy the data of the '
+    'schema amends too. Otherwise run `amends postgres install`' where not exists (select from amends.installation)
 union all
 select format('the guard of %I cannot refuse DDL: run `amends postgres install` as a superuser', rolname)
 from ({_GUARDED}) guarded where not {_HAS_EVENT_TRIGGERS}
@@ -158,8 +160,12 @@ from pg_roles r, pg_class c where c.oid = 'amends.changes'::regclass and rolcanl
     and has_table_privilege(r.oid, c.oid, 'SELECT') and not pg_has_role(r.oid, relowner, 'MEMBER')
     and not has_parameter_privilege(r.oid, 'session_replication_role', 'SET')
 union all
+select format('the publication %I includes the tables of amends, and stops a subscriber that lacks them: install and '
+    'upgrade amends on each subscriber first', pubname)
+from pg_publication_tables where schemaname = 'amends' and tablename = 'changes'
+union all
 select 'the installation is from an earlier release: run `amends postgres install`, so that undos know of migrations'
-where to_regclass('amends.shapes') is null
+where to_regproc('amends.home') is null
 union all
 select format('any role could plant a function that undos run: REVOKE CREATE ON SCHEMA %s FROM PUBLIC',
     extnamespace::regnamespace)
@@ -209,6 +215,8 @@ def check_database(database: Database, *, with_privileges: bool = True) -> Repor
         problems = _find(database, _PROBLEMS.format(is_wanted="is_wanted" if is_current else "true"))
         missing = find_missing_privileges(database) if with_privileges else []
         warnings, notes = _find(database, _WARNINGS), _find(database, _NOTES)
+        if is_unnoted_copy(database):
+            warnings.append(_COPY)
         if not missing:
             try_undo(database, with_undo=with_privileges)
     except psycopg.Error as error:

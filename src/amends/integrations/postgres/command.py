@@ -65,6 +65,9 @@ def install(
         str | None, typer.Option(metavar="DURATION", help="How long a write can be undone. At first, 30d.")
     ] = None,
     prints: Prints = False,
+    allow_publication: Annotated[
+        bool, typer.Option("--allow-publication", help="Install although a subscriber will get the tables of amends.")
+    ] = False,
 ) -> None:
     """Add the log and the triggers, or update or repair them. Earlier declarations stay.
 
@@ -80,7 +83,7 @@ def install(
         if keep_ms is not None and not _KEEP_MIN_MS <= keep_ms <= _KEEP_MAX_MS:
             raise ValueError(f"--keep takes a duration from 1h to 3650d, not {keep!r}")
         declarations = counter or (), ignore or (), exclude or (), forget or ()
-        options = Options(*declarations, guard or (), unguard or (), max_rows, keep_ms, only or ())
+        options = Options(*declarations, guard or (), unguard or (), max_rows, keep_ms, only or (), allow_publication)
         script = build_install(options)
         if prints:
             typer.echo(f"-- Run this in one transaction.\n{script}", nl=False)

@@ -14,13 +14,6 @@ Each commit then also reads the catalog and all sessions' locks, as it does whil
 
 The log holds whole rows, whatever row-level security hides. So `install` revokes what default privileges have granted
 on it, except from roles that can run undos, and `check` names any other reader. Compensators prune the log every hour.
-It also affects backups and replication:
-
-- A dump includes the log, so `pg_dump` needs a role that can read the schema `amends`, such as one with
-  `pg_read_all_data`. It includes the guards only with `--create`, so otherwise guard the roles again after a restore.
-- Restoring a single table reports that amends' triggers already exist. Ignore that, and omit `--single-transaction`.
-- A publication `FOR ALL TABLES` includes the log. Filter out the schema `amends`, or install and upgrade amends on the
-  subscriber first.
 """
 
 from __future__ import annotations
@@ -38,7 +31,26 @@ _LOCK_TIMEOUT = "set local lock_timeout = '10s';"
 _BEGIN = "select set_config('amends.own_path', current_setting('search_path'), true);\n"
 _END = """select amends.note_coverage(null), set_config('amends.is_installing', '', true),
     set_config('search_path', current_setting('amends.own_path'), true);"""
-_NOTE_ALL = "select amends.note_coverage(null), amends.note_shapes(null, null);"
+_NOTE_ALL = "select amends.note_coverage(null), amends.note_shapes(null, null), amends.watch_migrations();"
+
+_REFUSE_PUBLICATION = """do $amends$
+declare names text := (select string_agg(quote_ident(pubname), ', ') from pg_publication where puballtables);
+begin
+    if names is not null and to_regclass('amends.changes') is null
+        and exists (select from pg_replication_slots where database = current_database() and plugin = 'pgoutput')
+    then
+        raise 'the publication % would include the tables of amends, which stops a subscriber that lacks them. Nothing '
+            'was installed. Install amends on each subscriber first, and then here with --allow-publication', names
+            using errcode = 'AM007';
+    end if;
+end $amends$;"""
+
+# A table with a deferred trigger that is still to run cannot be dropped.
+_FINISH_MIGRATION = """do $amends$ begin
+    if exists (select from pg_trigger where tgrelid = to_regclass('amends.shapes') and tgname = 'amends_migration') then
+        set constraints amends.amends_migration immediate;
+    end if;
+end $amends$;"""
 
 _ALL_OR_NONE = """do $amends$ declare own text := current_setting('lock_timeout'); begin
     for attempt in 1..30 loop
@@ -94,6 +106,7 @@ class Options:
     rows_max: int = 1_000
     keep_ms: int | None = None
     only: Sequence[str] = ()
+    allows_publication: bool = False
 
 
 def read_sql(name: str) -> str:
@@ -107,7 +120,11 @@ def list_install_parts(options: Options) -> tuple[str, str, str]:
     Raises:
         ValueError: A name is invalid.
     """
-    schema = read_sql("schema").replace("{describe}", read_sql("describe"))
+    schema = read_sql("schema")
+    for part in ("describe", "copies", "backfills"):
+        schema = schema.replace(f"{{{part}}}", read_sql(part))
+    if not options.allows_publication:
+        schema = f"{_REFUSE_PUBLICATION}\n{schema}"
     guards = [_UNGUARD.format(which=f"rolname = {_role(name)}") for name in options.unguarded]
     guards += (_GUARD.format(role=_role(name), rows_max=options.rows_max) for name in options.guarded)
     return "\n".join([_BEGIN, schema, *_declare(options), _END]), _NOTE_ALL, "\n".join(guards)
@@ -121,7 +138,7 @@ def build_install(options: Options) -> str:
 
 def build_uninstall() -> str:
     """Return the statements that remove the triggers, the log and the guards. hstore stays."""
-    return "\n".join([UNGUARD_ALL, _ALL_OR_NONE.format(DROP_SCHEMA), ""])
+    return "\n".join([UNGUARD_ALL, _FINISH_MIGRATION, _ALL_OR_NONE.format(DROP_SCHEMA), ""])
 
 
 def _declare(options: Options) -> Iterator[str]:

@@ -20,6 +20,8 @@ from amends.integrations.postgres.transactions import Transaction
 
 T = TypeVar("T")
 Action = Callable[[], Any]
+SendAfter = Callable[[list[str]], Any]
+"""Sends some statements and then the caller's query, in one round trip."""
 Flow = Generator[Action, Any, T]
 
 
@@ -30,11 +32,13 @@ class State:
     Attributes:
         lock: Held for a whole flow, so that no other thread or task sends a statement under this one's tag.
         is_installed: The database is known to have the schema `amends`.
+        writes_in_queries: A query has written, as through a function, so none is taken for a read any more.
     """
 
     lock: Any
     transaction: Transaction | None = None
     is_installed: bool = False
+    writes_in_queries: bool = False
 
 
 _states: WeakKeyDictionary[Any, State] = WeakKeyDictionary()
@@ -72,6 +76,10 @@ class Link(ABC):
     @abstractmethod
     def fetch(self, query: str) -> Any:
         """Return the text of a query's one value, or None."""
+
+    def is_pipelined(self) -> bool:
+        """Return whether the caller has put the connection in pipeline mode."""
+        return False
 
     def roll_back(self) -> Any:
         """End the transaction."""

@@ -4,6 +4,9 @@
 
 The tag is local to the transaction, so it cannot reach another user of a pooled connection. The server says what was
 written, so a read costs no ledger write and no SQL is parsed.
+
+In autocommit mode, amends wraps each statement in a transaction. A query then takes two round trips: BEGIN and the tag
+go with it, if the driver can send them together, and the check that it has not written goes with COMMIT.
 """
 
 from __future__ import annotations
@@ -16,8 +19,8 @@ from contextlib import suppress
 from typing import Any
 
 from amends.integrations._unclassified import Unclassified
-from amends.integrations.postgres.link import Action, Flow, Link, sqlstate_of
-from amends.integrations.postgres.statements import Control, find_control, find_controls, is_maintenance
+from amends.integrations.postgres.link import Action, Flow, Link, SendAfter, sqlstate_of
+from amends.integrations.postgres.statements import Control, find_control, find_controls, is_likely_read, is_maintenance
 from amends.integrations.postgres.steps import record_commit, record_unprotected
 from amends.integrations.postgres.transactions import (
     Summary,
@@ -45,9 +48,19 @@ _FIRST_LOOK = (
     "select pg_catalog.json_build_array(pg_catalog.to_regprocedure('amends.prepare_commit(uuid)') is not null, "
     f"{_HAS_WRITTEN}, exists (select from pg_catalog.pg_extension where extname = 'dblink'))::text"
 )
+# Only an error can stop the COMMIT in the same text. This works in a database without amends too.
+_COMMIT_IF_UNWRITTEN = f"""savepoint amends_read; do $$ begin
+    if {_HAS_WRITTEN} or exists (table pg_catalog.pg_foreign_table) and exists (
+        select from pg_catalog.pg_locks where pid = pg_catalog.pg_backend_pid() and mode = 'RowExclusiveLock')
+    then
+        raise 'amends: a query has written, and is recorded before it commits. Nothing has failed.';
+    end if;
+end $$; commit"""
 
 
-def statement(link: Link, text: str, send: Action, *, may_repeat: bool = True) -> Flow[Any]:
+def statement(
+    link: Link, text: str, send: Action, send_after: SendAfter | None = None, *, may_repeat: bool = True
+) -> Flow[Any]:
     """Run the caller's statement, which `send` sends."""
     control = find_control(text)
     if control is Control.COMMIT:
@@ -57,10 +70,7 @@ def statement(link: Link, text: str, send: Action, *, may_repeat: bool = True) -
     if control is not None:
         return (yield from pass_control(link, send, ends=control is Control.ROLLBACK))
     try:
-        yield from begin_statement(link)
-        result = yield send
-        if link.state.transaction is not None:
-            yield link.settle
+        result = yield from _send_tagged(link, text, send, send_after)
     except GeneratorExit:
         raise
     except BaseException as error:
@@ -79,6 +89,38 @@ def statement(link: Link, text: str, send: Action, *, may_repeat: bool = True) -
         return (yield send)
     why = "a statement that cannot run inside a transaction"
     return (yield from record_unprotected(link, wrapper.writers[0], why, send))
+
+
+def _send_tagged(link: Link, text: str, send: Action, send_after: SendAfter | None) -> Flow[Any]:
+    """Send a statement under its tag. If it has only read, also end the transaction that amends began for it."""
+    commands, setting = yield from _plan_tag(link)
+    transaction = link.state.transaction
+    if transaction is None:
+        return (yield send)
+    may_shorten = transaction.is_wrapper and not link.state.writes_in_queries and not link.is_pipelined()
+    is_read = may_shorten and is_likely_read(text)
+    if is_read and send_after is not None:
+        result = yield functools.partial(send_after, commands)
+        transaction.setting = setting
+    else:
+        yield from _send_tag(link, commands, setting)
+        result = yield send
+    yield link.settle
+    if is_read:
+        yield from _commit_if_unwritten(link)
+    return result
+
+
+def _commit_if_unwritten(link: Link) -> Flow[None]:
+    try:
+        yield functools.partial(link.execute, _COMMIT_IF_UNWRITTEN)
+    except Exception as error:
+        if not sqlstate_of(error) or not link.in_transaction():
+            raise
+        link.state.writes_in_queries = True  # each such error is a line in the server's log
+        yield functools.partial(link.execute, "rollback to amends_read", "release amends_read")
+    else:
+        link.state.transaction = None
 
 
 def pass_control(link: Link, send: Action, *, ends: bool) -> Flow[Any]:
@@ -112,21 +154,33 @@ def begin_statement(link: Link) -> Flow[None]:
     """Make sure that the next statement runs under the tag of its workflow, or under none. Call `fail_statement` if
     this raises.
     """
+    commands, setting = yield from _plan_tag(link)
+    yield from _send_tag(link, commands, setting)
+
+
+def _send_tag(link: Link, commands: list[str], setting: str) -> Flow[None]:
+    if commands and link.state.transaction is not None:
+        yield functools.partial(link.execute, *commands)
+        link.state.transaction.setting = setting
+
+
+def _plan_tag(link: Link) -> Flow[tuple[list[str], str]]:
+    """Return the commands that must precede the next statement, and the `amends.tag` that they set."""
     state, writer = link.state, find_writer()
     if writer is None and state.transaction is None:
-        return
+        return [], ""
     yield link.settle
     yield from fail_statement(link)  # a second cancellation can interrupt the rollback of a wrapper
     is_open = link.in_transaction()
     if state.transaction is None or not is_open:
         state.transaction = None if writer is None else Transaction(new_tag(writer))
     if (transaction := state.transaction) is None:
-        return
+        return [], ""
     if transaction.changes_hands(writer) and (yield functools.partial(link.fetch, _ONLY_READ)):
         # A reader's outcome must not decide about later writes.
         transaction = state.transaction = Transaction(new_tag(writer))
     if (setting := transaction.enlist(writer)) == transaction.setting:
-        return
+        return [], setting
     yield from _check_tag(link)
     transaction.setting = None
     commands = [f"set local amends.tag = '{setting}'" if setting else "set local amends.tag to default"]
@@ -136,8 +190,9 @@ def begin_statement(link: Link) -> Flow[None]:
         run = writer.handle.run_async if link.is_async else writer.handle.run
         yield functools.partial(run, _await_start(writer.handle))
     transaction.is_wrapper = not is_open and link.is_autocommit()
-    yield functools.partial(link.execute, *(["begin"] if transaction.is_wrapper else []), *commands)
-    transaction.setting = setting
+    if transaction.is_wrapper:
+        commands.insert(0, "begin")
+    return commands, setting
 
 
 def _await_start(handle: WorkflowHandle) -> Generator[Effect, Any, None]:

@@ -23,7 +23,7 @@ begin
         execute format('create table amends.changes (
             tag uuid not null,
             transaction xid8 not null default pg_current_xact_id(),
-            relation regclass not null,
+            relation oid not null,
             operation "char" not null, -- I, U, D or T
             before %1$s.hstore,
             after %1$s.hstore,
@@ -66,7 +66,7 @@ create table if not exists amends.installation (
     id text not null default left(gen_random_uuid()::text, 8),
     keep interval not null default '30 days'
 );
-insert into amends.installation default values on conflict do nothing;
+insert into amends.installation select where not exists (table amends.installation);
 
 -- An asterisk matches any name.
 create table if not exists amends.declarations (
@@ -86,8 +86,8 @@ end $$;
 -- The definitions that each table has had. A log entry names the one under which it was written.
 create table if not exists amends.shapes (
     id bigint unique, -- from the clock, because a logical subscriber gets these rows and also adds its own
-    relation regclass, -- a partition has the shape of its root
-    noted_as oid not null, -- differs from `relation` after a restore
+    relation oid, -- a partition has the shape of its root
+    noted_as oid not null, -- the `amends.home()` in which its oids, and those of its log entries, are valid
     definition jsonb not null,
     casts jsonb, -- for each column that has just got a type: whether that was a plain cast. Null if it is not known.
     keys text[],
@@ -95,20 +95,21 @@ create table if not exists amends.shapes (
     loose text[], -- the ignored and the generated columns
     links text[] not null, -- see `describe_writes`
     is_coarse boolean not null, -- its rows can depend on each other in ways that no link shows
-    parents regclass[] not null,
+    parents oid[] not null,
     noted_at timestamptz not null default clock_timestamp(),
     primary key (relation, id)
 );
 
--- The tables that are neither covered nor excluded, so that a commit need not look for them.
-create table if not exists amends.uncovered (id uuid primary key default gen_random_uuid(), relation regclass, file oid);
+-- The tables that are neither covered nor excluded, so that a commit need not look for them. A row with the relation
+-- 0 has as its file the `amends.home()` for which the list is complete.
+create table if not exists amends.uncovered (id uuid primary key default gen_random_uuid(), relation oid, file oid);
 
 -- The key of the hashes by which the ledger knows rows.
 create table if not exists amends.secret (
     is_only boolean primary key default true check (is_only),
     value text not null default gen_random_uuid()
 );
-insert into amends.secret default values on conflict do nothing;
+insert into amends.secret select where not exists (table amends.secret);
 
 -- The tags that a probe or an undo has seen. No further write may use them.
 create table if not exists amends.closed (
@@ -139,6 +140,8 @@ create or replace function amends.version() returns int language sql immutable r
 create or replace function amends.database() returns text language sql stable security definer
 set search_path = pg_catalog, pg_temp
 as $$ select current_database() || '/' || id from amends.installation $$;
+
+{copies}
 
 -- Coverage ------------------------------------------------------------------------------------------------------------
 
@@ -203,6 +206,9 @@ begin -- replacing it would wait for every workflow's open transaction
     end if;
 end $$;
 
+create or replace function amends.next_shape_id(last bigint) returns bigint language sql
+return greatest((extract(epoch from clock_timestamp()) * 1e9)::bigint, last + 1) + (random() * 999)::int;
+
 -- Returns a table's shape, and adds it if it is new. The settings are those of `capture`.
 create or replace function amends.note_shape(root oid, casts jsonb) returns amends.shapes language plpgsql
 set search_path = pg_catalog, pg_temp set datestyle = 'ISO' set intervalstyle = 'postgres' set extra_float_digits = 3
@@ -214,8 +220,8 @@ declare
     ) found);
     shape amends.shapes;
 begin
-    select * into shape from amends.shapes where relation = root order by id desc limit 1;
-    if described is null or shape.definition = described then
+    select * into shape from amends.shapes where relation = root and noted_as = amends.home() order by id desc limit 1;
+    if described is null or shape.definition = described or not exists (table amends.secret) then
         return shape;
     end if;
     with fields as (
@@ -232,8 +238,8 @@ begin
         from pg_constraint where conrelid = root and contype = 'f' and conparentid = 0
     )
     insert into amends.shapes (id, relation, noted_as, definition, casts, keys, counters, loose, links, is_coarse, parents)
-    select greatest((extract(epoch from clock_timestamp()) * 1e9)::bigint, shape.id + 1) + (random() * 999)::int,
-        root, root, described, note_shape.casts, array_agg(name) filter (where is_key),
+    select amends.next_shape_id(shape.id), root, amends.home(), described, note_shape.casts,
+        array_agg(name) filter (where is_key),
         array_agg(name) filter (where declared = 'counter'),
         array_agg(name) filter (where declared = 'ignore' or is_generated),
         array(
@@ -252,13 +258,14 @@ create or replace function amends.note_coverage(relations oid[]) returns void la
 set search_path = pg_catalog, pg_temp set plan_cache_mode = force_custom_plan set jit = off as $$
 begin
     with found as (
-        select relation, pg_relation_filenode(relation) as file from amends.tables
+        select relation::oid, pg_relation_filenode(relation) as file from amends.tables
         where (relations is null or relation = any(relations)) and not is_covered and not is_excluded
+        union all select 0, amends.home() where relations is null
     ), removed as (
         delete from amends.uncovered u where (relations is null or relation = any(relations))
             and not exists (select from found f where f.relation = u.relation and f.file is not distinct from u.file)
     )
-    insert into amends.uncovered (relation, file) table found except select relation, file from amends.uncovered;
+    insert into amends.uncovered (relation, file) table found except select relation::oid, file from amends.uncovered;
 end $$;
 
 -- Notes the shapes of some tables, or of all.
@@ -340,7 +347,7 @@ begin
         shape_id := current_setting('amends.shape');
     else
         select s.id, s.keys into shape_id, keys from amends.shapes s
-        where s.relation = coalesce(pg_partition_root(tg_relid), tg_relid) and s.noted_as = s.relation
+        where s.relation = coalesce(pg_partition_root(tg_relid), tg_relid) and s.noted_as = amends.home()
             and (table amends.watch)
         order by s.id desc limit 1;
         if not found then
@@ -393,7 +400,7 @@ begin
     return (
         select json_object_agg(name, json_build_object('inserted', inserted, 'updated', updated, 'deleted', deleted))
         from (
-            select coalesce(pg_partition_root(relation), relation)::text as name,
+            select coalesce(pg_partition_root(relation), relation)::regclass::text as name,
                 coalesce(sum(rows) filter (where operation = 'I'), 0) as inserted,
                 coalesce(sum(rows) filter (where operation = 'U'), 0) as updated,
                 coalesce(sum(rows) filter (where operation in ('D', 'T')), 0) as deleted
@@ -431,11 +438,12 @@ begin
         rows_left := rows_left - 1;
         if rows_left < 0 or entry.links is null then
             return jsonb_build_object('tables', amends.count_rows(wanted), 'claims', array(
-                select distinct 'wtable ' || unnest(coalesce(pg_partition_root(c.relation), c.relation) || parents)
+                select distinct 'wtable '
+                    || unnest(coalesce(pg_partition_root(c.relation), c.relation) || parents)::regclass
                 from (select distinct relation, shape from amends.changes where tag = wanted) c
                 left join amends.shapes s on s.id = c.shape));
         end if;
-        name := coalesce(pg_partition_root(entry.relation), entry.relation);
+        name := coalesce(pg_partition_root(entry.relation), entry.relation)::regclass;
         kind := case entry.operation when 'I' then 'inserted' when 'U' then 'updated' else 'deleted' end;
         if not tables ? name then
             tables := tables || jsonb_build_object(name, '{"inserted": 0, "updated": 0, "deleted": 0}'::jsonb);
@@ -505,12 +513,14 @@ declare
 begin
     -- The session's own statistics rule out most writes to uncovered tables. They can include its last transactions.
     -- A TRUNCATE gives a table a new file, and a foreign table has none.
-    select id, keep, (table amends.watch) and not exists (
-        select from amends.uncovered where file is null or file <> pg_relation_filenode(relation)
+    select id, keep, (table amends.watch) and (
+        select bool_or(relation = 0 and file = amends.home()) and not bool_or(relation <> 0 and (
+            file is null or file <> pg_relation_filenode(relation)
             or not current_setting('track_counts')::boolean
             or pg_stat_get_xact_tuples_inserted(relation) + pg_stat_get_xact_tuples_updated(relation)
-                + pg_stat_get_xact_tuples_deleted(relation) > 0
-    ) as is_logged into own from amends.installation;
+                + pg_stat_get_xact_tuples_deleted(relation) > 0))
+        from amends.uncovered
+    ) is true as is_logged into own from amends.installation;
     if not own.is_logged then
         unprotected := unprotected || amends.list_unlogged(tag, writers);
     end if;
@@ -611,8 +621,9 @@ begin
     delete from amends.undo_writers where written_at < earliest;
     delete from amends.hidden_writes where replaced_at < earliest;
     delete from amends.shapes s where noted_at < earliest and case
-        when exists (select from pg_class where oid = s.relation) then exists (
-            select from amends.shapes n where n.relation = s.relation and n.id > s.id and n.noted_at < earliest)
+        when noted_as = amends.home() and exists (select from pg_class where oid = s.relation) then exists (
+            select from amends.shapes n
+            where (n.relation, n.noted_as) = (s.relation, s.noted_as) and n.id > s.id and n.noted_at < earliest)
         else id not in (select distinct shape from amends.changes where shape is not null) end;
     perform amends.note_coverage(null); -- VACUUM FULL changes a file without an event
     return pruned;
@@ -640,6 +651,8 @@ set search_path = pg_catalog, pg_temp as $$
             where m is not null group by 1) t (name, is_plain)) end
 $$;
 
+{backfills}
+
 -- Notes DDL in a tagged transaction, unless its objects are temporary, covers new tables, and notes what has changed.
 create or replace function amends.note_ddl() returns event_trigger language plpgsql security definer
 set search_path = pg_catalog, pg_temp set jit = off as $$
@@ -652,6 +665,8 @@ begin
     if current_setting('amends.is_installing', true) = 'on' or to_regproc('amends.note_shape') is null
         or num_nulls(to_regclass('amends.uncovered'), to_regclass('amends.secret'), to_regclass('amends.pending')) > 0
     then -- a damaged installation must not block migrations
+        return;
+    elsif tg_tag = 'REFRESH MATERIALIZED VIEW' then -- it only derives rows, and the next refresh does so again
         return;
     elsif tg_event = 'sql_drop' then
         select bool_or(original), array_agg(case when object_type in ('trigger', 'rule') then (
@@ -672,6 +687,7 @@ begin
                 and command_tag in ('CREATE TABLE', 'CREATE TABLE AS', 'SELECT INTO') and schema_name <> 'pg_temp'
         loop
             call amends.cover(created);
+            perform amends.watch_migrations();
         end loop;
     end if;
     if is_lasting is not true then
@@ -696,6 +712,7 @@ begin
             call amends.cover(created);
         end loop;
     end if;
+    perform set_config('amends.is_migrating', 'on', true);
     perform amends.note_coverage(changed), amends.note_shapes(changed, casts);
     if current_setting('amends.tag', true) <> '' then
         perform set_config('amends.unprotected', 'the command ' || tg_tag, true),
@@ -753,7 +770,7 @@ grant usage on schema amends to public;
 -- A function that is no SECURITY DEFINER fails for a caller who may not use its tables.
 grant execute on all routines in schema amends to public;
 grant select on amends.installation, amends.declarations, amends.tables, amends.pending, amends.watch to public;
-grant select (id, relation, definition, casts) on amends.shapes to public; -- the catalog is public too
+grant select (id, relation, noted_as, definition, casts) on amends.shapes to public; -- the catalog is public too
 do $$
 begin -- a superuser may be upgrading an owner's installation, whose functions run as that owner
     execute format('grant all on all tables in schema amends to %s',

@@ -1,4 +1,4 @@
-"""Recognises the statements that control a transaction. amends reads no other SQL. No I/O.
+"""Recognises the statements that control a transaction, and those that probably only read. No I/O.
 
 The database refuses a COMMIT that follows a write in the same text, and so would bypass the ledger. Any other text that
 has a COMMIT or ROLLBACK among its statements runs, and a rollback of the workflow leaves it to an operator. Two-phase
@@ -22,6 +22,8 @@ _CONTROL = re.compile(
 )
 _QUOTED = re.compile(rf"""\be'(?:\\.|''|[^'\\])*+'|'[^']*+'|"[^"]*+"|(?<!\w)(\$\w*\$).*?\1|{_COMMENT}""", _FLAGS)
 _MAINTENANCE = re.compile(rf"{_GAP}(?:vacuum|discard|reindex|cluster)\b", _FLAGS)
+_QUERY = re.compile(rf"{_GAP}[(\s]*(?:select|with|table|values|show)\b[^;]*+[;\s]*", _FLAGS)
+_SIGN_OF_WRITE = re.compile(r"\b(?:insert|update|delete|into|share|nextval|dblink\w*)\b", _FLAGS)
 
 
 class Control(Enum):
@@ -48,3 +50,8 @@ def find_controls(text: str) -> set[Control]:
 def is_maintenance(text: str) -> bool:
     """Return whether a statement that cannot run in a transaction leaves all rows and definitions as they are."""
     return _MAINTENANCE.match(text) is not None
+
+
+def is_likely_read(text: str) -> bool:
+    """Return whether a text is one query. This only saves round trips: the server still says whether it has written."""
+    return _QUERY.fullmatch(text) is not None and _SIGN_OF_WRITE.search(text) is None

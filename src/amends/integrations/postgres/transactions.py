@@ -134,6 +134,8 @@ def read_summary(text: str, transaction: Transaction) -> Summary:
         unprotected.append("statements after its own SQL had removed the tag of amends")
     writers = [transaction.writers[int(number)] for number in dict.fromkeys(found["writers"].split())]
     tables = found["tables"] or {}
+    if tables and found["database"] is None:
+        return Summary(writers, {}, ["a write to a schema-only copy, which needs `amends postgres install`"])
     claims = list(dict.fromkeys(found.get("claims", ())))
     return Summary(writers or transaction.writers, tables, unprotected, found["database"], found["keep_ms"], claims)
 

@@ -23,8 +23,17 @@ class _Link(Link):
     def is_autocommit(self) -> bool:
         return bool(self.connection.autocommit)
 
+    def is_pipelined(self) -> bool:
+        return bool(self.connection.pgconn.pipeline_status)
+
+    def send_after(self, send: Action, statements: list[str]) -> Any:
+        with psycopg.Cursor(self.connection) as cursor, self.connection.pipeline():
+            for each in statements:
+                cursor.execute(each.encode(), prepare=False)
+            return send()
+
     def _batches(self, statements: tuple[str, ...]) -> tuple[str, ...]:
-        return statements if self.connection.pgconn.pipeline_status else ("; ".join(statements),)
+        return statements if self.is_pipelined() else ("; ".join(statements),)
 
     def execute(self, *statements: str) -> Any:
         with psycopg.Cursor(self.connection) as cursor:
@@ -37,13 +46,19 @@ class _Link(Link):
             return _text(cursor.execute(query.encode(), prepare=False).fetchone())
 
     def settle(self) -> Any:
-        if self.connection.pgconn.pipeline_status:
+        if self.is_pipelined():
             with self.connection.pipeline():  # leaving a nested pipeline synchronises it
                 pass
 
 
 class _AsyncLink(_Link):
     is_async = True
+
+    async def send_after(self, send: Action, statements: list[str]) -> Any:
+        async with psycopg.AsyncCursor(self.connection) as cursor, self.connection.pipeline():
+            for each in statements:
+                await cursor.execute(each.encode(), prepare=False)
+            return await send()
 
     async def execute(self, *statements: str) -> Any:
         async with psycopg.AsyncCursor(self.connection) as cursor:
@@ -57,7 +72,7 @@ class _AsyncLink(_Link):
             return _text(await cursor.fetchone())
 
     async def settle(self) -> Any:
-        if self.connection.pgconn.pipeline_status:
+        if self.is_pipelined():
             async with self.connection.pipeline():
                 pass
 
@@ -87,7 +102,10 @@ def _text_of(cursor: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) 
 
 def _execute(original: Any, cursor: Any, *arguments: Any, **keywords: Any) -> Any:
     link, send = _link_to(cursor.connection), functools.partial(original, cursor, *arguments, **keywords)
-    return _run(link, recording.statement(link, _text_of(cursor, arguments, keywords), send), send)
+    is_on_server = isinstance(cursor, psycopg.ServerCursor | psycopg.AsyncServerCursor)
+    can_pipeline = psycopg.Pipeline.is_supported() and not is_on_server
+    send_after = functools.partial(link.send_after, send) if can_pipeline else None
+    return _run(link, recording.statement(link, _text_of(cursor, arguments, keywords), send, send_after), send)
 
 
 def _commit(original: Any, connection: Any) -> Any:

@@ -107,14 +107,27 @@ def _record(name: str, query_name: str = "") -> Callable[..., Any]:
         if hasattr(query, "as_string"):
             query = query.as_string(cursor)
         text = query.decode(errors="replace") if isinstance(query, bytes) else query if isinstance(query, str) else ""
-        return link.run_unless_nested(recording.statement(link, text, send), send)
+
+        def send_after(statements: list[str]) -> Any:
+            cursor.amends_prefix = "; ".join(statements) + ";\n"
+            return send.func(cursor.amends_prefix + text, *arguments[1:], **keywords)
+
+        takes_prefix = name == "execute" and arguments and isinstance(query, str) and cursor.name is None
+        return link.run_unless_nested(recording.statement(link, text, send, send_after if takes_prefix else None), send)
 
     return method
 
 
-class _Cursor:
+class _Cursor(_Base):  # type: ignore[misc]  # it is mixed into the caller's cursor class
+    amends_prefix = ""
     execute, executemany = _record("execute", "query"), _record("executemany", "query")
     callproc, copy_from, copy_expert = _record("callproc"), _record("copy_from"), _record("copy_expert")
+
+    @property
+    def query(self) -> bytes | None:
+        """The caller's last statement, without those that amends sent with it."""
+        sent: bytes | None = super().query
+        return sent and sent.removeprefix(self.amends_prefix.encode())
 
 
 @functools.cache

@@ -117,7 +117,7 @@ def undo(
     except ConflictError as conflict:
         advice = [_CHOICES] if may_skip and not isinstance(conflict, DefinitionError) else []
         if isinstance(conflict, RewrittenError):
-            advice.append("If that write was your repair, use undo-anyway")
+            advice.append("If that write was your repair, use undo-anyway, as after a move of the database")
         elif not isinstance(conflict, DefinitionError):
             _note_conflict(step, conflict)
         checks = " ".join(dict.fromkeys([*conflict.checks, *overruled]))
@@ -187,7 +187,11 @@ def _connect_to(name: str) -> Iterator[Database]:
     """Connect to the configured database that has this name. A step never chooses an address."""
     from amends.integrations.postgres.database import DatabaseError, connect, fetch_one, is_installed
 
-    why, is_found = f"{URL} does not name the database {name}, or its log was deleted by an uninstall", False
+    why = (
+        f"{URL} does not name the database {name}, or its log was deleted by an uninstall. If the database has moved, "
+        "give the copy that name and the data of the schema amends, and retry"
+    )
+    is_found = False
     for url in load_urls():
         try:
             with connect(url) as database:

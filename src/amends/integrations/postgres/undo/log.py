@@ -13,17 +13,18 @@ import msgspec
 
 from amends.integrations.postgres.database import Database, fetch_one, literal
 from amends.integrations.postgres.installation import read_sql
+from amends.integrations.postgres.undo.copies import LogTables, localize_log
 from amends.integrations.postgres.undo.migrations import Field, Shape, Source, list_differences, trace_columns
 from amends.integrations.postgres.undo.tables import LOG, Column, Table, require_overruled
 
 _ROOT = "coalesce(pg_partition_root({0}), {0})::oid"
 _WRITTEN = f"""
-select distinct {_ROOT.format("relation")}, {{shape}}, akeys(coalesce(before, after)) from amends.changes
+select distinct {_ROOT.format("relation")}, {{shape}}, akeys(coalesce(before, after)) from {{entries}}
 where {{of_tag}} order by 1, 2
 """
 _SHAPES = """
-select id, definition || jsonb_build_object('casts', casts) from amends.shapes
-where relation = (select relation from amends.shapes where id = {}) order by id desc
+select id, definition || jsonb_build_object('casts', casts) from {shapes}
+where relation = (select relation from {shapes} where id = {id}) order by id desc
 """
 _FIND = f"""
 select (select oid from pg_class where oid = {{oid}}), {_ROOT.format("c.oid::regclass")}, relkind in ('r', 'p')
@@ -51,6 +52,7 @@ class _Reading:
     database: Database
     of_tag: str
     has_shapes: bool
+    log: LogTables
     tables: dict[int, Table] = field(default_factory=dict)
     cases: defaultdict[str, dict[str, str]] = field(default_factory=lambda: defaultdict(dict))
 
@@ -66,8 +68,9 @@ def open_log(database: Database, tag: str, overruled: Collection[str]) -> dict[i
         DefinitionError: A table has changed in a way that is neither understood nor overruled.
     """
     [has_shapes] = fetch_one(database, "select to_regclass('amends.shapes') is not null")
-    reading = _Reading(database, f"tag = {literal(tag)}", has_shapes)
-    written = database.execute(_WRITTEN.format(shape=reading.shape, of_tag=reading.of_tag)).fetchall()
+    reading = _Reading(database, f"tag = {literal(tag)}", has_shapes, localize_log(database))
+    query = _WRITTEN.format(shape=reading.shape, entries=reading.log.entries, of_tag=reading.of_tag)
+    written = database.execute(query).fetchall()
     require_overruled([text for each in written for text in _read_table(reading, *each)], overruled)
 
     def choose(name: str) -> str:
@@ -76,7 +79,7 @@ def open_log(database: Database, tag: str, overruled: Collection[str]) -> dict[i
 
     database.execute(
         f"create view {LOG} as select xmin, tag, transaction, operation, row_hash, replaced, written_at, "
-        f"{choose('relation')}, {choose('before')}, {choose('after')} from amends.changes"
+        f"{choose('relation')}, {choose('before')}, {choose('after')} from {reading.log.entries}"
     )
     return reading.tables
 
@@ -84,7 +87,7 @@ def open_log(database: Database, tag: str, overruled: Collection[str]) -> dict[i
 def _read_table(reading: _Reading, oid: int, shape_id: int, names: list[str]) -> Iterator[str]:
     """Add one table's entries of one shape to the reading, and yield its differences."""
     database, of_table = reading.database, f"{_ROOT.format('relation')} = {oid}"
-    found = database.execute(_SHAPES.format(shape_id)).fetchall() if shape_id else []
+    found = database.execute(_SHAPES.format(shapes=reading.log.shapes, id=shape_id)).fetchall() if shape_id else []
     shapes = {id: msgspec.convert(definition, Shape) for id, definition in found}
     old = shapes.get(shape_id)
     for name in dict.fromkeys(it.name for id, it in reversed(shapes.items()) if id >= shape_id) or [None]:
@@ -118,7 +121,9 @@ def _read_table(reading: _Reading, oid: int, shape_id: int, names: list[str]) ->
                 reading.cases[image][condition] = translated
         if id == shape_id:
             yield from list_differences(shape, current, sources, table.name)
-            reading.tables[target] = replace(table, columns=_with_sources(table.columns, sources, shape))
+            backfill = max((later for later, it in shapes.items() if later > id and it.is_backfill), default=0)
+            traced = _with_sources(table.columns, sources, shape)
+            reading.tables[target] = replace(table, columns=traced, backfill_ns=table.backfill_ns or backfill)
 
 
 def _lock_table(reading: _Reading, oid: int) -> tuple[Table, Shape]:

@@ -29,10 +29,6 @@ To restore another value than the log has, use `edit-args` with `{"values": {"or
 as the incident does. It applies to all deleted rows, and to those in which the transaction changed that column. Each
 `edit-args` replaces the earlier decisions, so give all values at once, and use `undo-anyway` last.
 
-A migration that only moves data leaves no trace in the definition, and looks like any other write. So **a deleted row
-comes back without an UPDATE that the other rows got in an existing column**. An undo also misses a table that was
-derived from its rows, and a backfill that has matched none of the remaining rows.
-
 The event triggers add about 30 ms to a DDL statement, and more to `ALTER TYPE` in a database with many tables.
 """
 
@@ -89,6 +85,11 @@ class Shape(Struct, frozen=True):
     columns: tuple[Field, ...]
     triggers: tuple[tuple[str, str, bool], ...]
     casts: dict[str, bool] | None = None
+
+    @property
+    def is_backfill(self) -> bool:
+        """Whether the shape only notes that a migration has changed rows. See `backfills.sql`."""
+        return "BACKFILL" in (self.casts or {})
 
 
 class Source(NamedTuple):

@@ -12,7 +12,7 @@ table with a conflict, and further rows and tables may have one too. The inciden
   opens again for the rest, which you accept or repair. Check any totals that counted them.
 - `accept-loss` leaves the whole transaction in place.
 
-To see the old and the written values, take the `tag` from the step's arguments, and run `select relation, before, after
+To see the old and the written values, take the `tag` from the step's arguments, and run `select before, after
 from amends.changes where tag = '...'`.
 
 If the transaction updated or deleted rows, an earlier one may hold their last copy, so it gets an `undo_withheld`
@@ -129,6 +129,7 @@ def restore(database: Database, tag: str, decisions: Decisions) -> Restored:
         parts = list(_load_parts(database, logged, tables, decisions))
         database.execute(f"analyze {NET}")
         filled = [text for part in parts for text in part.rows.fill_new_columns(decisions.values)]
+        filled += [text for part in parts for text in part.rows.list_backfills(decisions.values)]
         require_overruled(filled, decisions.overruled, _FILLED)
         require_overruled(
             list_unchecked(database, (part.rows.table for part in parts)), decisions.overruled, _UNCHECKED

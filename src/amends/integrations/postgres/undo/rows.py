@@ -13,6 +13,7 @@ conflicts.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from datetime import UTC, datetime
 
 import psycopg
 
@@ -105,6 +106,15 @@ class Rows:
             )
             if not column.is_loose and fetch_one(self._database, query)[0]:
                 yield f"the new column {name} has been filled since, perhaps from the rows' values"
+
+    def list_backfills(self, values: Mapping[str, str | None]) -> Iterator[str]:
+        """Yield the migration that the old rows have missed, unless an operator has given values for this table."""
+        table = self.table
+        if not table.backfill_ns or any(f"{table.name}.{each.name}" in values for each in table.columns):
+            return
+        if fetch_one(self._database, f"select exists (select from {NET} n where {table.rows} and not {INSERTED})")[0]:
+            when = datetime.fromtimestamp(table.backfill_ns / 1e9, UTC)
+            yield f"the old rows of {table.name} have missed a data migration ({when:%Y-%m-%d %H:%M:%S} UTC)"
 
     def restore(self) -> None:
         query = f"select bool_or({INSERTED}), bool_or({UPDATED}), bool_or({DELETED}) from {NET} n"
@@ -277,7 +287,7 @@ class Rows:
 
 
 def _can_count(column: Column) -> str:
-    return f"num_nulls(t.{column.sql}, {column.text_in('n.before')}, {column.text_in('n.after')}) = 0"
+    return f"num_nulls(t.{column.sql}, {column.text_in('n.after')}) = 0"
 
 
 def _restored(column: Column) -> str:
@@ -285,7 +295,7 @@ def _restored(column: Column) -> str:
     current, before = f"t.{column.sql}", column.value_in("n.before")
     cases = f"when not ({column.is_changed}) then {current}"
     if column.declared == "counter":
-        counted = f"{current} - {column.value_in('n.after')} + {before}"
+        counted = f"{current} - {column.value_in('n.after')} + coalesce({before}, '0')"
         cases += f" when {_can_count(column)} and not ({column.is_as_written}) then {counted}"
     elif column.declared == "ignore":
         cases += f" when not ({column.is_as_written}) then {current}"

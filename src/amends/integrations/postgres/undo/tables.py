@@ -108,6 +108,7 @@ class Table:
     name: str
     is_partitioned: bool
     columns: tuple[Column, ...]
+    backfill_ns: int = 0  # when a migration last changed its rows, if that was after the write
 
     @property
     def sql(self) -> str:
