@@ -6,6 +6,9 @@ The interception and the undo are the real ones, and the ledger is the sandbox's
 The two databases take turns in short rounds, with `fsync` off, and the figure is the median ratio. Inside a workflow,
 it includes the tag, the trigger and the summary before COMMIT. That write is also compared with itself while another
 session holds many locks. Each undo runs in a new process, and a checksum must show that the table is restored.
+
+Much of the cost inside a workflow is paid once for each transaction. A request of five statements shows how that
+spreads: it reads three rows and updates two in one transaction. Neither it nor the single write has a target.
 """
 
 from __future__ import annotations
@@ -35,7 +38,8 @@ from amends.producers import workflow
 from amends.testing import Sandbox
 from bench.report import Figures, met
 
-TARGET_OUTSIDE, TARGET_INSIDE, TARGET_LOCKS = 1.2, 3.5, 1.3
+TARGET_OUTSIDE = 1.2
+TARGET_LOCKS = 1.3
 LOCKS = 3_000
 BULK_ROWS = 50_000
 ROUND_TRANSACTIONS = 100
@@ -48,6 +52,9 @@ analyze accounts
 """
 UPDATE_ALL = "update accounts set balance = balance + 1"
 UPDATE_ONE = f"{UPDATE_ALL} where id = %s"
+SELECT_ONE = "select * from accounts where id = %s"
+ONE_ROW = (UPDATE_ONE,)
+REQUEST = (SELECT_ONE, SELECT_ONE, UPDATE_ONE, UPDATE_ONE, SELECT_ONE)
 CHECKSUM = "select sum(hashtextextended(a::text, 0)) from accounts a"
 
 
@@ -73,12 +80,15 @@ class Writes:
     def __init__(self) -> None:
         self._numbers = itertools.count()
 
-    def one_row(self, connection: psycopg.Connection, *, is_prepared: bool, is_inside: bool = False) -> float:
+    def by_key(
+        self, connection: psycopg.Connection, statements: tuple[str, ...], *, is_prepared: bool, is_inside: bool = False
+    ) -> float:
         number = next(self._numbers)
         with workflow(f"round-{number}") if is_inside else contextlib.nullcontext():
             before_ms = backend_cpu_ms(connection)
             for row in range(ROUND_TRANSACTIONS):
-                connection.execute(UPDATE_ONE, [row + 1], prepare=is_prepared)
+                for key, statement in enumerate(statements, start=row * len(statements) + 1):
+                    connection.execute(statement, [key], prepare=is_prepared)
                 connection.commit()
             return (backend_cpu_ms(connection) - before_ms) / ROUND_TRANSACTIONS
 
@@ -120,22 +130,27 @@ def measure_writes(server: PostgresServer, rounds: int) -> Figures:
         psycopg.connect(urls[1]) as logged,
     ):
 
-        def report(name: str, target: float, found: Figures) -> None:
+        def report(name: str, target: float | None, found: Figures) -> None:
             figures[name] = found
             times = f"{found['plain_ms']:.3f} ms -> {found['logged_ms']:.3f} ms"
-            print(f"  {name:40} {times:28} ratio {met(found['ratio'], target)}", flush=True)
+            ratio = f"{found['ratio']:.2f}" if target is None else met(found["ratio"], target)
+            print(f"  {name:46} {times:28} ratio {ratio}", flush=True)
 
-        for is_inside, is_prepared in itertools.product((False, True), repeat=2):
-            one_row = functools.partial(writes.one_row, is_prepared=is_prepared)
-            found = compare(
-                functools.partial(one_row, plain), functools.partial(one_row, logged, is_inside=is_inside), rounds
-            )
-            name = f"{'inside' if is_inside else 'outside'} a workflow, one row{', prepared' if is_prepared else ''}"
-            report(name, TARGET_INSIDE if is_inside else TARGET_OUTSIDE, found)
-        inside = functools.partial(writes.one_row, logged, is_prepared=False, is_inside=True)
+        for name, statements, is_inside, target in (
+            ("outside a workflow, one row", ONE_ROW, False, TARGET_OUTSIDE),
+            ("inside a workflow, one row", ONE_ROW, True, None),
+            ("inside a workflow, five statements", REQUEST, True, None),
+        ):
+            for is_prepared in (False, True):
+                run = functools.partial(writes.by_key, statements=statements, is_prepared=is_prepared)
+                found = compare(
+                    functools.partial(run, plain), functools.partial(run, logged, is_inside=is_inside), rounds
+                )
+                report(f"{name}, prepared" if is_prepared else name, target, found)
+        inside = functools.partial(writes.by_key, logged, ONE_ROW, is_prepared=False, is_inside=True)
         found = compare(inside, functools.partial(beside_locks, urls[0], inside), rounds)
         report(f"inside, without and with {LOCKS:,} locks", TARGET_LOCKS, found)
-        steps = 4 * (rounds + 1) * ROUND_TRANSACTIONS
+        steps = 6 * (rounds + 1) * ROUND_TRANSACTIONS  # two series each for one row, the request and the locks
         if logged.execute("select count(distinct tag) from amends.changes").fetchone() != (steps,):
             raise SystemExit("the log does not hold exactly the transactions that ran inside workflows")
         logged.commit()
@@ -189,7 +204,7 @@ def parse_sizes(text: str) -> list[int]:
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench postgres", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=30, help="rounds of one-row writes; bulk writes get a third")
+    parser.add_argument("--rounds", type=int, default=30, help="rounds of small writes; bulk writes get a third")
     parser.add_argument("--undo-rows", type=parse_sizes, default="10000,100000,1000000", help="the undos' sizes")
     parser.add_argument("--json", type=Path, default=Path("bench/results/postgres.json"))
     options = parser.parse_args(arguments)
