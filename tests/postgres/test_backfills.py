@@ -13,7 +13,8 @@ DELETE = "delete from items where id = 1"
 
 @pytest.fixture
 def shop(database):
-    database.run(f"{ITEMS}; create table django_migrations (name text); create table alembic_version (number text)")
+    database.run(f"{ITEMS}; create table django_migrations (app text); create table alembic_version (number text)")
+    database.run("insert into alembic_version values ('1')")
     return database
 
 
@@ -22,6 +23,7 @@ def shop(database):
     [
         f"{UPDATE}; alter table items rename n to cents",
         f"{UPDATE}; {WIDEN}",
+        f"{UPDATE}; create index on items (n)",
         f"{WIDEN}; savepoint inside; {UPDATE}; release inside",
         "create table archive as table items; delete from items",
         f"{UPDATE}; insert into django_migrations values ('0002')",
@@ -33,7 +35,7 @@ def test_an_operator_decides_on_a_row_that_has_missed_a_migration(shop, sandbox,
         commit(shop, DELETE)
         shop.run(f"begin; {migration}; commit")
     [incident] = sandbox.incidents()
-    assert "items have missed a data migration" in incident.detail
+    assert "items may have missed a data migration" in incident.detail
     assert shop.run("select * from items where id = 1") == []
     sandbox.decide(incident, "undo-anyway")
     assert shop.run("select * from items where id = 1") == [(1, 0)]
@@ -63,6 +65,15 @@ def test_an_earlier_insertion_and_a_later_write_are_undone(shop, sandbox):
         shop.run(f"{WIDEN}; {UPDATE} where id < 9")
         commit(shop, DELETE)
     assert (sandbox.incidents(), numbers(shop)) == ([], [100, 100, 100])
+
+
+@pytest.mark.parametrize(("app", "incidents"), [("shop", 1), ("blog", 0)])
+def test_unapplying_a_django_migration_holds_the_undos_of_its_app(shop, sandbox, app, incidents):
+    shop.run(f"alter table items rename to shop_item; insert into django_migrations values ('{app}')")
+    with sandbox.failing_workflow():
+        commit(shop, "delete from shop_item")
+        shop.run("delete from django_migrations")
+    assert len(sandbox.incidents()) == incidents
 
 
 def test_a_migration_can_go_on_to_uninstall_amends(shop):

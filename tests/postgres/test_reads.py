@@ -1,5 +1,6 @@
 """A query in autocommit mode takes few round trips inside a workflow, and is still recorded if it writes."""
 
+import asyncio
 import select
 import socket
 import threading
@@ -37,12 +38,12 @@ def relay(database):
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
-async def test_a_read_takes_two_round_trips_unless_the_driver_has_no_pipeline(driver, relay, sandbox):
+async def test_a_read_takes_two_round_trips_unless_the_driver_is_async(driver, relay, sandbox):
     url, received = relay
     async with connect(driver, url) as client, workflow("w"):
         received.clear()
         assert await client.value("select 7") == 7
-        assert received.count(READY_FOR_QUERY) == (3 if driver == "asyncpg" else 2)
+        assert received.count(READY_FOR_QUERY) == (3 if "async" in driver else 2)
         assert received.endswith(READY_FOR_QUERY + b"I")  # idle
 
 
@@ -76,3 +77,18 @@ def test_a_psycopg2_cursor_shows_only_the_callers_query(database, sandbox):
         cursor.execute("select %s", [7])
         assert (cursor.query, cursor.fetchall()) == (b"select 7", [(7,)])
     connection.close()
+
+
+@pytest.mark.parametrize("ticks", range(1, 6))
+async def test_a_write_after_a_cancelled_read_is_committed(ticks, database, sandbox):
+    database.run(ITEMS)
+    async with connect("psycopg-async", database.url) as client:
+        async with workflow("w"):
+            await client.value("select 1")
+            read = asyncio.create_task(client.value("select pg_sleep(0.1)"))
+            for _ in range(ticks):
+                await asyncio.sleep(0)
+            read.cancel()
+            await asyncio.wait([read])
+        await client.run("update items set n = 1")
+        assert numbers(database) == [1, 1, 1]

@@ -18,6 +18,7 @@ begin
         select attrelid from pg_attribute
         where attrelid = any('{amends.changes, amends.shapes, amends.uncovered}'::regclass[]) and attname = 'relation'
             and atttypid = 'regclass'::regtype and attrelid not in (select srrelid from pg_subscription_rel)
+        order by attrelid <> 'amends.shapes'::regclass, attrelid -- in the order in which a workflow locks them
     loop
         execute format('alter table %s alter relation type oid', earlier); -- this rewrites no rows
         if earlier = 'amends.shapes'::regclass then

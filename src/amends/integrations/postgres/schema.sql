@@ -514,7 +514,8 @@ begin
     -- The session's own statistics rule out most writes to uncovered tables. They can include its last transactions.
     -- A TRUNCATE gives a table a new file, and a foreign table has none.
     select id, keep, (table amends.watch) and (
-        select bool_or(relation = 0 and file = amends.home()) and not bool_or(relation <> 0 and (
+        select bool_or(relation = 0 and file = amends.home()) -- the list is this database's, and not a copied one
+        and not bool_or(relation <> 0 and (
             file is null or file <> pg_relation_filenode(relation)
             or not current_setting('track_counts')::boolean
             or pg_stat_get_xact_tuples_inserted(relation) + pg_stat_get_xact_tuples_updated(relation)
@@ -712,8 +713,8 @@ begin
             call amends.cover(created);
         end loop;
     end if;
-    perform set_config('amends.is_migrating', 'on', true);
-    perform amends.note_coverage(changed), amends.note_shapes(changed, casts);
+    perform set_config('amends.has_unchecked_ddl', 'on', true);
+    perform amends.note_coverage(changed), amends.note_shapes(changed, casts), amends.note_backfills();
     if current_setting('amends.tag', true) <> '' then
         perform set_config('amends.unprotected', 'the command ' || tg_tag, true),
             set_config('amends.shape_of', '', true);

@@ -27,10 +27,14 @@ class _Link(Link):
         return bool(self.connection.pgconn.pipeline_status)
 
     def send_after(self, send: Action, statements: list[str]) -> Any:
-        with psycopg.Cursor(self.connection) as cursor, self.connection.pipeline():
-            for each in statements:
-                cursor.execute(each.encode(), prepare=False)
-            return send()
+        try:
+            with psycopg.Cursor(self.connection) as cursor, self.connection.pipeline():
+                for each in statements:
+                    cursor.execute(each.encode(), prepare=False)
+                return send()
+        finally:
+            if self.is_pipelined():  # a signal has interrupted the pipeline, in which later writes would never commit
+                self.connection.close()
 
     def _batches(self, statements: tuple[str, ...]) -> tuple[str, ...]:
         return statements if self.is_pipelined() else ("; ".join(statements),)
@@ -53,12 +57,6 @@ class _Link(Link):
 
 class _AsyncLink(_Link):
     is_async = True
-
-    async def send_after(self, send: Action, statements: list[str]) -> Any:
-        async with psycopg.AsyncCursor(self.connection) as cursor, self.connection.pipeline():
-            for each in statements:
-                await cursor.execute(each.encode(), prepare=False)
-            return await send()
 
     async def execute(self, *statements: str) -> Any:
         async with psycopg.AsyncCursor(self.connection) as cursor:
@@ -102,8 +100,10 @@ def _text_of(cursor: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) 
 
 def _execute(original: Any, cursor: Any, *arguments: Any, **keywords: Any) -> Any:
     link, send = _link_to(cursor.connection), functools.partial(original, cursor, *arguments, **keywords)
-    is_on_server = isinstance(cursor, psycopg.ServerCursor | psycopg.AsyncServerCursor)
-    can_pipeline = psycopg.Pipeline.is_supported() and not is_on_server
+    # An ordinary cancellation can leave an async connection in its pipeline.
+    can_pipeline = (
+        psycopg.Pipeline.is_supported() and not link.is_async and not isinstance(cursor, psycopg.ServerCursor)
+    )
     send_after = functools.partial(link.send_after, send) if can_pipeline else None
     return _run(link, recording.statement(link, _text_of(cursor, arguments, keywords), send, send_after), send)
 

@@ -112,7 +112,8 @@ def _record(name: str, query_name: str = "") -> Callable[..., Any]:
             cursor.amends_prefix = "; ".join(statements) + ";\n"
             return send.func(cursor.amends_prefix + text, *arguments[1:], **keywords)
 
-        takes_prefix = name == "execute" and arguments and isinstance(query, str) and cursor.name is None
+        is_plain = name == "execute" and arguments and isinstance(query, str) and cursor.name is None
+        takes_prefix = is_plain and "/*" not in text  # a planner's or proxy's hint must stay in the first statement
         return link.run_unless_nested(recording.statement(link, text, send, send_after if takes_prefix else None), send)
 
     return method

@@ -49,6 +49,7 @@ _ROUNDS_MAX = 50
 _MOVED = "may be the same row as one that has a conflict"
 
 _FILLED = 'Use undo-anyway to leave it, or give all values in one edit-args: {"values": {"TABLE.COLUMN": 1}}'
+_MISSED = "undo-anyway restores the old values as they were. Then apply the migration to them yourself"
 _UNCHECKED = "If the old rows would still meet it, use undo-anyway"
 
 _CREATE_NET = f"""
@@ -129,8 +130,8 @@ def restore(database: Database, tag: str, decisions: Decisions) -> Restored:
         parts = list(_load_parts(database, logged, tables, decisions))
         database.execute(f"analyze {NET}")
         filled = [text for part in parts for text in part.rows.fill_new_columns(decisions.values)]
-        filled += [text for part in parts for text in part.rows.list_backfills(decisions.values)]
-        require_overruled(filled, decisions.overruled, _FILLED)
+        missed = [text for part in parts for text in part.rows.list_backfills(decisions.values)]
+        require_overruled(filled + missed, decisions.overruled, _FILLED if filled else _MISSED)
         require_overruled(
             list_unchecked(database, (part.rows.table for part in parts)), decisions.overruled, _UNCHECKED
         )

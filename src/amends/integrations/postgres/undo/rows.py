@@ -108,13 +108,13 @@ class Rows:
                 yield f"the new column {name} has been filled since, perhaps from the rows' values"
 
     def list_backfills(self, values: Mapping[str, str | None]) -> Iterator[str]:
-        """Yield the migration that the old rows have missed, unless an operator has given values for this table."""
+        """Yield the migration that the old rows have missed, unless an operator has filled its new column."""
         table = self.table
-        if not table.backfill_ns or any(f"{table.name}.{each.name}" in values for each in table.columns):
+        if not table.backfill_ns or any(f"{table.name}.{each.name}" in values for each in table.columns if each.is_new):
             return
         if fetch_one(self._database, f"select exists (select from {NET} n where {table.rows} and not {INSERTED})")[0]:
             when = datetime.fromtimestamp(table.backfill_ns / 1e9, UTC)
-            yield f"the old rows of {table.name} have missed a data migration ({when:%Y-%m-%d %H:%M:%S} UTC)"
+            yield f"the old rows of {table.name} may have missed a data migration ({when:%Y-%m-%d %H:%M:%S} UTC)"
 
     def restore(self) -> None:
         query = f"select bool_or({INSERTED}), bool_or({UPDATED}), bool_or({DELETED}) from {NET} n"
