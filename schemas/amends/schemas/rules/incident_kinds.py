@@ -60,7 +60,8 @@ _KINDS = {
         check="Read the last error, and check that the service works again. If the incident says that an attempt may "
         "have taken effect, look for that attempt at the service.",
         press="Press `mark-undone` if the service shows that the undo went through. If it did not, press `retry` once "
-        "the service works, which sends the undo again. If its arguments are wrong, press `edit-args`.",
+        "the cause is fixed. If its arguments are wrong, press `edit-args`. If the service will never accept it, "
+        "revert the call in another way and press `mark-undone`, or press `accept-loss`.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
     ),
     "breaker_open": IncidentKind(
@@ -137,10 +138,9 @@ _KINDS = {
         happened="The undo would restore an old value or remove an object, but something else has changed or used it "
         "since the call, so amends left it alone.",
         at_stake="Running the undo could destroy that newer work.",
-        check="Compare the old value, the one that the call wrote and the current one, and find out who "
-        "changed or used the data.",
-        press="Press `accept-loss` unless the other writer's value is wrong too, in which case `undo-anyway` "
-        "restores the value from before the call. If you repair the data yourself, press `mark-undone`.",
+        check="Find out what has changed, and how much of the call's effect is still there.",
+        press="If the change has been reverted, press `retry`. If the data is right as it is, press `accept-loss`. If "
+        "the change is unwanted too, press `undo-anyway`. Otherwise repair the data yourself and press `mark-undone`.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         risk_if_forced="The undo may overwrite or remove someone else's work, which amends cannot bring back.",
         not_retried_in_bulk="The data changed after the call. Check who changed it, and decide this incident on its "

@@ -28,6 +28,8 @@ WHOLE, ABSENT, UNKNOWN = "(whole value)", "(absent)", "(not recorded)"
 _BEFORE_DIFFERENCE = 40
 _NESTING_MAX = 200
 _PLAIN_NAME = re.compile(r"\w+", re.ASCII)
+_ONE_WORD = re.compile(r"[^\s\\,\[{]{1,60}")
+_IN_LIST = re.compile(r"\[\d+\]")
 _NO_FIELD, _NO_VALUE = object(), object()
 
 
@@ -53,6 +55,8 @@ class Comparison:
     fields: tuple[FieldValues, ...]  # Those that changed since the call come first.
     fields_omitted: int = 0
     note: str = ""  # What the fields cannot show.
+    remaining: tuple[FieldValues, ...] = ()  # Those that the call changed, and that still hold its values.
+    is_replaced: bool = False  # Every value that the call changed is known to have been replaced.
 
 
 def find_comparison(incident: Incident, entries: Iterable[LedgerEntry]) -> Comparison | None:
@@ -87,6 +91,8 @@ def compare_values(old: bytes | None, expected: bytes | None, current: bytes | N
         note = "The undo did not report the current value. Read it at the service."
     elif expected is None:
         note = "amends does not know what the call wrote, so the current value may be the call's own."
+    written = [(path, texts) for path, texts in found if texts[0] != texts[1]]
+    remaining = (_describe(path, texts) for path, texts in written if texts[1] == texts[2] != UNKNOWN)
     return Comparison(
         shorten_value(old),
         shorten_value(expected),
@@ -95,7 +101,17 @@ def compare_values(old: bytes | None, expected: bytes | None, current: bytes | N
         tuple(_describe(path, each) for path, each in islice(found, FIELDS_MAX)),
         max(0, len(found) - FIELDS_MAX),
         note,
+        tuple(islice(remaining, FIELDS_MAX)),
+        is_replaced=bool(written) and all(_is_replaced(*each) for each in written),
     )
+
+
+def _is_replaced(path: str, texts: tuple[str, ...]) -> bool:
+    """Whether nothing is left of a written value. An edited text or a shifted list can still hold a part of it."""
+    _, expected, current = texts
+    if UNKNOWN in texts or _IN_LIST.search(path):
+        return False
+    return bool(_ONE_WORD.fullmatch(expected)) and expected.strip('"') not in current
 
 
 def _parse(payload: bytes | None) -> object:

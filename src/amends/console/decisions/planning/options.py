@@ -117,13 +117,25 @@ def _undo_inputs(action: Action, plan: Plan, context: Context) -> Iterator[Actio
     step = None if plan.incident is None else history.step(plan.incident.step_id)
     if action is Action.EDIT_ARGS:
         arguments = (None if step is None else undo_arguments_for(step)) or b"{}"
-        yield ActionInput("arguments", "The undo's arguments", "json", True, _editable(arguments))
+        yield ActionInput("arguments", _label_arguments(step, history), "json", True, _editable(arguments))
         yield _OTHER_NAMES
     if plan.risk:
         yield _ACCEPT_RISK
     is_one_retry = isinstance(plan.events[0], Resolution) and plan.events[0].step_id is not None
     if action is Action.RETRY and is_one_retry and step is not None and _may_need_new_key(step, history):
         yield _NO_EFFECT
+
+
+def _label_arguments(step: Step | None, history: RunHistory) -> str:
+    """Return the label of the form's field, which lists the arguments if there are none to edit."""
+    label = "The undo's arguments"
+    if step is None or history.workflow is None or undo_arguments_for(step):
+        return label
+    contract = history.workflow.contract_of(step)
+    if contract is None or contract.undo is None:
+        return label
+    names = ", ".join(f'"{name}" (from {source})' for name, source in contract.undo.arguments.items())
+    return f"{label}, as a JSON object: {names}" if names else label
 
 
 def _may_need_new_key(step: Step, history: RunHistory) -> bool:

@@ -93,6 +93,10 @@ def list_claims(
     return sorted(role + name for name, role in roles.items() if name != UNKNOWN_ID)
 
 
+def list_written(claims: Iterable[str]) -> set[str]:
+    return {claim[1:] for claim in claims if claim[0] in (WRITES, OVERWRITES)}
+
+
 def is_unchecked(contract: Contract | None) -> bool:
     """Return whether a call's undo can take back later work, because it neither compares nor commutes."""
     undo = None if contract is None or contract.restores != PLAIN else contract.undo

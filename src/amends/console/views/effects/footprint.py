@@ -77,6 +77,7 @@ class Reversal(Struct, array_like=True, frozen=True, gc=False):
     called_at_ms: int
     undone_at_ms: int | None  # None while its undo is outstanding
     claims: tuple[str, ...]
+    superseded: tuple[str, ...] = ()  # instead of `claims`: its undo found a newer value, and an operator closed it
 
 
 class Footprint(Struct, array_like=True, frozen=True, gc=False):
@@ -138,6 +139,8 @@ def build_footprint(
             reversals.append(Reversal(step.first_at_ms, None, claims))
         elif fate is Fate.UNDONE and step.undo is not None:
             reversals.append(Reversal(step.first_at_ms, find_time(step.undo.over_offset), claims))
+        if is_settled and step.undo is not None and _is_superseded(step, fate):
+            reversals.append(Reversal(step.first_at_ms, find_time(step.undo.over_offset), (), claims))
         later_update, recount = find_undo_warnings(step)
         call = Call(
             *(step.number, step.tool_name, fate, is_settled, step.first_at_ms),
@@ -172,6 +175,11 @@ def build_footprint(
         found=tuple(found),
         reversals=tuple(reversals),
     )
+
+
+def _is_superseded(step: Step, fate: Fate) -> bool:
+    is_manual = step.undo is not None and step.undo.closed_by is ClosedBy.OPERATOR
+    return (is_manual or fate not in GONE) and any(each.kind == "changed_since" for each in step.incidents)
 
 
 def walk_trees(

@@ -19,7 +19,7 @@ from itertools import pairwise
 from math import inf
 from typing import Generic, NamedTuple, TypeVar
 
-from amends.console.views.effects.claims import ANY_RECORD, MAKES, OVERWRITES, READS, ROW, TABLE, WRITES
+from amends.console.views.effects.claims import ANY_RECORD, MAKES, OVERWRITES, READS, ROW, TABLE, WRITES, list_written
 from amends.console.views.effects.footprint import Call, Reversal
 
 K = TypeVar("K")
@@ -188,17 +188,23 @@ class OtherRollbacks:
 
     An undo that does not compare restores what its call overwrote. If the previous writer has been undone since, that
     brings its value back. If a later writer is still being undone, the two undos race.
+
+    An undo that compares also brings that value back, if an operator kept the newer one instead of undoing it.
     """
 
     def __init__(self, workflows: Sequence[Sequence[Call]]) -> None:
         self.found: dict[int, str] = {}  # the id of the other workflow, by index
         self._uses: defaultdict[str, list[tuple[int, int]]] = defaultdict(list)  # sorted times and indexes, by claim
+        self._restores: defaultdict[str, list[tuple[Call, int]]] = defaultdict(list)  # by name
         for index, calls in enumerate(workflows):
             # A workflow's first write is undone last, so it decides the value.
             first = {claim: call for call in sorted(calls, key=lambda call: -call.at_ms) for claim in call.claims}
             for claim, call in first.items():
                 if call.overwrites:
                     self._uses[claim].append((call.at_ms, index))
+                is_restore = call.overwrites or call.compared or call.tables
+                if is_restore and claim[0] != READS:
+                    self._restores[claim[1:]].append((call, index))
         for uses in self._uses.values():
             uses.sort()
         self.is_needed = bool(self._uses)
@@ -213,6 +219,11 @@ class OtherRollbacks:
         for each in reversals:
             after_ms = each.called_at_ms if is_awaited or each.undone_at_ms is not None else -1
             until_ms = inf if each.undone_at_ms is None else each.undone_at_ms
+            names = list_written(each.superseded)
+            for call, index in (use for name in names for use in self._restores.get(name, ())):
+                is_between = each.called_at_ms <= call.at_ms <= until_ms
+                if is_between and index != owner and names.issuperset(call.compared):
+                    self.found[index] = workflow_id
             overwrites = any(claim[0] == OVERWRITES for claim in each.claims)
             for claim in each.claims:
                 # Between two overwrites a read counts too, because it may name the parent of the record.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 from functools import lru_cache
 
@@ -12,14 +11,15 @@ from amends.console.api.downloads import incidents_csv
 from amends.console.api.services import services_of
 from amends.console.decisions.approvals import PendingApproval, parse_approval_request
 from amends.console.decisions.model import Target
-from amends.console.decisions.recommendation import choose_leading
+from amends.console.decisions.recommendation import can_retry_help, choose_leading
 from amends.console.decisions.runbook import RUNBOOK
-from amends.console.rewind.model import LaterUse, RewindStatus
-from amends.console.rewind.records import find_later_writers, name_record
+from amends.console.rewind.model import RewindStatus
+from amends.console.rewind.records import name_record
 from amends.console.store import IncidentDetail, Store
 from amends.console.views.incident_versions import is_open
 from amends.console.views.lists.order import INCIDENT_KEYS
 from amends.console.views.read_model import IncidentFilter
+from amends.console.web.later_writers import LaterWriters, find_later_writers
 from amends.console.web.listing import Listed, Sorting
 from amends.console.web.pages.actions import offered_actions
 from amends.console.web.pages.bulk import bulk_actions_for, has_safe_retry
@@ -90,9 +90,15 @@ def show_incident(request: Request, incident_id: str, advice: str = "") -> Respo
     approval = parse_approval_request(incident)
     advised_id, proposals = request.app.state.advice.get(advice) or (None, None)
     options = offered_actions(request, Target.INCIDENT, incident.incident_id)
-    leading, is_recommended = choose_leading(incident, options)
-    subject = incident.workflow_id, incident.workflow_offset, incident.step_id, incident.kind, incident.version
-    record, writers = _read_record(services_of(request).store, *subject) if detail.step else ("", None)
+    store = services_of(request).store
+    ends = None
+    if incident.kind == "changed_since" and is_open(incident):
+        with store.reading_runs() as runs:
+            ends = tuple(runs.ledger_ends().values())
+    subject = incident.workflow_id, incident.workflow_offset, incident.step_id, incident.version, ends
+    record, writers = _read_record(store, *subject) if detail.step else ("", None)
+    is_supported = is_open(incident) and _supports_usual_action(store, detail, writers)
+    leading, is_recommended = choose_leading(incident, options, is_supported=is_supported)
     return render_page(
         request,
         "incident.html",
@@ -109,15 +115,25 @@ def show_incident(request: Request, incident_id: str, advice: str = "") -> Respo
     )
 
 
+def _supports_usual_action(store: Store, detail: IncidentDetail, writers: LaterWriters | None) -> bool:
+    incident = detail.row.incident
+    if incident.kind == "undo_failed":
+        return can_retry_help(incident, store.ledger_entries(incident.workflow_id))
+    if incident.kind == "changed_since":
+        is_replaced = detail.comparison is not None and detail.comparison.is_replaced
+        return is_replaced and writers is not None and writers.is_final
+    return True
+
+
 @lru_cache(maxsize=200)
 def _read_record(
-    store: Store, workflow_id: str, start: int, step_id: str, kind: str, _version: int
-) -> tuple[str, Sequence[LaterUse] | None]:
-    """Return a step's record and, where they matter, its later writers. That takes a search, and pages poll."""
+    store: Store, workflow_id: str, start: int, step_id: str, _version: int, ledger_ends: tuple[int, ...] | None
+) -> tuple[str, LaterWriters | None]:
+    """Return a step's record and its later writers as of `ledger_ends`, if given. That is slow, and pages poll."""
     workflow = store.replay(workflow_id, start)
     if workflow is None or (step := workflow.find(step_id)) is None:
         return "", None
-    writers = find_later_writers(store, (workflow_id, start), step.number) if kind == "changed_since" else None
+    writers = find_later_writers(store, (workflow_id, start), step.number) if ledger_ends else None
     return name_record(workflow, step), writers
 
 

@@ -1,0 +1,170 @@
+"""An operator who presses whatever the incident's page recommends ends with the right records."""
+
+import html
+import random
+import re
+from typing import Any
+
+import pytest
+from tests.support.console_pages import read_page
+from tests.support.rewind_bench import UNDO
+
+from amends.console.decisions.model import Action, ActionRequest, Target
+from amends.producers import workflow
+from amends.tools import compensable, reversible
+
+
+@pytest.fixture
+def bench(bench):
+    """The bench, with a `set` that takes any value."""
+
+    @reversible("shop.put", idempotency="natural", settles_in="1s")
+    def put(key: str, value: Any) -> None:
+        bench.records[key] = value
+
+    @put.capture
+    def read(key: str) -> Any:
+        return bench.records.get(key, 0)
+
+    @put.restore(arguments={"key": "input.key", "value": "captured"}, **UNDO)
+    def put_back(key: str, value: Any) -> None:
+        bench.records[key] = value
+
+    bench.set = put
+    bench.pipeline.tools.add(put)
+    return bench
+
+
+def page_of(bench, incident):
+    bench.sync()
+    return read_page(bench.store, f"/incidents/{incident.incident_id}")
+
+
+def text_of(bench, incident):
+    return " ".join(html.unescape(re.sub(r"<[^>]*>", "", page_of(bench, incident))).split())
+
+
+def recommended(bench, incident):
+    found = re.search(r'class="action recommended"[^>]*data-action="([^"]+)"', page_of(bench, incident))
+    return found and Action(found[1])
+
+
+def press(bench, incident, action):
+    assert bench.service().perform(ActionRequest(action, Target.INCIDENT, incident.incident_id, "checked"), "ann").ok
+    bench.pipeline.work(1)
+
+
+def rewind(bench, service, *ids):
+    preview = bench.preview(service, ids=ids)
+    return bench.rewind(service, preview) if preview.count else preview
+
+
+def collide(bench, service, old, written, current):
+    """Return the incident of a call whose record a colleague has changed."""
+    bench.records["ada"] = old
+    bench.run("bad", (bench.set, "ada", written))
+    bench.records["ada"] = current
+    rewind(bench, service, "bad")
+    return bench.open_incidents()[0]
+
+
+@pytest.mark.parametrize("seed", range(16))
+def test_following_the_advice_never_leaves_a_rolled_back_value_without_an_incident(bench, service, seed):
+    chance = random.Random(seed)
+    first = bench.records["ada"] = {"plan": "basic", "city": "Rome"}
+    edits = {}
+    for name in ("w0", "w1", chance.choice(["w2", "colleague"])):
+        edits[name] = dict.fromkeys(chance.choice([["plan"], ["city"], ["plan", "city"], ["plan", "city"]]), name)
+        if name == "colleague":
+            bench.records["ada"] = bench.records["ada"] | edits[name]
+        else:
+            bench.run(name, (bench.set, "ada", bench.records["ada"] | edits[name]))
+    for name in chance.sample(list(edits), len(edits)):
+        if rewind(bench, service, name).count:
+            del edits[name]
+        for incident in bench.open_incidents():
+            action = recommended(bench, incident)
+            if action and chance.random() < 0.7:  # otherwise the operator returns to the page later
+                press(bench, incident, action)
+        undecided = {each.workflow_id for each in bench.open_incidents()}
+        right = first | {field: value for edit in edits.values() for field, value in edit.items()}
+        for field, value in bench.records["ada"].items():
+            assert value == right[field] or value in undecided
+
+
+def test_the_page_names_the_fields_that_still_hold_the_calls_values(bench, service):
+    old = {"discount": 0, "city": "Rome"}
+    incident = collide(bench, service, old, old | {"discount": 90}, {"discount": 90, "city": "Bonn"})
+    assert recommended(bench, incident) is None
+    assert "It changed discount from 0 to 90. That value is still there." in text_of(bench, incident)
+
+
+@pytest.mark.parametrize(
+    ("values", "action"),
+    [
+        (("basic", "free", "trial"), Action.ACCEPT_LOSS),
+        (([], ["admin"], ["staff", "admin"]), None),
+        (("Hi Ada", "Hi Ada: it is free", "Dear Ada: it is free"), None),
+    ],
+)
+def test_a_newer_value_is_recommended_only_if_nothing_of_the_call_is_in_it(bench, service, values, action):
+    assert recommended(bench, collide(bench, service, *values)) is action
+
+
+def test_the_advice_ends_when_the_newer_writer_is_rolled_back(bench, service):
+    bench.run("a", (bench.set, "ada", 1))
+    bench.run("b", (bench.set, "ada", 2))
+    rewind(bench, service, "a")
+    [incident] = bench.open_incidents()
+    assert recommended(bench, incident) is Action.ACCEPT_LOSS
+    rewind(bench, service, "b")
+    assert (recommended(bench, incident), bench.records) == (None, {"ada": 1})
+    assert "The rollback of b also concerns this record" in text_of(bench, incident)
+
+
+def test_the_value_of_a_writer_that_may_still_fail_is_not_recommended(bench, service):
+    bench.run("a", (bench.set, "ada", 1))
+    with workflow("b"):
+        bench.set("ada", 2)
+        rewind(bench, service, "a")
+        assert recommended(bench, bench.open_incidents()[0]) is None
+
+
+@pytest.mark.parametrize("action", [Action.ACCEPT_LOSS, Action.MARK_UNDONE])
+@pytest.mark.parametrize("is_previewed_first", [False, True])
+def test_a_rewind_does_not_bring_back_a_value_that_was_kept_over(bench, service, action, is_previewed_first):
+    bench.run("a", (bench.set, "ada", 1))
+    bench.run("b", (bench.set, "ada", 2))
+    rewind(bench, service, "a")
+    early = bench.preview(service, ids=("b",))
+    press(bench, bench.open_incidents()[0], action)
+    if is_previewed_first:
+        assert bench.rewind(service, early).states == {"skipped": 1}
+    else:
+        bench.evict()
+        bench.run("c", (bench.set, "ada", 3))
+        assert rewind(bench, service, "b", "c").states == {"skipped": 1, "undone": 1}
+    assert bench.records["ada"] == 2
+
+
+@pytest.mark.parametrize(("option", "action"), [("refused_by", Action.RETRY), ("refused_for_good_by", None)])
+def test_a_retry_is_not_recommended_after_a_final_refusal(bench, option, action):
+    def refuse(_order):
+        raise PermissionError("the charge is disputed")
+
+    bench.bank.refund = refuse
+    incident = bench.fail("order", bench.bank.tool("shop.pay", **{option: (PermissionError,)}))
+    assert recommended(bench, incident) is action
+
+
+def test_the_page_lists_missing_arguments_and_gives_its_advice_once(bench):
+    @compensable("shop.book")
+    def book(order: str) -> dict:
+        return {}
+
+    @book.undo(arguments={"booking": "output.id"}, idempotency="neither", **UNDO)
+    def cancel(booking: str) -> None: ...
+
+    text = text_of(bench, bench.fail("order", book))
+    assert '"booking" (from output.id)' in text
+    assert text.count("Press Edit arguments and retry and supply") == 1
