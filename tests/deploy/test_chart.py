@@ -396,7 +396,7 @@ def test_a_notifier_is_deployed_if_a_sink_is_configured_and_reads_it_from_a_secr
 def test_topics_are_created_before_the_components_start(rendered: dict[str, Objects]) -> None:
     (job,) = rendered["default"].of("Job")
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-install,pre-upgrade"
-    assert job["spec"]["template"]["spec"]["serviceAccountName"] == "default", "ours is not there yet"
+    assert job["spec"]["template"]["spec"]["serviceAccountName"] == "try-amends-topics"
     (job,) = rendered["upgrade"].of("Job")
     assert "annotations" not in job["metadata"]
     assert not rendered["lanes of another team"].of("Job", "StatefulSet")

@@ -104,6 +104,16 @@ topics:
   resources:
     requests: {cpu: 50m, memory: 96Mi}
     limits: {memory: 256Mi}
+  extraEnv: []
+  serviceAccountName: ""
+  extraVolumes: []
+  extraVolumeMounts: []
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
 
 processors:
   enabled: true
@@ -129,6 +139,9 @@ processors:
     requests: {cpu: 250m, memory: 512Mi, ephemeral-storage: 1Gi}
     limits: {memory: 2Gi}
   extraEnv: []
+  serviceAccountName: ""
+  extraVolumes: []
+  extraVolumeMounts: []
   podAnnotations: {}
   podLabels: {}
   nodeSelector: {}
@@ -167,6 +180,9 @@ compensatorDefaults:
   resources:
     requests: {cpu: 250m, memory: 256Mi}
     limits: {memory: 1Gi}
+  serviceAccountName: ""
+  extraVolumes: []
+  extraVolumeMounts: []
   podAnnotations: {}
   podLabels: {}
   nodeSelector: {}
@@ -189,6 +205,8 @@ console:
   # A Secret with a postgresql:// URL. The replicas then share that database, need no volume, and are updated one by one.
   databaseSecret: {name: "", key: url}
   # A PersistentVolumeClaim for SQLite. Without one, each new pod rebuilds it from Kafka, and everyone logs in again.
+  # The two-person count is rebuilt from the audit topic. An unfinished rewind is listed as interrupted and must be
+  # previewed again; a persistent volume or PostgreSQL lets it continue.
   existingClaim: ""
   # Overrides the top-level `kafka` values, to give this component its own principal.
   kafka: {options: {}, secretOptions: {}, tlsExistingSecret: ""}
@@ -197,7 +215,11 @@ console:
     requests: {cpu: 250m, memory: 256Mi}
     limits: {memory: 3Gi}
   extraEnv: []
+  serviceAccountName: ""
+  extraVolumes: []
+  extraVolumeMounts: []
   podAnnotations: {}
+  podLabels: {}
   nodeSelector: {}
   tolerations: []
   affinity: {}
@@ -225,7 +247,11 @@ notifier:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 1Gi}
   extraEnv: []
+  serviceAccountName: ""
+  extraVolumes: []
+  extraVolumeMounts: []
   podAnnotations: {}
+  podLabels: {}
   nodeSelector: {}
   tolerations: []
   affinity: {}
@@ -248,7 +274,11 @@ gateway:
     requests: {cpu: 250m, memory: 256Mi}
     limits: {memory: 1Gi}
   extraEnv: []
+  serviceAccountName: ""
+  extraVolumes: []
+  extraVolumeMounts: []
   podAnnotations: {}
+  podLabels: {}
   nodeSelector: {}
   tolerations: []
   affinity: {}
@@ -256,6 +286,8 @@ gateway:
   topologySpreadConstraints: []
 
 # No component calls the Kubernetes API, so the account has no permissions and its token is not mounted.
+# A component or lane uses this account unless its `serviceAccountName` names an existing one. As a hook, the topics Job
+# runs before this account is created, so it gets a temporary one, FULLNAME-topics, with the same annotations.
 serviceAccount:
   create: true
   name: ""

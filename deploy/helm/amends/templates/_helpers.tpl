@@ -268,8 +268,20 @@ securityContext:
     drop: [ALL]
 {{- end }}
 
+{{/* Continues a pod's `labels`, and adds its annotations. Takes the component's values. */}}
+{{- define "amends.podMetadata" -}}
+{{- with .podLabels }}
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .podAnnotations }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
 {{/* Shared pod spec fields. Takes (dict "root" $ "own" …), where "own" is the component's values. */}}
 {{- define "amends.pod" -}}
+serviceAccountName: {{ .own.serviceAccountName | default (include "amends.serviceAccount" .root) | quote }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
@@ -313,7 +325,7 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* amends.mounts and amends.volumes take the same arguments as amends.mounted. */}}
+{{/* amends.mounts and amends.volumes take the arguments of amends.mounted, plus "own", the component's values. */}}
 {{- define "amends.mounts" -}}
 volumeMounts:
   - name: tmp
@@ -322,6 +334,9 @@ volumeMounts:
   - name: {{ $name }}
     mountPath: /etc/amends/{{ $name }}
     readOnly: true
+{{- end }}
+{{- with .own.extraVolumeMounts }}
+  {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
@@ -334,6 +349,9 @@ volumes:
     secret:
       secretName: {{ $secret }}
       defaultMode: 0440
+{{- end }}
+{{- with .own.extraVolumes }}
+  {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 

@@ -29,15 +29,8 @@ spec:
         {{- include "amends.labels" $root | nindent 8 }}
         app.kubernetes.io/component: compensator
         amends/lane: {{ $lane | quote }}
-        {{- with $own.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      {{- with $own.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "amends.podMetadata" $own | nindent 6 }}
     spec:
-      serviceAccountName: {{ include "amends.serviceAccount" $root }}
       {{- include "amends.pod" (dict "root" $root "own" $own) | nindent 6 }}
       {{- include "amends.spread" (dict "constraints" $own.topologySpreadConstraints "selector" $selector) | nindent 6 }}
       # Running undos get drainMs to finish. The extra 15 seconds are for leaving the consumer group.
@@ -83,8 +76,8 @@ spec:
           {{- include "amends.containerSecurity" $root | nindent 10 }}
           resources:
             {{- toYaml $own.resources | nindent 12 }}
-          {{- include "amends.mounts" (dict "root" $root "kafka" $own.kafka "stores" (list "registry" "redis" "signing")) | nindent 10 }}
-      {{- include "amends.volumes" (dict "root" $root "kafka" $own.kafka "stores" (list "registry" "redis" "signing")) | nindent 6 }}
+          {{- include "amends.mounts" (dict "root" $root "own" $own "kafka" $own.kafka "stores" (list "registry" "redis" "signing")) | nindent 10 }}
+      {{- include "amends.volumes" (dict "root" $root "own" $own "kafka" $own.kafka "stores" (list "registry" "redis" "signing")) | nindent 6 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -2,7 +2,7 @@
 {{- $own := .Values.console }}
 {{- $name := printf "%s-console" (include "amends.fullname" .) }}
 {{- $selector := include "amends.selector" (dict "root" . "component" "console") }}
-{{- $mounted := dict "root" . "kafka" $own.kafka "stores" (list "registry" "signing" "console") }}
+{{- $mounted := dict "root" . "own" $own "kafka" $own.kafka "stores" (list "registry" "signing" "console") }}
 {{- if and .Values.signing.trustSecret.name (not .Values.signing.keySecret.name) }}
 {{- fail "signing.keySecret is required, because the processors would ignore the console's unsigned decisions" }}
 {{- end }}
@@ -18,6 +18,13 @@
 {{- $hosts := list $name (printf "%s.%s" $name .Release.Namespace) (printf "%s.%s.svc" $name .Release.Namespace) (printf "%s.%s.svc.cluster.local" $name .Release.Namespace) }}
 {{- with $own.settings.allowed_hosts }}
 {{- $hosts = append $hosts . }}
+{{- end }}
+{{- /* The console needs the processors' grace period. An installation may already pass it in extraEnv. */}}
+{{- $grace := pick (.Values.processors.settings | default dict) "grace_ms" }}
+{{- range $own.extraEnv }}
+{{- if eq .name "AMENDS_PROCESSOR__GRACE_MS" }}
+{{- $grace = dict }}
+{{- end }}
 {{- end }}
 apiVersion: apps/v1
 kind: Deployment
@@ -44,12 +51,8 @@ spec:
       labels:
         {{- include "amends.labels" . | nindent 8 }}
         app.kubernetes.io/component: console
-      {{- with $own.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "amends.podMetadata" $own | nindent 6 }}
     spec:
-      serviceAccountName: {{ include "amends.serviceAccount" . }}
       {{- include "amends.pod" (dict "root" . "own" $own) | nindent 6 }}
       {{- if $shared }}
       {{- include "amends.spread" (dict "constraints" $own.topologySpreadConstraints "selector" $selector) | nindent 6 }}
@@ -71,6 +74,7 @@ spec:
             {{- end }}
             - name: AMENDS_PROCESSOR__APPLICATION_ID
               value: {{ .Values.processors.applicationId | quote }}
+            {{- include "amends.settings" (dict "section" "PROCESSOR" "settings" $grace) | nindent 12 }}
             - name: AMENDS_CONSOLE__HOST
               value: {{ include "amends.healthHost" $ | quote }}
             - name: AMENDS_CONSOLE__PORT

@@ -2,7 +2,7 @@
 {{- $own := .Values.gateway }}
 {{- $name := printf "%s-gateway" (include "amends.fullname" .) }}
 {{- $selector := include "amends.selector" (dict "root" . "component" "gateway") }}
-{{- $mounted := dict "root" . "kafka" $own.kafka "stores" (list "registry" "signing") }}
+{{- $mounted := dict "root" . "own" $own "kafka" $own.kafka "stores" (list "registry" "signing") }}
 {{- /* `helm upgrade --reuse-values` keeps the defaults of an older chart, which lack all of the gateway's values. */}}
 {{- $replicas := int ($own.replicas | default 2) }}
 apiVersion: apps/v1
@@ -25,12 +25,8 @@ spec:
       labels:
         {{- include "amends.labels" . | nindent 8 }}
         app.kubernetes.io/component: gateway
-      {{- with $own.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "amends.podMetadata" $own | nindent 6 }}
     spec:
-      serviceAccountName: {{ include "amends.serviceAccount" . }}
       {{- include "amends.pod" (dict "root" . "own" $own) | nindent 6 }}
       {{- include "amends.spread" (dict "constraints" $own.topologySpreadConstraints "selector" $selector) | nindent 6 }}
       # A stopping gateway gives requests 10 seconds, and takes up to 5 more to leave its tasks to the other replicas.

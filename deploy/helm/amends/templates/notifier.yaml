@@ -21,12 +21,8 @@ spec:
       labels:
         {{- include "amends.labels" . | nindent 8 }}
         app.kubernetes.io/component: notifier
-      {{- with $own.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "amends.podMetadata" $own | nindent 6 }}
     spec:
-      serviceAccountName: {{ include "amends.serviceAccount" . }}
       {{- include "amends.pod" (dict "root" . "own" $own) | nindent 6 }}
       # Long enough to finish the slowest request and record it. A notifier killed in between would resend the page.
       terminationGracePeriodSeconds: 90
@@ -65,6 +61,6 @@ spec:
           {{- include "amends.containerSecurity" . | nindent 10 }}
           resources:
             {{- toYaml $own.resources | nindent 12 }}
-          {{- include "amends.mounts" (dict "root" . "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 10 }}
-      {{- include "amends.volumes" (dict "root" . "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 6 }}
+          {{- include "amends.mounts" (dict "root" . "own" $own "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 10 }}
+      {{- include "amends.volumes" (dict "root" . "own" $own "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 6 }}
 {{- end }}

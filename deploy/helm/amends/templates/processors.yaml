@@ -23,15 +23,8 @@ spec:
       labels:
         {{- include "amends.labels" . | nindent 8 }}
         app.kubernetes.io/component: processor
-        {{- with $own.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      {{- with $own.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "amends.podMetadata" $own | nindent 6 }}
     spec:
-      serviceAccountName: {{ include "amends.serviceAccount" . }}
       {{- include "amends.pod" (dict "root" . "own" $own) | nindent 6 }}
       {{- include "amends.spread" (dict "constraints" $own.topologySpreadConstraints "selector" $selector) | nindent 6 }}
       terminationGracePeriodSeconds: {{ $own.terminationGracePeriodSeconds | int64 }}
@@ -71,8 +64,8 @@ spec:
           {{- include "amends.containerSecurity" . | nindent 10 }}
           resources:
             {{- toYaml $own.resources | nindent 12 }}
-          {{- include "amends.mounts" (dict "root" . "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 10 }}
-      {{- include "amends.volumes" (dict "root" . "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 6 }}
+          {{- include "amends.mounts" (dict "root" . "own" $own "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 10 }}
+      {{- include "amends.volumes" (dict "root" . "own" $own "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 6 }}
 ---
 # The headless Service that the StatefulSet requires. No component connects to it.
 apiVersion: v1

@@ -1,7 +1,23 @@
 {{- if ne .Values.topics.create "none" }}
 {{- $name := printf "%s-topics" (include "amends.fullname" .) }}
-# Creates missing topics and never changes existing ones. If a topic is misconfigured, the Job fails and logs why. As a
-# hook it runs before the release's service account exists, so it uses the default account.
+{{- $own := deepCopy .Values.topics }}
+{{- if and (eq $own.create "hook") .Values.serviceAccount.create (not $own.serviceAccountName) }}
+{{- $_ := set $own "serviceAccountName" $name }}
+# A hook runs before the release's service account exists, so the Job gets its own, with the same annotations.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "amends.labels" . | nindent 4 }}
+    app.kubernetes.io/component: topics
+  annotations:
+    {{- $hook := dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+    {{- toYaml (merge $hook (.Values.serviceAccount.annotations | default dict)) | nindent 4 }}
+automountServiceAccountToken: false
+---
+{{- end }}
+# Creates missing topics and never changes existing ones. If a topic is misconfigured, the Job fails and logs why.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -26,20 +42,23 @@ spec:
       labels:
         {{- include "amends.labels" . | nindent 8 }}
         app.kubernetes.io/component: topics
+      {{- include "amends.podMetadata" $own | nindent 6 }}
     spec:
       restartPolicy: Never
-      serviceAccountName: {{ .Values.serviceAccount.create | ternary "default" (include "amends.serviceAccount" .) }}
-      {{- include "amends.pod" (dict "root" . "own" dict) | nindent 6 }}
+      {{- include "amends.pod" (dict "root" . "own" $own) | nindent 6 }}
       containers:
         - name: topics
           image: {{ include "amends.image" (dict "root" .) | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [topics, create]
           env:
-            {{- include "amends.env" (dict "root" . "kafka" .Values.topics.kafka) | nindent 12 }}
+            {{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 12 }}
+            {{- with $own.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           {{- include "amends.containerSecurity" . | nindent 10 }}
           resources:
             {{- toYaml .Values.topics.resources | nindent 12 }}
-          {{- include "amends.mounts" (dict "root" . "kafka" .Values.topics.kafka) | nindent 10 }}
-      {{- include "amends.volumes" (dict "root" . "kafka" .Values.topics.kafka) | nindent 6 }}
+          {{- include "amends.mounts" (dict "root" . "own" $own "kafka" $own.kafka) | nindent 10 }}
+      {{- include "amends.volumes" (dict "root" . "own" $own "kafka" $own.kafka) | nindent 6 }}
 {{- end }}
