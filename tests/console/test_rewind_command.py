@@ -66,6 +66,7 @@ def test_a_rewind_is_previewed_tried_continued_and_reported(operator, tmp_path):
     code, out, _ = operator.run("continue", tried["id"][:10], "--yes")
     assert (code, "Undone: 3 calls, 75.00 EUR" in out, operator.refunds(everything)) == (0, True, [0, 1, 1, 1, 0])
     assert operator.run("report", tried["id"], "--output", "report.csv")[0] == 0
+    assert operator.run("report", tried["id"])[1][0].isascii(), "only a file has a byte order mark"
     rows = csv.DictReader((tmp_path / "report.csv").read_text("utf-8-sig").splitlines())
     assert {row["workflow_id"]: row["status"] for row in rows} == {kept: "left-out", **dict.fromkeys(bad, "undone")}
 

@@ -23,7 +23,7 @@ def is_unset(path: Sequence[str], text: str) -> bool:
 
 
 def parse_value(model: type[BaseModel], path: Sequence[str], text: str) -> Any:
-    """Parse a list or a table if the field takes one. Other text is only trimmed, and a secret is not even that."""
+    """Parse a list or a table if the field takes one. Other text is trimmed, but a secret keeps its spaces."""
     annotation = _annotation(model, path)
     kind = get_origin(annotation) or annotation
     if kind in (tuple, list, set, frozenset):
@@ -35,7 +35,9 @@ def parse_value(model: type[BaseModel], path: Sequence[str], text: str) -> Any:
         except (json.JSONDecodeError, RecursionError):
             return text
     is_kept = "Secret" in str(annotation) or (is_secret(path[-1]) and not path[-1].endswith(ENDING))
-    return text if is_kept else text.strip()
+    if is_kept:
+        return text.removesuffix("\r")  # a shell leaves it there when it loads a file with Windows line ends
+    return text.strip()
 
 
 def with_plain_options(

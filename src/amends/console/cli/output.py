@@ -6,6 +6,7 @@ reach a terminal. Only `show_text` keeps line breaks.
 
 from __future__ import annotations
 
+import codecs
 import dataclasses
 import json
 import re
@@ -85,8 +86,13 @@ def follow_up(command: str, subject: str, kafka: str | None) -> str:
 
 
 def show_csv(columns: Sequence[str], rows: Iterable[Sequence[Cell]]) -> None:
-    """Print the same file as the console's downloads."""
-    data = format_csv(columns, rows)
+    """Print the same rows as the console's downloads."""
+    show_csv_file(format_csv(columns, rows))
+
+
+def show_csv_file(content: bytes) -> None:
+    """Print a CSV file without its byte order mark, which a script would read as part of the first column's name."""
+    data = content.removeprefix(codecs.BOM_UTF8)
     typer.echo(data if hasattr(sys.stdout, "buffer") else data.decode(), nl=False)
 
 

@@ -153,3 +153,9 @@ def test_names_of_secrets_are_known() -> None:
     assert all(map(is_secret, secrets))
     shown = ("sasl.username", "ssl.ca.location", "sasl.oauthbearer.token.endpoint.url", "sasl.mechanism")
     assert not any(map(is_secret, shown))
+
+
+def test_a_secret_loses_a_windows_line_end_but_keeps_its_spaces() -> None:
+    env = {**SASL, "AMENDS_KAFKA__SASL_PASSWORD": " a b \r", "AMENDS_COMPENSATOR__REDIS_PASSWORD": " a b \r"}
+    assert load_settings(KafkaSettings, "kafka", env).options["sasl.password"] == " a b "
+    assert load_settings(CompensatorSettings, "compensator", env).redis_password.get_secret_value() == " a b "

@@ -8,6 +8,7 @@ from decimal import Decimal
 
 import pytest
 
+from amends.console.cli.output import show_csv
 from amends.console.views.lists.csv_file import Cell, format_csv, format_csv_time
 from amends.console.views.lists.period import InvalidFilterError, Period, format_time_field, parse_period
 
@@ -48,3 +49,8 @@ def test_a_period_is_in_utc_unless_it_names_an_offset() -> None:
 def test_a_period_that_cannot_match_is_rejected(since: str, message: str) -> None:
     with pytest.raises(InvalidFilterError, match=message):
         parse_period(since, "2026-11-30")
+
+
+def test_standard_output_has_no_byte_order_mark(capsysbinary):
+    show_csv(["day"], [["Zoë"]])
+    assert capsysbinary.readouterr().out == "day\r\nZoë\r\n".encode()

@@ -13,7 +13,7 @@ import typer
 from amends.console.cli.exit_codes import NEEDS_ATTENTION, USAGE, Stop
 from amends.console.cli.filters import ANY_SPELLING
 from amends.console.cli.options import AsJson, Kafka, Limit, duration_ms, since_ms
-from amends.console.cli.output import format_timestamp, limit_rows, show_json, show_note, show_table
+from amends.console.cli.output import format_timestamp, limit_rows, show_csv_file, show_json, show_note, show_table
 from amends.console.client.impact_text import format_amounts
 from amends.console.client.interface import Listing
 from amends.console.client.messages import PAGE_MAX, NameKind
@@ -330,7 +330,7 @@ def report(
     if found.status is not RewindStatus.FINISHED:
         show_note(f"The rewind has not finished. {found.message}")
     if output is None:
-        typer.echo(content, nl=False)
+        show_csv_file(content)
         return
     try:
         output.write_bytes(content)
