@@ -1,6 +1,8 @@
-"""Prints the abandoned undos that still wait for an operator, as JSON Lines. It does not import amends.
+"""Prints a lane's open incidents, with or without a dead letter, as JSON Lines. It does not import amends.
 
 Usage: python consumer.py BOOTSTRAP_SERVERS LANE [TOPIC_PREFIX]
+
+Incidents that have no lane, such as those of a whole workflow, are printed for every lane.
 
 It needs confluent-kafka and fastavro, and DeadLetter.avsc and Incident.avsc in the working directory.
 """
@@ -68,25 +70,57 @@ def read_all(servers: str, topic: str) -> Iterator[Message]:
 
 
 def unsettled(servers: str, lane: str, prefix: str = "amends") -> list[dict[str, Any]]:
-    """Return the newest dead letter of each undo that waits for an operator."""
+    """Return each open incident, with the details of its newest dead letter if it has one."""
     letter_schema, incident_schema = Schema("DeadLetter.avsc"), Schema("Incident.avsc")
     letters: dict[str, Any] = {}
     for message in read_all(servers, f"dlq.{prefix}.undo.{lane}"):
         if header(message, "amends-kind") == "unreadable-command":
             continue  # the value is whatever the compensator could not read
         letter = letter_schema.decode(message)
+        letter["id"] = f"{lane}:{message.partition()}:{message.offset()}"
         if letter["folded_to"] >= letters.get(letter["incident_id"], letter)["folded_to"]:
             letters[letter["incident_id"]] = letter
 
     incidents: dict[str, Any] = {}
     for message in read_all(servers, f"{prefix}.incidents"):
-        if message.value() and (message.key() or b"").decode(errors="replace") in letters:
+        if message.value():
             incident = incident_schema.decode(message)
             known = incidents.get(incident["incident_id"], incident)
             if (incident["folded_to"], incident["version"]) >= (known["folded_to"], known["version"]):
                 incidents[incident["incident_id"]] = incident
 
-    return [letter for name, letter in letters.items() if not is_settled(letter, incidents.get(name))]
+    waiting = {
+        name: describe_incident(incident)
+        for name, incident in incidents.items()
+        if incident["state"] == "OPEN" and incident["lane"] in (lane, "")
+    }
+    for name, letter in letters.items():
+        if not is_settled(letter, incidents.get(name)):  # a letter can arrive before its incident
+            waiting[name] = waiting.get(name, {}) | describe_letter(letter)
+    return list(waiting.values())
+
+
+def describe_incident(incident: dict[str, Any]) -> dict[str, Any]:
+    return {
+        **pick(incident, "incident_id", "workflow_id", "tool_name", "lane", "agent_id"),
+        **pick(incident["attributes"], "tenant", "amount", "currency"),
+        "incident_kind": incident["kind"],
+        "reason": incident["summary"],
+        "dead_letter_id": None,
+    }
+
+
+def describe_letter(letter: dict[str, Any]) -> dict[str, Any]:
+    return {
+        **pick(letter, "incident_id", "workflow_id", "tool_name", "lane", "reason", "last_error"),
+        **pick(letter["attributes"], "incident_kind", "agent_id", "tenant", "amount", "currency"),
+        "arguments": json.loads(letter["arguments"]),
+        "dead_letter_id": letter["id"],
+    }
+
+
+def pick(values: dict[str, Any], *names: str) -> dict[str, Any]:
+    return {name: values[name] for name in names if name in values}
 
 
 def is_settled(letter: dict[str, Any], incident: dict[str, Any] | None) -> bool:
@@ -95,6 +129,5 @@ def is_settled(letter: dict[str, Any], incident: dict[str, Any] | None) -> bool:
 
 
 if __name__ == "__main__":
-    for waiting in unsettled(*sys.argv[1:]):
-        shown = {name: waiting[name] for name in ("incident_id", "workflow_id", "tool_name", "reason", "last_error")}
-        print(json.dumps({**shown, "arguments": json.loads(waiting["arguments"])}))
+    for each in unsettled(*sys.argv[1:]):
+        print(json.dumps(each))

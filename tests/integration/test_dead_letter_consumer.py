@@ -15,9 +15,9 @@ from amends.compensators.service.dead_letter import headers_for
 from amends.console.cli.exit_codes import NOT_FOUND, OK
 from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.produce.publisher import Publisher
-from amends.schemas.commands import DeadLetter
+from amends.schemas.commands import DeadLetter, Incident, IncidentState
 from amends.schemas.facts import Failure, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
-from amends.schemas.serialization.codec import decode, fingerprint_of, schema_of
+from amends.schemas.serialization.codec import decode, encode, fingerprint_of, schema_of
 from amends.schemas.serialization.registry_framing import SCHEMA_HEADER, frame
 
 CONSUMER = ROOT / "examples/dead_letter_consumer/consumer.py"
@@ -82,6 +82,8 @@ def test_a_dead_letter_is_listed_until_its_incident_closes_and_again_if_the_retr
     real.write(*failed_attempt(retried.generation, retried.attempt, "second failure"))
     (second,) = waiting(real)
     assert "second failure" in second["last_error"]
+    (listed,) = json.loads(amends("dead-letters", "list", "--open", "--json")[1])
+    assert listed["id"] == second["dead_letter_id"] != first["dead_letter_id"]
 
     decide("accept-loss")
     assert waiting(real) == []
@@ -99,6 +101,15 @@ def test_the_consumer_reads_registry_framing_and_skips_unreadable_commands(real:
     real.publisher.publish_sync(topic, key=b"junk", value=b"junk", headers=headers)
     (found,) = waiting(real)
     assert "later failure" in found["last_error"]
+
+
+@pytest.mark.kafka
+def test_the_consumer_lists_incidents_without_a_letter_unless_they_are_another_lanes(real: ManualProcessor):
+    for name, lane in {"ours": "default", "theirs": "mail", "shared": ""}.items():
+        incident = Incident(name, "irreversible", IncidentState.OPEN, 1, "", "", lane=lane, attributes={"amount": "5"})
+        real.publisher.publish_sync(real.settings.topics.incidents, key=name.encode(), value=encode(incident))
+    found = {each["incident_id"]: (each["amount"], each["dead_letter_id"]) for each in waiting(real)}
+    assert found == {"ours": ("5", None), "shared": ("5", None)}
 
 
 def test_a_closed_incident_does_not_settle_a_later_dead_letter():

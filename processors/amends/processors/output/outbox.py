@@ -43,6 +43,7 @@ from amends.schemas.commands import (
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Carry, Resolution, Timeout
 from amends.schemas.keys import archive_key, digest, incident_id
+from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import OUTSTANDING_UNDO
 from amends.schemas.rules.operator_actions import (
@@ -194,6 +195,8 @@ class Outbox:
             asked = {**asked, ACKNOWLEDGED_BY: signature.acknowledged_by}
         if by and incident.closed_at_ms is not None:
             asked = {**asked, DECIDED_BY: by}
+        if header.tenant:
+            asked = {**asked, TENANT: header.tenant}
         contract = workflow.contract_of(step) if step is not None else None
         record = Incident(
             incident_id=name,
@@ -254,7 +257,13 @@ class Outbox:
             last_error=undo.last_error,
             folded_to=header.folded_to,
             timestamp_ms=now_ms,
-            attributes={INCIDENT_VERSION: str(incident_version(step, incident)), **amount_attributes(step)},
+            attributes={
+                INCIDENT_VERSION: str(incident_version(step, incident)),
+                "incident_kind": incident.kind,
+                "agent_id": header.agent_id,
+                TENANT: header.tenant,
+                **amount_attributes(step),
+            },
         )
         topic = self.config.topics.undo_dead_letters(lane) if lane in self.config.lanes else ""
         if not topic:

@@ -66,7 +66,10 @@ A new kind of key that starts with `SEPARATOR` needs no increment, because every
 """
 
 LAYOUT_OF_0_5 = 4
-"""The layout number that is written while `RECORDS_OF` names 0.5.0. No event sets the fields of layout 5 meanwhile."""
+"""The layout number that is written while `RECORDS_OF` names 0.5.0.
+
+Of the fields of layout 5, only `Header.tenant` is set meanwhile. An older release drops it, so dead letters lack it.
+"""
 
 LAYOUT_OF_0_4 = 3
 """The layout number that is written while `RECORDS_OF` names 0.4.0. The rows are those of layout 4.

@@ -55,6 +55,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import RESOLVE
+from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.late_requests import REPLIES_WITHIN
 from amends.schemas.rules.lookups import CHILD_SKIPS, CHILD_SKIPS_CHARACTERS_MAX
 from amends.schemas.rules.operator_actions import EARLIER_WRITERS
@@ -93,6 +94,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             started_at_ms=at_ms,
             phase=Phase.RUNNING,
             agent_id=truncate_text(event.agent_id),
+            tenant=truncate_text(event.attributes.get(TENANT, "")),
             instance=truncate_text(event.instance),
             scope=truncate_text(event.attributes.get(SCOPE, "")),
             lease_ms=event.lease_ms or DEFAULT_WORKFLOW_LEASE_MS,

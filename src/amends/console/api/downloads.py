@@ -73,7 +73,7 @@ _APPROVALS: Columns[IncidentRow] = {
 }
 _DEAD_LETTERS: Columns[DeadLetterRow] = {
     "dead_letter_id": lambda row: row.id,
-    "state": lambda row: "SETTLED" if row.incident_open is False else "OPEN",
+    "state": lambda row: "OPEN" if row.is_open else "SETTLED",
     "workflow_id": lambda row: row.key,
     "tool": lambda row: row.tool,
     "attempts": lambda row: row.letter.attempts_spent if row.letter else None,

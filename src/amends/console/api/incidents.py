@@ -50,7 +50,7 @@ class IncidentSelection(ApprovalSelection):
 @with_filter(
     DeadLetterQuery,
     lane="`ledger` selects unreadable ledger records.",
-    open_only="Leave out dead letters whose incident is closed.",
+    open_only="Leave out dead letters whose incident is closed or has a later letter.",
 )
 class DeadLetterSelection(Listed):
     sort: str = sort_parameter(DEAD_LETTER_KEYS)

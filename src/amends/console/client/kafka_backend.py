@@ -167,9 +167,7 @@ class KafkaBackend(Backend):
         found = [
             row
             for row in with_current_incidents(self._read_dead_letters(lane), self._incidents)
-            if tool in (None, row.tool)
-            and workflow in (None, row.key)
-            and not (open_only and row.incident_open is False)
+            if tool in (None, row.tool) and workflow in (None, row.key) and (row.is_open or not open_only)
         ]
         return Listing.first(sorted(found, key=lambda row: (row.dead_at_ms, row.id), reverse=True), limit)
 

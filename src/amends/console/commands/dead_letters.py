@@ -5,41 +5,7 @@ A redrive is a decision in the ledger. Copying the record back to its topic woul
 For an abandoned undo, a redrive is a retry of the incident with the same checks, and is possible only once. For an
 unreadable command, the processors send fresh commands.
 
-In `dlq.amends.undo.LANE`, an abandoned undo is a `DeadLetter` record. An unreadable command there has its original
-bytes and the header `amends-kind` set to `unreadable-command`. `dlq.amends.ledger` has the original bytes of unreadable
-ledger records.
-
-A `DeadLetter`'s key is the workflow id in UTF-8. Its value is Avro, after a prefix. Without a schema registry, the
-prefix is `C3 01` and the schema's 8-byte fingerprint (single-object encoding). With one, it is `00` and the 4-byte
-schema id, and the header `amends-schema` holds the fingerprint in hex. The record has these fields:
-
-- `workflow_id`, `workflow_offset`: The workflow and its run. An id can be used again, so the pair identifies the run.
-- `step_id`, `tool_name`, `lane`: The call that was not undone.
-- `incident_id`: The incident that an operator must decide.
-- `reason`, `last_error`, `text`: Why the undo was abandoned, its last error, and a full description. All are for
-  people, and their wording can change.
-- `arguments`: The undo's arguments, as a JSON object in UTF-8. Secrets are left out.
-- `key`: The idempotency key that the undo sent. It is empty if the undo takes no key.
-- `generation`, `attempt`, `attempts_spent`: The version of that key, the attempt under it, and the number of attempts
-  made.
-- `original`: The undo's `UndoCommand`, in single-object encoding.
-- `folded_to`: The last ledger offset that the processor had applied. It orders the records of one incident.
-- `timestamp_ms`: When the processor wrote the letter.
-- `attributes`: `amount` and `currency` if the tool declares them, and `incident_version`. Ignore names that you do not
-  know.
-
-Header values are UTF-8 text. A copied record keeps its own headers and gets these after them, so use the last of each
-name.
-
-- Every dead letter has the headers of KIP-1191. `__dlq.errors.topic`, `__dlq.errors.partition` and
-  `__dlq.errors.offset` locate the unreadable record, or the ledger event after which the undo was abandoned.
-  `__dlq.errors.group`, `__dlq.errors.delivery.count` and `__dlq.errors.message` give the consumer group, the number of
-  attempts and the reason.
-- An abandoned undo has copies of its fields, for filtering without Avro: `amends-workflow-id`, `amends-step-id`,
-  `amends-tool`, `amends-lane`, `amends-incident-id`, `amends-idempotency-key`. It is also a CloudEvent of type
-  `amends.DeadLetter.v1` in binary mode: `ce_specversion`, `ce_type`, `ce_source`, `ce_id`, `ce_time`, `content-type`.
-- An unreadable command has `amends-kind`, `amends-lane`, `amends-reason` and `amends-dead-lettered-at-ms`.
-- An unreadable ledger record has its append time, in milliseconds, in `amends-original-timestamp`.
+docs/operations/dead-letters.md describes the records and their headers.
 """
 
 from __future__ import annotations
@@ -77,7 +43,7 @@ Lane = Annotated[
 ]
 Tool = Annotated[str | None, typer.Option("--tool", help="Only dead letters of this tool.")]
 Workflow = Annotated[str | None, typer.Option("--workflow", help="Only dead letters of this workflow.")]
-OpenOnly = Annotated[bool, typer.Option("--open", help="Hide dead letters whose incident is closed.")]
+OpenOnly = Annotated[bool, typer.Option("--open", help="Hide dead letters that are settled or superseded.")]
 
 
 @app.command("list")
@@ -125,7 +91,7 @@ def _show_rows(rows: list[DeadLetterRow]) -> None:
                 row.key,
                 row.tool or "(unreadable)",
                 row.letter.attempts_spent if row.letter else "",
-                f"{row.incident_id[:8]} {_STATES[row.incident_open]}".strip(),
+                f"{row.incident_id[:8]} {'superseded' if row.superseded else _STATES[row.incident_open]}".strip(),
                 truncate_text(simplify_error(row.reason), 100),
             )
             for row in rows

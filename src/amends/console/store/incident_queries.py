@@ -69,6 +69,11 @@ IS_UNSETTLED = (
     "AND +i.kind = 'unreadable'))"
 )
 """The condition that the dead letter `t` has an open incident."""
+IS_SUPERSEDED = (
+    "(t.brief IS NOT NULL AND EXISTS (SELECT 1 FROM dead_letters later "
+    "WHERE later.incident_id = t.incident_id AND later.offset > t.offset))"
+)
+"""The condition that the undo of the dead letter `t` has a later letter, as after a failed retry."""
 _CHILD_ID = "substr(ltrim(substr(t.step_id, 7), '0123456789'), 2)"  # the inverse of `step_id_of`
 NEEDS_ATTENTION = (
     f"+t.kind != '{APPROVAL_INCIDENT}' AND (+t.kind != '{CHILD_WAITS}' OR NOT t.is_open OR NOT EXISTS (SELECT 1 FROM "
@@ -272,7 +277,7 @@ def list_dead_letters(
     where = Where(lane=query.lane, tool=query.tool, workflow_id=query.workflow, incident_id=query.incident_id)
     where.add_period("t.at_ms", query.since_ms, query.until_ms)
     if query.open_only:
-        where.add(IS_UNSETTLED)
+        where.add(f"{IS_UNSETTLED} AND NOT {IS_SUPERSEDED}")
     total = db.one(f"SELECT count(*) FROM dead_letters t WHERE {where}", *where.parameters)
     matches = f"SELECT t.at_ms, t.id, t.workflow_id, t.tool FROM dead_letters t WHERE {where}"
     read = partial(read_dead_letter, db, whole=False)
@@ -292,4 +297,5 @@ def read_dead_letter(db: Reader, name: str, *, whole: bool) -> DeadLetterRow:
     sql = "SELECT id, value FROM incidents WHERE id = ? OR (workflow_id = ? AND +kind = 'unreadable')"
     found = db.all(sql, incident_id, key or None)
     incidents = [(find_incident(db, each) if whole else None) or decode_as(Incident, brief) for each, brief in found]
-    return with_current_incidents([row], incidents)[0]
+    superseded = db.one(f"SELECT 1 FROM dead_letters t WHERE id = ? AND {IS_SUPERSEDED}", name)
+    return replace(with_current_incidents([row], incidents)[0], superseded=bool(superseded))

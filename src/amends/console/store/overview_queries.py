@@ -133,9 +133,10 @@ def count_approvals(db: Reader) -> int:
 
 
 def count_open_dead_letters(db: Reader) -> dict[str, int]:
+    """Count by lane. An undo counts once, although each failed retry writes another letter."""
     sql = """
         SELECT lane, count(*) FROM (
-            SELECT d.id, d.lane FROM incidents i INDEXED BY incidents_open
+            SELECT CASE WHEN d.brief IS NULL THEN d.id ELSE i.id END, d.lane FROM incidents i INDEXED BY incidents_open
             CROSS JOIN dead_letters d ON d.incident_id = i.id WHERE i.is_open
             UNION SELECT d.id, d.lane FROM incidents i
             CROSS JOIN dead_letters d ON d.incident_id = '' AND d.workflow_id = i.workflow_id

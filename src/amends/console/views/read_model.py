@@ -189,6 +189,11 @@ class DeadLetterRow:
     incident_id: str = ""
     closed_at_ms: int | None = None
     closed_by: str = ""
+    superseded: bool = False  # the undo has a later letter, as after a failed retry
+
+    @property
+    def is_open(self) -> bool:
+        return self.incident_open is not False and not self.superseded
 
     @property
     def tool(self) -> str:
@@ -217,12 +222,13 @@ def dead_letter_row(record: ConsumedRecord, lane: str) -> DeadLetterRow:
     )
 
 
-def with_current_incidents(rows: Iterable[DeadLetterRow], incidents: Sequence[Incident]) -> list[DeadLetterRow]:
+def with_current_incidents(rows: Sequence[DeadLetterRow], incidents: Sequence[Incident]) -> list[DeadLetterRow]:
     """Return the rows with the current state and text of their incidents. A dead letter itself never changes."""
     by_id = {incident.incident_id: incident for incident in incidents}
     # An unreadable ledger record names no incident. That of its workflow covers it, and an open one comes first.
     by_state = sorted(incidents, key=lambda incident: (incident.state is IncidentState.OPEN, incident.opened_at_ms))
     unreadable = {i.workflow_id: i for i in by_state if i.kind == "unreadable" and i.workflow_id}
+    newest = {row.incident_id: row.id for row in rows}  # the rows are in the order of their topic
 
     def current(row: DeadLetterRow) -> DeadLetterRow:
         of_ledger = row.letter is None and row.id.startswith("ledger:")
@@ -239,6 +245,7 @@ def with_current_incidents(rows: Iterable[DeadLetterRow], incidents: Sequence[In
             incident_id=incident.incident_id,
             closed_at_ms=incident.closed_at_ms,
             closed_by=incident.closed_by,
+            superseded=letter is not None and newest[row.incident_id] != row.id,
         )
 
     return [current(row) for row in rows]
