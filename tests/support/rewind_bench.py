@@ -65,6 +65,13 @@ class RewindBench(ActionBench):
                 tool(*arguments)
         self.pipeline.pass_by(1)
 
+    def replace_store(self, store):
+        """Go on with an empty store, which reads the ledger from its start."""
+        self.store = store
+        store.ledger = self
+        self._read = 0
+        self._published = {}
+
     def evict(self):
         self.pipeline.pass_by(3 * 3_600_000)
         self.run("clock", (self.set, "clock", self.pipeline.now_ms), agent="clock")

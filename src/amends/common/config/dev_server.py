@@ -24,6 +24,7 @@ log = logging.getLogger(__name__)
 
 FOLDER = Path(".amends", "up")
 SETTINGS_FILE = "settings.json"
+CONSOLE_FILE = "console.url"
 READY_LOCK = "ready.lock"
 
 
@@ -46,6 +47,13 @@ class DevServer:
         except OSError as error:
             return isinstance(error, BlockingIOError)
         return False
+
+    def read_console_url(self) -> str:
+        """Return the address of its console, or "" unless that is running."""
+        with suppress(OSError):
+            if self.is_ready():
+                return self.file.with_name(CONSOLE_FILE).read_text("utf-8")
+        return ""
 
     def read_section(self, section: str) -> dict[str, Any]:
         """Return the server's settings of one section. Raises SettingsWrong."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import closing
 
-from amends.common.config.loader import load_settings
+from amends.common.config.loader import load_settings, usable_dev_server
 from amends.console.client.api_backend import ApiBackend
 from amends.console.client.http import ApiConnection
 from amends.console.client.interface import Backend
@@ -16,11 +17,12 @@ from amends.kafka.consume.offset_check import OffsetGuard
 from amends.kafka.errors import LedgerReplaced
 
 
-def open_backend(kafka: str | None, *, any_offsets: bool = False) -> closing[Backend]:
+def open_backend(kafka: str | None, *, any_offsets: bool = False, dev_console: bool = False) -> closing[Backend]:
     """Return the API of the configured console, or else Kafka. `--kafka` always selects Kafka.
 
     Args:
         any_offsets: The command only prints records, so it also works on a ledger whose offsets have changed.
+        dev_console: Beside `amends up`, use its console.
 
     Raises:
         SettingsWrong, KafkaFault.
@@ -29,6 +31,10 @@ def open_backend(kafka: str | None, *, any_offsets: bool = False) -> closing[Bac
         settings = load_settings(ConsoleSettings, SECTION)
         if settings.url is not None:
             return closing(ApiBackend(ApiConnection(settings.url, settings.token)))
+        server = usable_dev_server(os.environ) if dev_console else None
+        if server is not None and (url := server.read_console_url()):
+            kafka_settings(None)  # refuses a topic prefix that is not this server's
+            return closing(ApiBackend(ApiConnection(url, settings.token)))
     cluster = kafka_settings(kafka)
     if not any_offsets:
         connect(cluster)

@@ -19,6 +19,7 @@ from amends.console.client.interface import Backend
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import ActionRequest, ActionResult, Bulk, BulkMember, MemberState, Outcome
 from amends.console.decisions.rollback import OperatorRequest
+from amends.console.rewind.model import ELSEWHERE
 from amends.console.rewind.runner import STALLED_AFTER_MS
 from amends.kafka.errors import KafkaFault
 from amends.schemas.text import format_count
@@ -90,7 +91,8 @@ def _write(backend: Backend, actions: Sequence[ActionRequest], by: str) -> list[
 def _as_result(member: BulkMember) -> ActionResult:
     if member.needs_second:
         return ActionResult(Outcome.NEEDS_SECOND, member.note)
-    outcome = Outcome.CONFLICT if member.state is MemberState.SKIPPED else Outcome.WRITTEN
+    is_missed = member.state is MemberState.SKIPPED and not member.note.startswith(ELSEWHERE)
+    outcome = Outcome.CONFLICT if is_missed else Outcome.WRITTEN
     events = (member.request,) if member.request else ()
     return ActionResult(outcome, member.note, events=events, written=member.written)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 import threading
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -30,14 +31,20 @@ from amends.console.rewind.runs import Runs
 from amends.console.rewind.selection import Candidate
 from amends.console.rewind.storage import UNCLAIMED, Change, RewindStore
 from amends.console.store import Page, StoreError
+from amends.console.store.audit.trail import Trail
 from amends.console.store.database import Database
 from amends.console.store.database.memory import MemoryDatabase
 from amends.console.views.effects.footprint import Call, RunId, list_unsettled, list_uses, sum_calls
 from amends.console.views.effects.impact import build_impact
 from amends.console.views.effects.order import share_overwritten
 from amends.console.views.lists.csv_file import Cell, format_csv
+from amends.kafka.errors import ReadTimedOut
 
 log = logging.getLogger(__name__)
+
+RESTORE_WAIT_S = 10
+_RESTORED = "rewinds restored from"
+_UNREAD = "The console is still reading the audit trail, which counts against the limits. Try again shortly."
 
 
 class Rollbacks:
@@ -64,6 +71,24 @@ class Rollbacks:
         self._rewinds = RewindStore(database or MemoryDatabase(), secret)
         self._runners: dict[str, Runner] = {}
         self._advancing = threading.Lock()
+        self.awaits_audit = False
+        """Set this where an `AuditKeeper` runs. Nothing that the limits count then starts before the trail is read."""
+
+    def _restore(self, wait_s: float = 0) -> bool:
+        """Take over what an earlier database knew, and return whether the count for the limits is complete."""
+        store = self.runs.store
+        if store is None or not self.awaits_audit:
+            return True
+        give_up_at = time.monotonic() + wait_s
+        while not (source := Trail(store).notes.source):
+            if time.monotonic() >= give_up_at:
+                return False
+            time.sleep(0.1)
+        if store.read_note(_RESTORED) != source:
+            self._rewinds.restore(self.clock(), with_singles=self._limits.applies_to_all)
+            store.write_note(_RESTORED, source)
+        self.awaits_audit = source != "topic"
+        return True
 
     def add_preview(self, rewind: Rewind, candidates: Sequence[Candidate], members: list[Member]) -> Rewind:
         """Give a selection its id and totals, and store it with its members."""
@@ -110,7 +135,9 @@ class Rollbacks:
             return {}
         awaited, now_ms = self._find_members(lambda each: each.status is RewindStatus.NEEDS_SECOND), self.clock()
         refused = {run: why for run, tree in trees.items() if (why := controls.explain_awaited(tree, awaited))}
-        if self._limits.applies_to_all:
+        if self._limits.applies_to_all and not self._restore(RESTORE_WAIT_S):
+            refused = dict.fromkeys(trees, _UNREAD)
+        elif self._limits.applies_to_all:
             counted = self._find_members(lambda each: each.status is RewindStatus.RUNNING and each.filter is not None)
             alone = {run: tree for run, tree in trees.items() if run not in refused and run not in counted}
             single, since_ms = controls.as_single(alone, by, now_ms), now_ms - controls.ALONE_WITHIN_MS
@@ -129,6 +156,7 @@ class Rollbacks:
 
     def recent(self) -> list[Rewind]:
         """Return the latest rewinds and previews, newest first."""
+        self._restore()
         return self._rewinds.recent(self.clock())
 
     def members(
@@ -166,7 +194,7 @@ class Rollbacks:
         Args:
             limit: Pause after this many workflows.
             login: The operator's login, which the runner keeps checking.
-            accept_irreversible: Accept the previewed irreversible calls as losses. The second person confirms that too.
+            accept_irreversible: Accept the previewed irreversible calls as losses. The second person must say the same.
         """
         require_name(by)
         require_text(reason=reason)
@@ -179,6 +207,10 @@ class Rollbacks:
         now_ms, members = self.clock(), self._rewinds.all_members(rewind_id)
         ended = self._read_ended(members)
         members = [ended.get(each.number, each) for each in members]
+        counted = self._limits.with_counted(self._rewinds.read(rewind_id, now_ms).rewind, members).counted
+        is_counted = counted is None or counted.workflows > 0
+        if is_counted and not self._restore(RESTORE_WAIT_S):
+            raise ReadTimedOut(f"Nothing was written. {_UNREAD}")
         awaited = self._explain_awaited(rewind_id, members)
         with self._starting(rewind_id, by) as row:
             recent = (each for each in row.recent if each.started_at_ms > now_ms - controls.ALONE_WITHIN_MS)
@@ -189,8 +221,15 @@ class Rollbacks:
                     row.members = list(ended.values())
             elif accept_irreversible and not before.accepts_irreversible:
                 raise Refused("only the operator who starts a rewind can accept its irreversible calls")
+            elif before.status is RewindStatus.NEEDS_SECOND and accept_irreversible != before.accepts_irreversible:
+                raise Conflict(
+                    f"Nothing was written. {before.started_by} has accepted this rewind's irreversible calls as "
+                    "losses, and you have not. Review it, and confirm on its page or with --accept-irreversible"
+                )
             second_person = awaited or self._limits.explain(row.rewind, by, recent)
             row.rewind = controls.start(row.rewind, version, by, reason, limit, second_person, now_ms)
+            if row.members and row.rewind.status is RewindStatus.NEEDS_SECOND:  # an open form shows the old totals
+                row.rewind = replace(row.rewind, version=version + 1)
             if before.started_by != row.rewind.started_by:
                 row.run = Run(by, row.rewind.reason, login=login, started_at_ms=now_ms)
         return row.rewind

@@ -18,7 +18,7 @@ people must start it. A single rollback above the limits is refused, so rewind t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
 
@@ -26,10 +26,11 @@ from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Activity
 from amends.console.decisions.planning.plan import Conflict
 from amends.console.decisions.planning.second_person import TOKEN_PREFIX
-from amends.console.rewind.model import Member, MemberStatus, Rewind, RewindStatus, Selection
-from amends.console.rewind.progress import count_begun
+from amends.console.rewind.model import Member, MemberStatus, Rewind, RewindStatus, Selection, is_included
+from amends.console.rewind.progress import BEGUN, count_begun
+from amends.console.rewind.recovery import with_selection
 from amends.console.views.effects.footprint import RunId, RunTree, list_unsettled, sum_calls
-from amends.console.views.effects.impact import Fate, Totals, add_totals, total_with_fate
+from amends.console.views.effects.impact import Fate, Totals, add_totals, build_impact, total_with_fate
 from amends.console.views.money import Money
 from amends.schemas.keys import digest
 from amends.schemas.rules.incident_decisions import is_same_person
@@ -96,6 +97,31 @@ def _count(rewind: Rewind) -> Totals:
     return add_totals([own, *accepted], own.workflows)
 
 
+def without_covered(rewind: Rewind, members: Iterable[Member]) -> Rewind:
+    """Return a rewind whose totals leave out the members that count elsewhere."""
+    own = [each for each in members if is_included(each) and not each.is_covered]
+    if rewind.counted is not None and rewind.counted.workflows:
+        counted = [each.impact.to_undo for each in own if not each.is_running]
+        rewind = replace(rewind, counted=add_totals(counted, len(counted)))
+    return replace(rewind, impact=build_impact([each.impact.tools for each in own]))
+
+
+def choose_trial(free: Sequence[Member], members: Iterable[Member], count: int) -> list[Member]:
+    """Return up to `count` of the free members, preferring those with an undo that has not been tried."""
+    tried = {tool for each in members if each.status in BEGUN for tool in _list_undos(each)}
+    novel: list[Member] = []
+    others: list[Member] = []
+    for each in free:
+        undos = _list_undos(each)
+        (others if undos <= tried else novel).append(each)
+        tried |= undos
+    return [*novel, *others][: max(0, count)]
+
+
+def _list_undos(member: Member) -> set[str]:
+    return {each.tool for each in member.impact.tools if each.fate is Fate.TO_UNDO}
+
+
 def as_single(trees: Mapping[RunId, RunTree], by: str, now_ms: int) -> Rewind:
     """Return single rollbacks as they count against the limits. A repeated request has the same id."""
     undone = total_with_fate((sum_calls(list_unsettled(tree), now_ms) for tree in trees.values()), {Fate.TO_UNDO})
@@ -123,7 +149,9 @@ def start(
         second_person: Why this operator needs a second one, or "".
     """
     if version != rewind.version:
-        raise Conflict("workflows have been left out or put back since you saw this preview. Review it again")
+        raise Conflict(
+            "workflows have ended, or been left out or put back, since you saw this preview. Review it again"
+        )
     if rewind.status not in NOT_STARTED:
         return rewind
     if not rewind.count:
@@ -171,6 +199,8 @@ def resume(rewind: Rewind, by: str, limit: int | None) -> Rewind:
 
 
 def stop(rewind: Rewind, by: str, now_ms: int) -> Rewind:
+    if rewind.is_interrupted and not rewind.ended_at_ms:  # this dismisses it
+        return replace(rewind, changed_by=by, ended_at_ms=now_ms)
     if rewind.status is RewindStatus.STOPPED:
         return rewind
     _require_status(rewind, "stopped", RewindStatus.RUNNING, RewindStatus.PAUSED, *NOT_STARTED)
@@ -184,6 +214,8 @@ def describe_change(before: Rewind, after: Rewind) -> tuple[Activity, str]:
     amounts = (str(Money(Decimal(amount), currency)) for currency, amount in total.amounts.items())
     note = ", ".join([format_count(after.count, "workflow"), *amounts])
     note += "; irreversible calls are accepted as losses" * after.accepts_irreversible
+    if before.started_by != after.started_by:
+        note = with_selection(note, after)
     was_waiting = before.status is RewindStatus.NEEDS_SECOND
     match after.status:
         case RewindStatus.RUNNING if before.status is RewindStatus.PAUSED:

@@ -144,7 +144,7 @@ class Member:
     has_recount: bool = False  # An undo has subtracted from a counter that another writer had written.
     is_elsewhere: bool = False  # Its rollback was requested outside this rewind.
     is_running: bool = False  # Only a bulk rollback has such a member, which it rolls back without waiting.
-    is_covered: bool = False  # It is a running child of another member, whose totals include it.
+    is_covered: bool = False  # It counts in other totals: those of its running parent, or of another rewind.
     overwrites: bool = False  # An undo of it neither compares nor commutes, so it never runs out of order.
     written: tuple[Position, ...] = ()  # in a bulk rollback: where its request is in the ledger
     request: WorkflowEvent | None = None  # the event at that position, without the reason
@@ -219,6 +219,7 @@ class Rewind:
     counted: Totals | None = None  # what counts against the limits for one person, if that is not `impact.to_undo`
     problem: str = ""  # why its requests cannot be written at the moment
     accepts_irreversible: bool = False  # Its irreversible calls are recorded as accepted losses, and open no incident.
+    is_interrupted: bool = False  # It was lost with the database. It has no members, and `begun` is its only total.
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,11 +15,12 @@ from amends.common.errors import SettingsWrong
 from amends.console.actions.bulk import RESUMED_WITHIN_MS
 from amends.console.actions.interfaces import Ledger
 from amends.console.actions.leases import LEASE_MS, Lease, Run
+from amends.console.decisions.model import Activity
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.workflow_plans import list_acceptances, with_child_skips, with_skips
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, build_rollback_event
-from amends.console.rewind import progress
-from amends.console.rewind.model import Member, MemberStatus, Rewind, RewindStatus, list_runs
+from amends.console.rewind import controls, progress
+from amends.console.rewind.model import Impact, Member, MemberStatus, Rewind, RewindStatus, list_runs
 from amends.console.rewind.runs import Runs
 from amends.console.rewind.selection import Retention, read_retention
 from amends.console.rewind.storage import RewindStore
@@ -78,7 +79,7 @@ class Runner:
             changed = self._follow(rewind)
             batch = self._choose(rewind, self._find_turns(changed).free, changed)
             if batch and not pause_reason:
-                changed |= self._begin(rewind, batch)
+                changed |= {n: self._count_once(each) for n, each in self._begin(rewind, batch).items()}
                 self._find_turns(changed)
             saved = self._save(rewind, changed, pause_reason, self._problem)
             written = self._write(saved, run) if saved is not None and not pause_reason else {}
@@ -174,7 +175,9 @@ class Runner:
             return running
         if rewind.status is not RewindStatus.RUNNING:
             return ()
-        wanted = free if rewind.limit is None else free[: max(0, rewind.limit - progress.count_begun(rewind))]
+        wanted = free
+        if rewind.limit is not None:
+            wanted = controls.choose_trial(free, self._members, rewind.limit - progress.count_begun(rewind))
         if self._is_urgent or not wanted:
             return wanted
         now_ms = self._clock()
@@ -208,6 +211,13 @@ class Runner:
         self._begun_at_ms = now_ms
         return begun
 
+    def _count_once(self, member: Member) -> Member:
+        """Return a member without its totals if another rewind has requested its rollback, and so reports it."""
+        may_overlap = member.is_elsewhere and self._runs.store is not None
+        if may_overlap and self._rewinds.is_requested_by_another(self.lease.bulk_id, member):
+            return replace(member, impact=Impact(), is_covered=True)
+        return member
+
     def _count_ended(self, changed: Mapping[int, Member]) -> int:
         ended = (number for number, each in changed.items() if each.status is not MemberStatus.ROLLING_BACK)
         return sum(self._members[number].status is MemberStatus.ROLLING_BACK for number in ended)
@@ -220,6 +230,8 @@ class Runner:
         turns, now_ms = self._find_turns(changed) if pause_reason or not self._turns else self._turns, self._clock()
         members = [changed.get(each.number, each) for each in self._members] if changed else self._members
         rewind = progress.with_results(seen, members) if changed else seen
+        if any(each.is_covered for each in changed.values()):
+            rewind = controls.without_covered(rewind, members)
         rewind = progress.with_message(progress.with_status(rewind, turns, pause_reason, now_ms))
         rewind = replace(rewind, message=problem if problem and not rewind.is_idle else rewind.message, problem=problem)
         has_work = rewind.status is RewindStatus.RUNNING or any(each in rewind.states for each in progress.IN_PROGRESS)
@@ -230,6 +242,8 @@ class Runner:
                     self._forget()
                     return None
                 row.rewind, row.members, row.holder = rewind, list(changed.values()), row.holder if has_work else ""
+                if self._runs.store is not None and _has_finished_short(rewind, members):
+                    row.activity = "amends", Activity.STOP_REWIND, "the rest was skipped or rolled back elsewhere"
         self._ended_at_ms += [now_ms] * self._count_ended(changed)
         self._members, self.is_over = members, not has_work
         self._changed_at_ms = now_ms if changed else self._changed_at_ms
@@ -274,6 +288,13 @@ def _list_to_stop(rewind: Rewind, free: Sequence[Member]) -> list[Member]:
     """Return the running workflows, whose rollbacks do not even wait for a second operator."""
     is_started = rewind.status in (RewindStatus.RUNNING, RewindStatus.NEEDS_SECOND)
     return [each for each in free if is_started and each.is_running]
+
+
+def _has_finished_short(rewind: Rewind, members: Sequence[Member]) -> bool:
+    """Return whether a rewind has finished with so few requests that the audit trail would show it as interrupted."""
+    if rewind.status is not RewindStatus.FINISHED:
+        return False
+    return sum(each.is_written and not (each.is_elsewhere or each.is_covered) for each in members) < rewind.count
 
 
 def _is_unwritten(member: Member) -> bool:

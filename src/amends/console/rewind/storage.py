@@ -13,14 +13,17 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 from amends.console.actions.bulk import BULKS_MAX, KEPT_MS, MEMBERS_KEPT_MAX
+from amends.console.actions.interfaces import ROLLBACK_PREFIX
 from amends.console.actions.leases import LeasedActions, Run, UnknownBulk
 from amends.console.decisions.model import Activity
 from amends.console.rewind.model import ELSEWHERE, Member, MemberQuery, Rewind
+from amends.console.rewind.recovery import AuditRow, recover
 from amends.console.store.audit.activity import store_activity
 from amends.console.store.database import Database, Reader, replacing
 from amends.console.store.filters import InvalidCursorError
 from amends.console.store.paging import Where, build_page, prefix_range, rows_wanted
 from amends.console.store.rows import Page
+from amends.console.views.decision_outcomes import IGNORED
 
 REPORT_KEPT_MS = 90 * 86_400_000
 """How long a rewind is kept after it has started. A preview is kept for `KEPT_MS`."""
@@ -96,7 +99,7 @@ class RewindStore(LeasedActions):
             return self._read(db, rewind_id, now_ms)
 
     def _read(self, db: Reader, rewind_id: str, now_ms: int) -> Change:
-        sql = "SELECT value, run, holder FROM shared_rewinds WHERE id = ? AND expires_at_ms > ?"
+        sql = "SELECT value, run, holder FROM shared_rewinds WHERE id = ? AND members >= 0 AND expires_at_ms > ?"
         if not rewind_id.isprintable() or not (found := db.all(sql, rewind_id, now_ms)):
             raise UnknownBulk(
                 f"there is no rewind {rewind_id[:100]!r}. A preview is kept for a day, and a report for 90 days. "
@@ -130,6 +133,36 @@ class RewindStore(LeasedActions):
                 row = single.id, text, -1, "-", "", 0, at_ms + KEPT_MS, at_ms, at_ms
                 db.insert("shared_rewinds", [row], replacing("id", "value, expires_at_ms, started_at_ms"))
         return why
+
+    def restore(self, now_ms: int, *, with_singles: bool) -> None:
+        """Add the rollbacks that only the audit trail knows. All but interrupted rewinds are stored as single ones."""
+        columns = f"{', '.join(AuditRow._fields)} FROM audit WHERE outcome != '{IGNORED}' AND at_ms > ?"
+        with self._database.writing() as db:
+            db.lock(_STARTING)
+            is_lost = "bulk_id LIKE ? AND bulk_id NOT IN (SELECT id FROM shared_rewinds WHERE members >= 0)"
+            sql = f"SELECT bulk_id, {columns} AND {is_lost} ORDER BY at_ms, run"
+            rows = db.all(sql, now_ms - REPORT_KEPT_MS, f"{ROLLBACK_PREFIX}%")
+            if with_singles:
+                known_from_ms = db.one("SELECT min(created_at_ms) FROM shared_rewinds WHERE run != ''") or now_ms
+                sql = f"SELECT identity, {columns} AND at_ms < ? AND bulk_id = '' AND action = 'undo'"
+                rows += db.all(sql, now_ms - KEPT_MS, known_from_ms)
+            lost: dict[str, list[AuditRow]] = {}
+            for name, *values in rows:
+                lost.setdefault(name, []).append(AuditRow(*values))
+            for name, entries in lost.items():
+                rewind = recover(name, entries)
+                text = self._json.encode(rewind, "rewind", name)
+                run = self._json.encode(Run(rewind.started_by, ""), "run", name)
+                members, kept_ms = (0, REPORT_KEPT_MS) if rewind.is_interrupted else (-1, KEPT_MS)
+                at_ms = rewind.started_at_ms
+                row = name, text, members, run, "", 0, at_ms + kept_ms, rewind.created_at_ms, at_ms
+                db.insert("shared_rewinds", [row], replacing("id", "value, members, expires_at_ms"))
+
+    def is_requested_by_another(self, rewind_id: str, member: Member) -> bool:
+        """Return whether the audit trail has another rewind's request to roll a member back."""
+        sql = "SELECT 1 FROM audit WHERE workflow_id = ? AND run = ? AND action = 'undo' AND bulk_id NOT IN ('', ?)"
+        with self._database.reading() as db:
+            return bool(db.all(sql, member.workflow_id, member.workflow_offset, rewind_id))
 
     def _list(self, db: Reader, condition: str, at_ms: int) -> list[Rewind]:
         rows = db.all(f"SELECT id, value FROM shared_rewinds WHERE {condition}", at_ms)

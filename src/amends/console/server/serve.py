@@ -56,6 +56,7 @@ def serve(settings: ConsoleSettings, kafka: KafkaSettings, *, rebuild: bool = Fa
             store.clear()
         ledger = stack.enter_context(closing(KafkaLedger(kafka)))
         services = Services(settings, kafka, store, ledger, advisor, secret=secret)
+        services.rewinds.awaits_audit = True
         app = create_app(services, signing=signing, secret=secret)
         options = {"log_config": None, "log_level": "warning", "ws": "none", **UVICORN_OPTIONS}
         server = uvicorn.Server(uvicorn.Config(app, timeout_graceful_shutdown=SHUTDOWN_S, **options))

@@ -10,6 +10,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TypeVar
 
+from amends.common.config.dev_server import CONSOLE_FILE
 from amends.common.config.loader import names_installation
 from amends.gateway.settings import USUAL_PORT as GATEWAY_PORT
 from amends.kafka.client.options import logger as client_logger
@@ -94,6 +95,7 @@ def run(
         try:
             _retry(lambda: supervisor.start(chosen), give_up_at, signals)
             say(f"Gateway: {gateway['url']} (its token is in {project.folder / GATEWAY_FILE})")
+            (project.folder / CONSOLE_FILE).write_text(f"http://127.0.0.1:{chosen}" if chosen else "", "utf-8")
             with project.ready(gateway):
                 say(f"Running: {', '.join(supervisor.running)}. Kafka: {installation.kafka.bootstrap_servers}")
                 say("\nReady. Agents and commands in this directory or below need no variables. Press Ctrl-C to stop.")

@@ -11,6 +11,7 @@ from tests.support.rewind_bench import RewindBench
 
 from amends.console.auth.tokens import StoredToken, edit_tokens, hash_token, read_tokens
 from amends.console.decisions.model import Action, ActionRequest, Target
+from amends.console.decisions.planning.plan import Conflict
 from amends.console.server.app import create_app
 from amends.console.server.upkeep import _audit_tokens
 from amends.console.store import AuditQuery, Store
@@ -119,7 +120,11 @@ def test_accepting_a_loss_counts_against_the_limit_and_keeps_a_policys_second_pe
     waiting = bench.rewind(service, preview, accept_irreversible=True)
     assert (preview.second_person, waiting.status) == ("", "needs-second")
     assert "Rewinds that wait for a second operator" in text_of(bench, "/approvals")
-    assert bench.rewind(service, preview, "bob").accepts_irreversible
+    with pytest.raises(Conflict, match="and you have not"):
+        bench.rewind(service, preview, "bob")
+    assert bench.decisions() == []
+    assert 'name="accept" value="true">' in read_page(bench.store, f"/rewinds/{preview.id}")
+    assert bench.rewind(service, preview, "bob", accept_irreversible=True).accepts_irreversible
     assert [each.kind for each in bench.open_incidents()] == ["irreversible"]
 
 

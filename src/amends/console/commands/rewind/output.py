@@ -26,7 +26,8 @@ def describe_selection(rewind: Rewind) -> str:
         "started from {} UTC": since,
         "started before {} UTC": before,
     }
-    return ", ".join(text.format(value) for text, value in parts.items() if value) or "the whole ledger"
+    default = "not recorded" if rewind.is_interrupted else "the whole ledger"
+    return ", ".join(text.format(value) for text, value in parts.items() if value) or default
 
 
 def describe_progress(rewind: Rewind) -> str:
@@ -87,7 +88,9 @@ def show_rewind(rewinds: Rewinds, rewind: Rewind, kafka: str | None, console_url
             ("needs two people", "" if rewind.started_at_ms else rewind.second_person),
         ]
     )
-    if rewind.started_at_ms:
+    if rewind.is_interrupted:
+        show_fields([("requested", format_amounts(rewind.begun.amounts))])
+    elif rewind.started_at_ms:
         title = f"Undone: {describe_totals(rewind.undone)}. Still in effect: {describe_totals(rewind.remaining)}"
         show_tools(title, rewind.results, fate_column="outcome")
         for status in (MemberStatus.STUCK, MemberStatus.NEEDS_CHECK, MemberStatus.PARTLY_UNDONE):
@@ -127,12 +130,15 @@ def _show_reach(rewinds: Rewinds, rewind: Rewind, kafka: str | None) -> None:
 
 def show_next_commands(rewind: Rewind, kafka: str | None, console_url: str) -> None:
     report = ("Save the report", "report", "--output report.csv")
+    terms = "--accept-irreversible" if rewind.accepts_irreversible else ""
     steps = {
         RewindStatus.PREVIEW: [("Leave some out", "leave-out", "WORKFLOW..."), ("Start it", "start", "--reason TEXT")],
-        RewindStatus.NEEDS_SECOND: [("The second operator runs", "start", ""), ("Withdraw it", "stop", "")],
+        RewindStatus.NEEDS_SECOND: [("The second operator runs", "start", terms), ("Withdraw it", "stop", "")],
         RewindStatus.RUNNING: [("Follow it", "follow", ""), ("Pause it", "pause", "")],
         RewindStatus.PAUSED: [("Continue it", "continue", ""), ("End it here", "stop", "")],
     }.get(rewind.status, [report])
+    if rewind.is_interrupted:
+        steps = [("Dismiss it", "stop", "")]
     for label, command, options in steps if rewind.count else ():
         show_text(f"{label}: {follow_up(f'rewind {command}', rewind.id, kafka)} {options}".rstrip())
     if rewind.status is RewindStatus.NEEDS_SECOND:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 import typer
 
@@ -165,8 +166,9 @@ class RewindSession:
 @contextmanager
 def open_session(kafka: str | None, *, as_json: bool = False) -> Iterator[RewindSession]:
     """Yield a session. The refusals of a local service end the command as those of a console do."""
+    has_local_rewinds = any(Path(".amends").glob("rewinds-*.db"))
     try:
-        with open_backend(kafka) as backend, backend.open_rewinds() as rewinds:
+        with open_backend(kafka, dev_console=not has_local_rewinds) as backend, backend.open_rewinds() as rewinds:
             yield RewindSession(backend, rewinds, kafka, as_json)
     except Refused as refused:
         code = NOT_FOUND if isinstance(refused, UnknownBulk) else USAGE

@@ -38,6 +38,13 @@ class Notes(Struct):
     ignored_at_ms: int = 0
     problem: str = ""
 
+    @property
+    def source(self) -> str:
+        """What has been read to its end: the audit topic, only the ledger if the topic is unusable, or nothing yet."""
+        if self.published_to_ms:
+            return "topic"
+        return "ledger" if self.problem and self.ledger is not None else ""
+
 
 def read_notes(db: Reader) -> Notes:
     return json.decode(db.one("SELECT value FROM meta WHERE name = ?", _NAME) or "{}", type=Notes)

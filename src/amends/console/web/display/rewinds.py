@@ -56,6 +56,8 @@ def describe_selection(rewind: Rewind) -> str:
     parts = [f"{name} {shorten(value, 60)}" for name in names if (value := getattr(rewind.selection, name))]
     if rewind.ids_count:
         parts.append(format_count(rewind.ids_count, "listed id"))
+    if rewind.is_interrupted and rewind.selection.since_ms is None:
+        parts.append("selection not fully recorded")
     return capitalize(" · ".join(parts) or "all agents")
 
 
