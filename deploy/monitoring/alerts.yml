@@ -12,9 +12,9 @@ groups:
       - alert: AmendsIncidentsOpen
         expr: >-
           max without (instance, pod, job, container, endpoint, app_kubernetes_io_component) (
-            amends_incidents_open{kind!~"approval|paused|breaker_open|child_waits"}
+            amends_incidents_open{kind!~"approval|paused|blocked|breaker_open|child_waits"}
             or sum without (partition) (max without (instance, pod) (
-              last_over_time(amends_processor_incidents_open{kind!~"approval|paused|breaker_open|child_waits"}[3m])
+              last_over_time(amends_processor_incidents_open{kind!~"approval|paused|blocked|breaker_open|child_waits"}[3m])
             ))
           ) > 0
         for: 1m
@@ -33,8 +33,8 @@ groups:
       - alert: AmendsIncidentOld
         expr: >-
           max without (instance, pod, job, container, endpoint, app_kubernetes_io_component) (
-            amends_incident_oldest_age_seconds{kind!~"approval|paused"}
-            or max without (partition) (last_over_time(amends_processor_incident_oldest_age_seconds{kind!~"approval|paused"}[3m]))
+            amends_incident_oldest_age_seconds{kind!~"approval|paused|blocked"}
+            or max without (partition) (last_over_time(amends_processor_incident_oldest_age_seconds{kind!~"approval|paused|blocked"}[3m]))
           ) > 3600
           unless ignoring (tool, lane) max without (instance, pod, job, container, endpoint, app_kubernetes_io_component) (
             min_over_time(amends_parents_stalled[15m])

@@ -65,7 +65,7 @@ class Installation:
         )
         stack.callback(undos.kill)
         health = free_port()
-        self.processes.amends("processor", "processor", f"--health-port={health}")
+        self.processor = self.processes.amends("processor", "processor", f"--health-port={health}")
         self.processes.amends("compensator", "compensator", "--lane=default")
         self.spare = self.start_gateway("spare")
         eventually(lambda: answers(route) and answers(health))

@@ -6,7 +6,7 @@ import re
 from enum import StrEnum
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Self
+from typing import Annotated, Self
 from urllib.parse import urlsplit
 
 from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
@@ -75,6 +75,8 @@ class AccessSettings(Section):
     """The groups whose members are approvers."""
     admin_groups: tuple[str, ...] = ()
     """The groups whose members are admins."""
+    group_lanes: dict[str, Annotated[tuple[str, ...], Field(min_length=1)]] = Field(default_factory=dict)
+    """The lanes to which a group's role is limited: `{"billing-ops": ["payments"]}`. Other groups act in all lanes."""
     default_role: Role | None = None
     """The role of an OIDC or proxy user who has no other. If unset, such a user is refused."""
 
@@ -145,6 +147,11 @@ class AccessSettings(Section):
                 "proxy_addresses",
                 "proxy_secret",
             )
+        named = {*self.viewer_groups, *self.operator_groups, *self.approver_groups, *self.admin_groups} or set(Role)
+        if unknown := sorted(self.group_lanes.keys() - named):  # a misspelt group would stay unlimited
+            raise SettingsMisfit(f"the group {unknown[0]!r} has no role", "group_lanes", "operator_groups")
+        if self.group_lanes and not self.has_login:
+            raise SettingsMisfit("it has no effect without a login", "group_lanes")
         return self
 
     @property

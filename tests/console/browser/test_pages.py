@@ -17,7 +17,7 @@ from amends.producers import workflow
 
 HOSTILE = '<img src=x onerror=alert(1)><script>alert(2)</script>"\x1b[31m\u202e'
 SPELT = '<img src=x onerror=alert(1)><script>alert(2)</script>"\\x1b[31m\\u202e'
-LISTS = ["/", "/workflows", "/incidents", "/approvals", "/dead-letters", "/lanes", "/audit", "/runbook"]
+LISTS = ["/", "/workflows", "/incidents", "/approvals", "/dead-letters", "/lanes", "/blocks", "/audit", "/runbook"]
 
 
 @pytest.fixture(scope="module")

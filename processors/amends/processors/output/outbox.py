@@ -41,7 +41,7 @@ from amends.schemas.commands import (
     UndoCommand,
 )
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import Carry, Resolution, Timeout
+from amends.schemas.facts import Carry, Resolution, Timeout, WorkflowEvent
 from amends.schemas.keys import archive_key, digest, incident_id
 from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
@@ -423,9 +423,9 @@ class Outbox:
 
     # --- writing ----------------------------------------------------------------------------------------------------
 
-    def timeout(self, timeout: Timeout, now_ms: int) -> OutputRecord:
-        """Return the ledger record for a Timeout, without queueing it."""
-        return self._build(self.config.topics.ledger, timeout, timeout.workflow_id, now_ms, self.partition)
+    def ledger_record(self, event: Timeout | WorkflowEvent, now_ms: int) -> OutputRecord:
+        """Return the ledger record for an event of the processor, without queueing it."""
+        return self._build(self.config.topics.ledger, event, event.workflow_id, now_ms, self.partition)
 
     def _send(
         self,

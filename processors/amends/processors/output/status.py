@@ -35,7 +35,7 @@ def status_signature(workflow: Workflow) -> StatusSignature:
         dead = len(workflow.abandoned)
         unwinding = _open_undos(workflow, dead) > 0
     return (
-        header.phase,
+        Phase.TURNED if header.refusal else header.phase,
         header.epoch,
         header.asked_offset,
         header.started_offset,
@@ -61,9 +61,9 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,
         epoch=header.epoch,
-        phase=header.phase,
+        phase=Phase.TURNED if header.refusal else header.phase,
         folded_to=header.folded_to,
-        story=summaries.workflow_report(workflow, reported),
+        story=header.refusal or summaries.workflow_report(workflow, reported),
         incidents_open=len(workflow.list_open_incidents()),
         agent_id=header.agent_id,
         started_at_ms=header.started_at_ms,

@@ -111,6 +111,9 @@ class EventApplier:
             self._apply_child_event(found, event, record)
         else:
             self._apply_to_run(found, event, record)
+        if found.started == record.offset and self._lanes is not None and self._lanes.pauses.active:
+            assert isinstance(event, WorkflowEvent)
+            self._lanes.refuse_if_blocked(workflow, event, record.appended_at_ms)
         return found
 
     def begin(self, record: LedgerRecord) -> Slot:

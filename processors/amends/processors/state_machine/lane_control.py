@@ -1,4 +1,4 @@
-"""The part of a partition's state machine that concerns whole lanes and tools: pauses and the health of lanes."""
+"""The part of a partition's state machine that concerns whole lanes, tools and agents: pauses, blocks and health."""
 
 from __future__ import annotations
 
@@ -20,9 +20,21 @@ from amends.processors.throttling.unreadable_commands import UnreadableCommands
 from amends.processors.throttling.unserved_lanes import UnservedLanes
 from amends.schemas.commands import Incident
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import CALLBACK, Carry, Fact, Party, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
+from amends.schemas.facts import (
+    CALLBACK,
+    Carry,
+    Fact,
+    Party,
+    Resolution,
+    StepEvent,
+    Timeout,
+    UndoEvent,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.keys import PAUSE_SNAPSHOT_KEY, breaker_reset_key
 from amends.schemas.rules.amounts import Money, money_attributes
+from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.incident_decisions import BREAKER_RESET_TOOL
 from amends.schemas.rules.lane_reports import (
     CHECKS,
@@ -35,7 +47,7 @@ from amends.schemas.rules.lane_reports import (
     lane_report_key,
     parse_check_report,
 )
-from amends.schemas.rules.operator_actions import INCIDENT_ID, Action, action_of, target_of
+from amends.schemas.rules.operator_actions import AGENT, INCIDENT_ID, SWITCHES, Action, action_of, target_of
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.signing.decisions import deciding_operator
 
@@ -101,11 +113,11 @@ class LaneControl:
         if action is Action.ACKNOWLEDGE:
             self.incidents.acknowledge(event.attributes.get(INCIDENT_ID, ""), by)
             self._outbox.close_partition_incident(event, by, offset, at_ms)
-        if target is None or action not in (Action.PAUSE, Action.RESUME, Action.REDRIVE):
+        if target is None or action not in (*SWITCHES, Action.REDRIVE):
             return
         if action is Action.REDRIVE:
             self._unreadable.close(target.name, by, at_ms)
-        elif not self.pauses.apply(event, target, offset, at_ms):
+        elif not self.pauses.apply(event, target, offset, at_ms) or target.kind == AGENT:
             return
         for slot, workflow in self._runs():
             if not workflow.outstanding and not workflow.unsure:
@@ -113,9 +125,28 @@ class LaneControl:
             self.replanned.append(slot)
             if action is Action.PAUSE:
                 for timeout in withdrawals(workflow, target, at_ms):
-                    self._outbox.add(self._outbox.timeout(timeout, at_ms))
+                    self._outbox.add(self._outbox.ledger_record(timeout, at_ms))
             elif slot.sent is not None:
                 slot.sent.commands.clear()
+
+    def refuse_if_blocked(self, workflow: Workflow, started: WorkflowEvent, at_ms: int) -> None:
+        """Refuse a run that has just begun, if an operator has blocked its agent."""
+        header = workflow.header
+        reason = self.pauses.find_refusal(started)
+        if not reason or header.observe:
+            return
+        workflow.put_header(replace(header, refusal=reason))
+        refusal = WorkflowEvent(
+            workflow_id=header.workflow_id,
+            epoch=header.epoch,
+            status=WorkflowStatus.FAILED,
+            workflow_offset=header.started_offset,
+            writer=Party.PROCESSOR,
+            reason=reason,
+            timestamp_ms=at_ms,
+            attributes={BLOCKED: "true"},
+        )
+        self._outbox.add(self._outbox.ledger_record(refusal, at_ms))
 
     def observe(self, slot: Slot, event: Fact, record: LedgerRecord) -> None:
         """Note a Timeout or a compensator's event that has been applied to a run."""
@@ -180,7 +211,7 @@ class LaneControl:
         """Yield the ledger records that are due: proposals of `lane_unserved` incidents, and snapshots of pauses."""
         self.checks.forget(now_ms)
         for timeout in self.unserved.proposals(folded_to, now_ms):
-            yield self._outbox.timeout(timeout, now_ms)
+            yield self._outbox.ledger_record(timeout, now_ms)
         for carry in self.pauses.snapshots(folded_to, now_ms):
             yield self._outbox.carry(carry, PAUSE_SNAPSHOT_KEY.decode())
 

@@ -417,7 +417,7 @@ class Partition:
                 again_ms = folded_time_ms + self._terms.timeout_again_ms(timer.lease_ms)
                 if not put_off(workflow, timer, again_ms):
                     sent.proposed[timer.name] = again_ms
-                made.append(self._outbox.timeout(build_timeout(workflow, timer), folded_time_ms))
+                made.append(self._outbox.ledger_record(build_timeout(workflow, timer), folded_time_ms))
             elif timer.name in before:
                 sent.proposed[timer.name] = before[timer.name]
         self._leases.set(slot, soonest_ms(workflow, self._idle_gaps, folded_time_ms, sent.proposed))

@@ -110,6 +110,7 @@ def downgrade_header(header: Header) -> Header:
         has_earlier_writers=False,
         child_skips="",
         if_unanswered="",
+        refusal="",
         tenant="",
     )
 

@@ -11,13 +11,13 @@ from dataclasses import replace
 
 from amends.processors.store.changelog import INCIDENT_PREFIX
 from amends.schemas.commands import Incident, IncidentState
-from amends.schemas.rules.incident_decisions import PAUSED_KIND
+from amends.schemas.rules.incident_decisions import BLOCKED_KIND, PAUSED_KIND
 from amends.schemas.rules.operator_actions import ACKNOWLEDGED_BY
 from amends.schemas.serialization.codec import decode_as, encode
 
 
 class SharedIncidents:
-    """Keeps the open incidents, and the closed `paused` ones, whose version orders later pauses."""
+    """Keeps the open incidents, and the closed ones of pauses and blocks, whose version orders later ones."""
 
     def __init__(self) -> None:
         self._latest: dict[str, Incident] = {}
@@ -49,7 +49,7 @@ class SharedIncidents:
         is_same = before is not None and is_open and before.opened_at_ms == incident.opened_at_ms
         if before is not None and is_same and (by := before.attributes.get(ACKNOWLEDGED_BY)):
             incident = replace(incident, attributes={**incident.attributes, ACKNOWLEDGED_BY: by})
-        if is_open or incident.kind == PAUSED_KIND:
+        if is_open or incident.kind in (PAUSED_KIND, BLOCKED_KIND):
             self._latest[name] = incident
         self._changed[name] = None
         self.unsent.append(incident)

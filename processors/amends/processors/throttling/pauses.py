@@ -5,6 +5,7 @@
 - Commands that are already in the lane are withdrawn with a Timeout that the processor ignores and that fails the
   compensator's ownership check. A running attempt finishes, and a queued probe, which has no effect, may still run.
 - A long pause is snapshotted to the ledger, like a long workflow, so that a rebuild finds it after the retention.
+- The block of an agent is kept in the same way (`schemas.rules.blocks`).
 """
 
 from __future__ import annotations
@@ -20,10 +21,12 @@ from amends.processors.output.summaries import what_to_do
 from amends.processors.store.shared_incidents import SharedIncidents
 from amends.schemas.commands import Command, Incident, IncidentState, UndoCommand
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Resolution, Timeout, TimeoutKind
-from amends.schemas.rules.incident_decisions import PAUSED_KIND
+from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Resolution, Timeout, TimeoutKind, WorkflowEvent
+from amends.schemas.rules.amounts import RELEASE, TENANT
+from amends.schemas.rules.blocks import list_matching_blocks
+from amends.schemas.rules.incident_decisions import BLOCKED_KIND, PAUSED_KIND
 from amends.schemas.rules.lane_reports import NEVER_ARMED, WITHDRAWN
-from amends.schemas.rules.operator_actions import LANE, PAUSED_BY, TARGET, TARGET_KIND, TOOL, Target, target_of
+from amends.schemas.rules.operator_actions import AGENT, LANE, PAUSED_BY, TARGET, TARGET_KIND, TOOL, Target, target_of
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as, encode
 from amends.schemas.text import escape_line
 
@@ -54,12 +57,23 @@ class Pauses:
         else:
             self.active.pop(target, None)
             ended = replace(before or incident, version=version, folded_to=offset)
-            self._incidents.close(ended, f"{target.kind} {target.name} has been resumed", by, at_ms)
+            lifted = "unblocked" if target.kind == AGENT else "resumed"
+            self._incidents.close(ended, f"{target.kind} {target.name} has been {lifted}", by, at_ms)
         return True
 
     def holds(self, lane: str, tool: str) -> bool:
         """Whether the lane or the tool is paused."""
         return (LANE, lane) in self.active or (TOOL, tool) in self.active
+
+    def find_refusal(self, started: WorkflowEvent) -> str:
+        """Return the summary of a block that applies to a new workflow, or ""."""
+        labels = started.attributes
+        for name in list_matching_blocks(started.agent_id, labels.get(RELEASE, ""), labels.get(TENANT, "")):
+            target = Target(AGENT, name)
+            incident = self._incidents.get(target.incident_id) if target in self.active else None
+            if incident is not None:
+                return incident.summary
+        return ""
 
     def admit(self, commands: Sequence[Command]) -> list[Command]:
         """Return the commands that no pause holds back. A batch ends before its first paused undo."""
@@ -76,15 +90,20 @@ class Pauses:
 
     def _build_incident(self, target: Target, version: int, by: str, reason: str, offset: int, at_ms: int) -> Incident:
         subject = f"{target.kind} {target.name}"
+        why = escape_line(reason) or "no reason given"
+        summary = f"{subject} is {target.incident_kind} by {escape_line(by)}"
+        effect = "No undo, probe or re-send starts for it. Agents can still make calls, and undo windows keep closing."
+        if target.kind == AGENT:
+            summary += f": {why}"  # the agent's error quotes it
+            effect = "Its new workflows are refused."
         return Incident(
             incident_id=target.incident_id,
-            kind=PAUSED_KIND,
+            kind=target.incident_kind,
             state=IncidentState.OPEN,
             version=version,
-            summary=f"{subject} is paused by {escape_line(by)}",
-            detail=f"{escape_line(by)} paused {subject}: {escape_line(reason) or 'no reason given'}. No undo, probe or "
-            "re-send starts for it. Agents can still make calls, and undo windows keep closing.\n"
-            f"To do: {what_to_do(PAUSED_KIND)}",
+            summary=summary,
+            detail=f"{escape_line(by)} {target.incident_kind} {subject}: {why}. {effect}\n"
+            f"To do: {what_to_do(target.incident_kind)}",
             tool_name=target.name if target.kind == TOOL else "",
             lane=target.name if target.kind == LANE else "",
             partition=self._partition,
@@ -106,7 +125,7 @@ class Pauses:
             if incident.folded_to <= folded_to <= as_of and self._incidents.get(incident.incident_id) is None:
                 self._incidents.put(incident)
         self._recalled = []
-        for incident in self._incidents.open_of_kind(PAUSED_KIND):
+        for incident in self._incidents.open_of_kind(PAUSED_KIND) + self._incidents.open_of_kind(BLOCKED_KIND):
             if (target := target_of(incident)) is not None:
                 self.active[target] = incident.opened_at_ms
 
@@ -159,6 +178,6 @@ def _unpack(carry: Carry) -> Incident | None:
     with suppress(UnreadableRecord):
         incident = decode_as(Incident, carry.state)
         target = target_of(incident)
-        if target is not None and (incident.kind, incident.incident_id) == (PAUSED_KIND, target.incident_id):
+        if target is not None and (incident.kind, incident.incident_id) == (target.incident_kind, target.incident_id):
             return incident if incident.version % 2 and 0 < incident.version < _VERSION_MAX else None
     return None

@@ -56,6 +56,7 @@ from amends.schemas.facts import (
 from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import RESOLVE
 from amends.schemas.rules.amounts import TENANT
+from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.late_requests import REPLIES_WITHIN
 from amends.schemas.rules.lookups import CHILD_SKIPS, CHILD_SKIPS_CHARACTERS_MAX
 from amends.schemas.rules.operator_actions import EARLIER_WRITERS
@@ -94,7 +95,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             started_at_ms=at_ms,
             phase=Phase.RUNNING,
             agent_id=truncate_text(event.agent_id),
-            tenant=truncate_text(event.attributes.get(TENANT, "")),
+            tenant=truncate_text(event.attributes[TENANT]) if TENANT in event.attributes else "",
             instance=truncate_text(event.instance),
             scope=truncate_text(event.attributes.get(SCOPE, "")),
             lease_ms=event.lease_ms or DEFAULT_WORKFLOW_LEASE_MS,
@@ -153,6 +154,9 @@ def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
 
 def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Apply any WorkflowEvent other than STARTED."""
+    if BLOCKED in event.attributes:
+        _apply_refusal(workflow, event, offset, at_ms)
+        return
     if event.status is WorkflowStatus.HEARTBEAT and event.lease_ms and workflow.header.armed_offset == offset:
         at_least_ms = workflow.header.lease_ms if failure_detection.is_from_other_scope(workflow.header, event) else 0
         workflow.put_header(replace(workflow.header, lease_ms=max(event.lease_ms, at_least_ms)))
@@ -224,6 +228,13 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.with_incident("failed_after_success", f"it had succeeded; then {reason}", offset, at_ms)
         case Action.NOTHING:
             pass
+
+
+def _apply_refusal(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
+    """End a workflow that a block has refused, whatever its policy. It has steps only if its writer did not wait."""
+    workflow.put_header(replace(workflow.header, refusal=""))
+    if workflow.header.phase is Phase.RUNNING and not workflow.steps:
+        rollback.start_rollback(workflow, truncate_text(event.reason), offset, at_ms)
 
 
 def _waits_for_its_plan(event: WorkflowEvent) -> bool:

@@ -19,6 +19,8 @@ BREAKER_OPEN = "breaker_open"
 """The kind of the incident for a tool whose circuit breaker is open in any partition."""
 PAUSED_KIND = "paused"
 """The kind of the incident that is open while an operator has paused a tool or lane."""
+BLOCKED_KIND = "blocked"
+"""The kind of the incident that is open while an operator has blocked an agent."""
 LANE_UNSERVED = "lane_unserved"
 """The kind of the incident for a lane whose commands no compensator picks up, or has the handler for."""
 UNREADABLE_COMMAND = "unreadable_command"
@@ -36,7 +38,9 @@ UNDO_WITHHELD = "undo_withheld"
 UNDO_ANYWAY = "undo-anyway"
 """The command-line name of a forced `retry`."""
 
-SHARED_KINDS = frozenset({BREAKER_OPEN, PAUSED_KIND, LANE_UNSERVED, UNREADABLE_COMMAND, UNDO_CHECK_FAILED})
+SHARED_KINDS = frozenset(
+    {BREAKER_OPEN, PAUSED_KIND, BLOCKED_KIND, LANE_UNSERVED, UNREADABLE_COMMAND, UNDO_CHECK_FAILED}
+)
 """The kinds that every partition reports under one incident id. Such an incident is open while any report is."""
 
 DECISIONS: Mapping[str, tuple[Decision, ...]] = MappingProxyType(

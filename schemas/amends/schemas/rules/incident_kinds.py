@@ -115,6 +115,13 @@ _KINDS = {
         check="Read who paused it and why.",
         press="Press `resume` once the reason is gone.",
     ),
+    "blocked": IncidentKind(
+        title="An operator has blocked an agent",
+        happened="An operator blocked an agent, or one release or tenant of it, so its new workflows are refused.",
+        at_stake="The agent does no new work. Workflows that had already begun go on, and nothing has been undone.",
+        check="Read who blocked it and why.",
+        press="Press `unblock` once the reason is gone.",
+    ),
     "unverified_decision": IncidentKind(
         title="A decision had no valid signature",
         happened="A decision in the ledger was unsigned, forged or a copy. It was ignored and had no effect.",

@@ -9,6 +9,7 @@ of 0.2.0 therefore skip it instead of dead-lettering it.
 - `redrive` of an abandoned undo is a `retry` of the incident version that the dead letter names. For a lane, it causes
   fresh commands, computed from state. An unreadable ledger record cannot be redriven.
 - `pause` and `resume` hold and release a tool or lane. Undo windows, `retry_within` and key lifetimes keep running.
+- `block` and `unblock` are the pause and resume of an agent. See `blocks`.
 - `acknowledge` has the open incident published again with `acknowledged_by`. One that reports an ignored decision, or
   an unreadable record of no workflow, closes.
 
@@ -23,7 +24,13 @@ from typing import NamedTuple
 from amends.schemas.commands import DeadLetter, Incident, IncidentState
 from amends.schemas.facts import Decision, Fact, Party, Resolution, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import breaker_reset_key, incident_id, record_key
-from amends.schemas.rules.incident_decisions import BREAKER_RESET_TOOL, PAUSED_KIND, UNVERIFIED_DECISION, decision_word
+from amends.schemas.rules.incident_decisions import (
+    BLOCKED_KIND,
+    BREAKER_RESET_TOOL,
+    PAUSED_KIND,
+    UNVERIFIED_DECISION,
+    decision_word,
+)
 
 ACTION = "action"
 """Attribute of a `Resolution`: an `Action` value."""
@@ -53,6 +60,7 @@ PAUSED_BY = "paused_by"
 """Attribute of a `paused` incident: the operator."""
 
 TOOL, LANE = "tool", "lane"
+AGENT = "agent"
 TARGET_CHARACTERS_MAX = 256
 _NO_VERSION = -1
 """Matches no undo, so a processor that does not know the action ignores it."""
@@ -71,21 +79,28 @@ class Action(StrEnum):
     RESUME = "resume"
     REDRIVE = "redrive"
     ACKNOWLEDGE = "acknowledge"
+    BLOCK = "block"
+    UNBLOCK = "unblock"
 
 
+SWITCHES = frozenset({Action.PAUSE, Action.RESUME, Action.BLOCK, Action.UNBLOCK})
 _ACTIONS = {action.value: action for action in Action}
 
 
 class Target(NamedTuple):
-    """The tool or lane that is paused."""
+    """The tool or lane that is paused, or the agent that is blocked."""
 
     kind: str
     name: str
 
     @property
+    def incident_kind(self) -> str:
+        return BLOCKED_KIND if self.kind == AGENT else PAUSED_KIND
+
+    @property
     def incident_id(self) -> str:
-        """The id of its `paused` incident."""
-        return incident_id("", -1, PAUSED_KIND, f"{self.kind}:{self.name}")
+        """The id of its `paused` or `blocked` incident."""
+        return incident_id("", -1, self.incident_kind, f"{self.kind}:{self.name}")
 
 
 def action_of(event: Fact | None) -> Action | None:
@@ -147,7 +162,7 @@ def build_retry_now(
 
 
 def build_pause(target: Target, seen_version: int, *, by: str, reason: str, now_ms: int) -> Resolution:
-    """Build a pause. Pauses have odd versions and resumes even ones, and the highest version holds.
+    """Build a pause or a block. Pauses have odd versions and resumes even ones, and the highest version holds.
 
     Args:
         seen_version: The version of the target's `paused` incident, open or closed, or 0 if it has none.
@@ -155,12 +170,14 @@ def build_pause(target: Target, seen_version: int, *, by: str, reason: str, now_
     Raises:
         ValueError: The target is not a valid tool or lane.
     """
-    return _on_target(Action.PAUSE, target, seen_version | 1, by, reason, now_ms)
+    action = Action.BLOCK if target.kind == AGENT else Action.PAUSE
+    return _on_target(action, target, seen_version | 1, by, reason, now_ms)
 
 
 def build_resume(target: Target, seen_version: int, *, by: str, reason: str, now_ms: int) -> Resolution:
     """Build a resume, which ends the pause that the operator saw and no later one. See `build_pause`."""
-    return _on_target(Action.RESUME, target, seen_version + seen_version % 2, by, reason, now_ms)
+    action = Action.UNBLOCK if target.kind == AGENT else Action.RESUME
+    return _on_target(action, target, seen_version + seen_version % 2, by, reason, now_ms)
 
 
 def build_redrive(letter: DeadLetter, incident: Incident, *, by: str, reason: str, now_ms: int) -> Resolution:
@@ -228,13 +245,17 @@ def closes_when_acknowledged(incident: Incident) -> bool:
 
 
 def _is_valid(target: Target) -> bool:
-    return target.kind in (TOOL, LANE) and 0 < len(target.name) <= TARGET_CHARACTERS_MAX and target.name.isprintable()
+    return (
+        target.kind in (TOOL, LANE, AGENT)
+        and 0 < len(target.name) <= TARGET_CHARACTERS_MAX
+        and target.name.isprintable()
+    )
 
 
 def _on_target(action: Action, target: Target, version: int | None, by: str, reason: str, now_ms: int) -> Resolution:
     if not _is_valid(target):
         raise ValueError(
-            f"cannot {action.value} {target.kind} {target.name[:TARGET_CHARACTERS_MAX]!r}: give a tool or lane name of "
+            f"cannot {action.value} {target.kind} {target.name[:TARGET_CHARACTERS_MAX]!r}: give a name of "
             f"1 to {TARGET_CHARACTERS_MAX} printable characters"
         )
     attributes = {TARGET_KIND: target.kind, TARGET: target.name}

@@ -195,7 +195,8 @@ class _Translation:
         self._new_values, self._attributes = _since(version, NEW_WORDS), _since(version, NEW_ATTRIBUTES)
         self._is_before_0_3 = _number(version) < [0, 3]
         self._is_before_0_4 = _number(version) < [0, 4]
-        self._omitted = LATE_REQUEST_ATTRIBUTES if _number(version) < [0, 6] else frozenset[str]()
+        self._is_before_0_6 = _number(version) < [0, 6]
+        self._omitted = LATE_REQUEST_ATTRIBUTES if self._is_before_0_6 else frozenset[str]()
         schemas = released(version)
         self._fields: dict[str, frozenset[str]] = {}
         for schema in schemas.values():
@@ -214,6 +215,8 @@ class _Translation:
         name = type(record).__name__
         if name not in self._schemas:
             raise NewerThanRelease(f"a {name} is a record that release {self._version} does not know")
+        if self._is_before_0_6 and isinstance(record, Resolution) and action_of(record) is Action.BLOCK:
+            raise self._newer("the action block")  # an older processor would skip it
         record = _without_origin(record) if self._is_before_0_4 else record
         converted = self._convert(self._as_in_0_2(record) if self._is_before_0_3 else record, name)
         body = BytesIO()

@@ -9,9 +9,10 @@ from fastapi import APIRouter, Query, Request
 from pydantic import ConfigDict, Field, with_config
 
 from amends.console.api.errors import ApiError, ApiRoute
+from amends.console.api.lane_roles import limit_option, permission_for
 from amends.console.api.queries import Read, current_state
 from amends.console.api.services import Console
-from amends.console.auth.identity import Identity, Permission
+from amends.console.auth.identity import Identity
 from amends.console.auth.rules import Actor, Operator, Viewer
 from amends.console.client.messages import ActionBatch, BulkPreview, BulkRun, Reply
 from amends.console.decisions.model import (
@@ -23,7 +24,6 @@ from amends.console.decisions.model import (
     Outcome,
     Target,
 )
-from amends.console.decisions.planning.action_table import ACTIONS
 
 router = APIRouter(route_class=ApiRoute, tags=["actions"])
 
@@ -53,7 +53,7 @@ class SingleAction(ActionRequest):
 
 def require_role(who: Identity, action: Action) -> None:
     """Answer 403 unless the user's role allows the action."""
-    who.require(Permission.APPROVE if ACTIONS[action].role == "approver" else Permission.OPERATE)
+    who.require(permission_for(action))
 
 
 @router.get("/actions")
@@ -62,7 +62,8 @@ def list_options(
 ) -> Reply[list[ActionOption]]:
     """List the actions that are possible now, best first, each with its consequence and its risk."""
     state = query.state(console)
-    return Reply(state=state, data=console.actions.options(query.target, query.id, who.acting_name(query.by)))
+    options = console.actions.options(query.target, query.id, who.acting_name(query.by))
+    return Reply(state=state, data=[limit_option(console, who, each) for each in options])
 
 
 @router.post("/actions")
@@ -72,6 +73,8 @@ def perform_action(console: Console, who: Actor, body: SingleAction) -> Reply[Ac
     With `version`, the action applies only if its subject has not changed; otherwise the status is 409. An action that
     has a risk, such as undoing a call twice, is refused with 422 unless `accept_risk` is set. The status 503 means
     that nothing was written, and 504 that Kafka did not acknowledge the write.
+
+    `block` and `unblock` take the target `agent`, with an id such as `shopper` or `shopper, release v2, tenant acme`.
     """
     require_role(who, body.action)
     request = ActionRequest(**{field.name: getattr(body, field.name) for field in fields(ActionRequest)})

@@ -39,6 +39,7 @@ from starlette.exceptions import HTTPException
 
 from amends.console.api import actions, advice, holders, incidents, overview, reports, rewinds, workflows
 from amends.console.api.errors import RESPONSES, ApiError
+from amends.console.api.lane_roles import require_own_lanes
 from amends.console.auth.identity import Permission
 from amends.console.auth.rules import requires
 from amends.console.client.messages import PREFIX
@@ -56,6 +57,7 @@ Read the state of workflows and incidents, and act on them.
 
 def install_api(app: FastAPI) -> None:
     """Add the routes under `/api/v1`. Call this after the pages have added their error handlers."""
+    app.state.require_own_lanes = require_own_lanes
     # This only describes the token in the document. The login middleware checks it.
     bearer = HTTPBearer(scheme_name="token", description="A token from `amends tokens create`.", auto_error=False)
     for part in (overview, workflows, holders, incidents, actions, rewinds, advice, reports):

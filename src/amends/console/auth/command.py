@@ -43,6 +43,7 @@ def create(
     ] = None,
     file: File = None,
     as_json: AsJson = False,
+    lanes: Annotated[list[str] | None, typer.Option("--lane", help="Act only in this lane. May be repeated.")] = None,
 ) -> None:
     """Create a token and print it once. The file keeps only its hash."""
     if not re.fullmatch(NAME_PATTERN, name) or name.lower() == LOGIN_NAME:
@@ -55,6 +56,7 @@ def create(
     token = StoredToken(
         name=name,
         roles=tuple(dict.fromkeys(roles)),
+        lanes=tuple(lanes or ()),
         sha256=hash_token(secret),
         created_at_ms=now_ms,
         expires_at_ms=None if valid_for is None else now_ms + _parse_lifetime_ms(valid_for),
@@ -80,7 +82,7 @@ def list_tokens(file: File = None, as_json: AsJson = False) -> None:
     rows = [
         (
             token.name,
-            ", ".join(token.roles),
+            ", ".join(token.roles) + (f" in {', '.join(token.lanes)}" if token.lanes else ""),
             format_timestamp(token.created_at_ms),
             "never" if token.expires_at_ms is None else format_timestamp(token.expires_at_ms),
         )

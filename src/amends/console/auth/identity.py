@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Literal
@@ -52,6 +52,7 @@ class Identity:
     method: Method
     session_id: str = field(default="", repr=False)  # set if a session cookie authenticated the request
     token_digest: str = field(default="", repr=False)  # set if the caller has shown a token of the tokens file
+    lanes: dict[Permission, tuple[str, ...]] = field(default_factory=dict, hash=False)  # of each limited permission
 
     def may(self, permission: Permission) -> bool:
         return not self.roles.isdisjoint(GRANTED_TO[permission])
@@ -64,6 +65,19 @@ class Identity:
                 f"This needs the role {' or '.join(needed)}, and {self.name} is {' and '.join(sorted(self.roles))}. "
                 "Nothing was changed."
             )
+
+    def require_lanes(self, permission: Permission, lanes: Collection[str]) -> None:
+        """Raise `AccessDenied` unless a limited permission covers all of a subject's lanes. "" stands for no lane."""
+        others = {lane for lane in lanes or [""] if not lane or lane not in self.lanes[permission]}
+        if not others:
+            return
+        subject = f"the lane {', '.join(sorted(others))}"
+        if "" in others:
+            subject = "an agent, a running workflow or something without a known lane"
+        raise AccessDenied(
+            f"{self.name} may act only in the lane {', '.join(self.lanes[permission])}, and this concerns {subject}. "
+            "Ask a colleague whose role covers it."
+        )
 
     def acting_name(self, claimed: str | None = None) -> str:
         """Return the name to record for a decision. A claimed name counts only if the console has no login."""
@@ -85,11 +99,34 @@ def build_person(name: str, groups: Iterable[str], method: Method, settings: Acc
     if not roles:
         log.warning("refused %r, because none of these groups has a role: %.1000r", name, groups)
         raise AccessDenied(f"{name} has no role in this console. Ask its administrator for one.")
-    return Identity(name, roles, method)
+    return Identity(name, roles, method, lanes=map_lanes(groups, settings))
+
+
+def map_lanes(groups: Iterable[str], settings: AccessSettings) -> dict[Permission, tuple[str, ...]]:
+    """Return the lanes of each permission that only limited groups grant."""
+    held = _spell_groups(groups)
+    members = _list_members(settings)
+    limited = {}
+    for permission in (Permission.OPERATE, Permission.APPROVE):
+        granting = held & {group for role in GRANTED_TO[permission] for group in members[role]}
+        if granting and granting <= settings.group_lanes.keys():
+            limited[permission] = tuple(sorted({lane for group in granting for lane in settings.group_lanes[group]}))
+    return limited
 
 
 def map_roles(groups: Iterable[str], settings: AccessSettings) -> frozenset[Role]:
     """Return the roles that these groups grant, or else the default role."""
+    held = _spell_groups(groups)
+    roles = frozenset(role for role, names in _list_members(settings).items() if not held.isdisjoint(names))
+    return roles or frozenset([settings.default_role] if settings.default_role else [])
+
+
+def _spell_groups(groups: Iterable[str]) -> set[str]:
+    return {name for group in groups for name in (group, group.removeprefix("/"))}  # Keycloak can send whole paths
+
+
+def _list_members(settings: AccessSettings) -> dict[Role, tuple[str, ...]]:
+    """Return the groups that grant each role."""
     members: dict[Role, tuple[str, ...]] = {
         Role.VIEWER: settings.viewer_groups,
         Role.OPERATOR: settings.operator_groups,
@@ -99,9 +136,7 @@ def map_roles(groups: Iterable[str], settings: AccessSettings) -> frozenset[Role
     # With a mapping, an unrelated group that happens to be called "admin" must grant nothing.
     if not any(members.values()):
         members = {role: (role.value,) for role in Role}
-    held = {name for group in groups for name in (group, group.removeprefix("/"))}  # Keycloak can send whole paths
-    roles = frozenset(role for role, names in members.items() if not held.isdisjoint(names))
-    return roles or frozenset([settings.default_role] if settings.default_role else [])
+    return members
 
 
 def build_person_from_claims(claims: Mapping[str, object], settings: AccessSettings) -> Identity:

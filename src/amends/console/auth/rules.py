@@ -43,6 +43,9 @@ class _Rule:
         if identity is None:
             raise AccessDenied("Log in first.", 401, "unauthenticated")
         identity.require(*self.permissions)
+        is_rule_of_write = request.method not in READS and Permission.VIEW not in self.permissions  # each write has one
+        if identity.lanes and is_rule_of_write:
+            await request.app.state.require_own_lanes(request, identity)
         return identity
 
 

@@ -30,7 +30,10 @@ LOGIN_SETTINGS = (
 
 def hash_login_settings(settings: AccessSettings) -> str:
     """Return a digest of the `LOGIN_SETTINGS`."""
-    return hashlib.sha256(to_json([getattr(settings, name) for name in LOGIN_SETTINGS]).encode()).hexdigest()
+    values = [getattr(settings, name) for name in LOGIN_SETTINGS]
+    if settings.group_lanes:  # without it, the sessions of earlier releases stay valid
+        values.append(settings.group_lanes)
+    return hashlib.sha256(to_json(values).encode()).hexdigest()
 
 
 @dataclass(frozen=True, slots=True)

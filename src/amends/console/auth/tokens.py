@@ -15,7 +15,7 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
 from amends.common.errors import SettingsWrong
 from amends.console.access_settings import Role
-from amends.console.auth.identity import TOKEN_PREFIX, Identity
+from amends.console.auth.identity import TOKEN_PREFIX, Identity, Permission
 from amends.schemas.inputs.text_files import UnreadableFileError, decode_text
 
 log = logging.getLogger(__name__)
@@ -35,10 +35,12 @@ class StoredToken(BaseModel):
     sha256: str = Field(pattern=r"^[0-9a-f]{64}$")
     created_at_ms: int = 0
     expires_at_ms: int | None = None
+    lanes: tuple[str, ...] = ()  # all, if there are none
 
     @property
     def identity(self) -> Identity:
-        return Identity(TOKEN_PREFIX + self.name, frozenset(self.roles), "token", token_digest=self.sha256)
+        lanes = dict.fromkeys((Permission.OPERATE, Permission.APPROVE), self.lanes) if self.lanes else {}
+        return Identity(TOKEN_PREFIX + self.name, frozenset(self.roles), "token", token_digest=self.sha256, lanes=lanes)
 
     def is_valid(self, now_ms: int) -> bool:
         return self.expires_at_ms is None or now_ms < self.expires_at_ms
@@ -90,7 +92,9 @@ def edit_tokens(path: Path) -> Iterator[list[StoredToken]]:
             tokens = read_tokens(path)
             yield tokens
             with draft.open("wb") as file:
-                file.write(_FILE.dump_json(tokens, indent=2) + b"\n")
+                # Earlier releases refuse a file with an unknown key.
+                unused = {number: {"lanes"} for number, token in enumerate(tokens) if not token.lanes}
+                file.write(_FILE.dump_json(tokens, indent=2, exclude=unused) + b"\n")
                 file.flush()
                 os.fsync(file.fileno())
             with suppress(FileNotFoundError, PermissionError, AttributeError):  # the console may run as another user

@@ -14,6 +14,7 @@ from amends.console.client.backend import open_backend
 from amends.console.client.decide import confirm, require_accepted
 from amends.console.client.impact_text import describe_totals, format_amounts, show_impact
 from amends.console.client.interface import Backend
+from amends.console.client.messages import NameKind
 from amends.console.client.ordered_rollback import run_in_order
 from amends.console.client.rollback import find_matching_targets, report_rollbacks, request_rollbacks
 from amends.console.decisions.incidents import Refused
@@ -55,6 +56,7 @@ def contain(
     yes: Yes = False,
     as_json: AsJson = False,
     kafka: Kafka = None,
+    block: Annotated[bool, typer.Option("--block", help="First block the agent, as `amends block` does.")] = False,
 ) -> None:
     """Roll back an agent's workflows, including successful ones.
 
@@ -67,10 +69,14 @@ def contain(
     """
     if agent is None and since is None:
         raise Stop("select the workflows to roll back with --agent, --since or both", USAGE)
+    if block and not agent:
+        raise Stop("--block needs --agent", USAGE)
     require_reason(reason)
     wanted = WorkflowFilter(agent=agent, open_only=open_only, started_since_ms=since_ms(since))
     with open_backend(kafka) as backend:
         request = OperatorRequest(backend.acting_name(by), reason)
+        if block:
+            _block(backend, backend.spelling(NameKind.AGENT, agent) or "", request, dry_run=dry_run, yes=yes)
         subjects = find_matching_targets(backend, wanted, request)
         chosen = BulkFilter(agent=agent, since_ms=wanted.started_since_ms, open_only=open_only)
         try:
@@ -83,6 +89,17 @@ def contain(
         if not open_only:
             show_note(GRACE_PERIOD_NOTICE)
         request_rollbacks(backend, subjects, request, dry_run=dry_run, yes=yes, as_json=as_json, kafka=kafka)
+
+
+def _block(backend: Backend, agent: str, request: OperatorRequest, *, dry_run: bool, yes: bool) -> None:
+    """Block an agent, unless it is blocked already. Raises Stop."""
+    if not dry_run:
+        confirm(f"Block the agent {agent!r} now?", yes=yes)
+    action = ActionRequest(Action.BLOCK, Target.AGENT, agent, request.reason)
+    result = backend.actions.perform(action, request.by, dry_run=dry_run)
+    if result.outcome is not Outcome.CONFLICT:
+        require_accepted(result)
+    show_note(result.message)
 
 
 def _run(

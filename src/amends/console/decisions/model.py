@@ -27,6 +27,8 @@ class Action(StrEnum):
     RETRY_NOW = "retry-now"
     PAUSE = "pause"
     RESUME = "resume"
+    BLOCK = "block"
+    UNBLOCK = "unblock"
 
 
 class Activity(StrEnum):
@@ -57,6 +59,7 @@ class Target(StrEnum):
     WORKFLOW = "workflow"
     TOOL = "tool"
     LANE = "lane"
+    AGENT = "agent"  # Its id may go on with ", release NAME" and then ", tenant NAME".
 
 
 class Outcome(StrEnum):

@@ -36,7 +36,7 @@ from amends.console.views.causes import WAITING_PARENTS, Cause
 from amends.console.views.incident_versions import is_open, is_stale_tombstone
 from amends.console.views.read_model import ConsumedRecord
 from amends.schemas.commands import Incident
-from amends.schemas.rules.incident_decisions import PAUSED_KIND, SHARED_KINDS
+from amends.schemas.rules.incident_decisions import BLOCKED_KIND, PAUSED_KIND, SHARED_KINDS
 from amends.schemas.rules.operator_actions import is_unattributed_record
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
@@ -126,7 +126,7 @@ class PageBacklog:
         except UnreadableRecord as error:
             self.unreadable[name] = str(error)
             return []
-        if incident.kind == PAUSED_KIND:  # an operator did it on purpose
+        if incident.kind in (PAUSED_KIND, BLOCKED_KIND):  # an operator did it on purpose
             return []
         if not self._policy.audience.takes(incident):
             known = self.incidents.current(name)

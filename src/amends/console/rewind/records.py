@@ -5,19 +5,13 @@ The read model compares only digests, so a name takes a replay of the workflow.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
-from msgspec import structs
-
 from amends.console.rewind.model import LaterUse, Member, list_runs
-from amends.console.rewind.selection import Candidate, scan_others
 from amends.console.store import PayloadsUnavailableError, Store
-from amends.console.views.effects.claims import READS
-from amends.console.views.effects.footprint import RunId
-from amends.console.views.effects.order import A_RESOURCE, LaterUses
+from amends.console.views.effects.order import A_RESOURCE
 from amends.processors.aggregate.safeguards.records import record_address
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Step
@@ -48,18 +42,3 @@ def with_record_names(store: Store, member: Member) -> Member:
         return replace(use, resource=f"the record {text} of {tool}") if found else use
 
     return replace(member, later=tuple(map(named, member.later)), outside=tuple(map(named, member.outside)))
-
-
-def find_later_writers(store: Store, run: RunId, number: int) -> Sequence[LaterUse]:
-    """Return a few workflows that stay in effect, and that wrote what the run's step with this number had written."""
-    with store.reading_runs() as runs:
-        footprint = runs.footprints([run]).get(run)
-        rows = [row for row in runs.by_ids([run[0]]) if row.id == run]
-        if footprint is None or not rows:
-            return []
-        own = structs.replace(footprint, calls=tuple(call for call in footprint.calls if call.number == number))
-        later = LaterUses[LaterUse]([own.calls])
-        for other in scan_others(runs, [Candidate(rows[0], {run: own}, None)], [], OTHERS_MAX):
-            writes = (structs.replace(c, claims=tuple(x for x in c.claims if x[0] != READS)) for c in other.calls)
-            later.add(other.use, writes)
-    return list(later.find(0))

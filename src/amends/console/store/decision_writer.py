@@ -31,11 +31,13 @@ from amends.schemas.facts import Fact, Resolution, WorkflowEvent
 from amends.schemas.keys import digest, incident_id
 from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, BREAKER_RESET_TOOL, UNREADABLE_COMMAND
 from amends.schemas.rules.operator_actions import (
+    AGENT,
     BULK_ID,
     CONFIRMED_BY,
     INCIDENT_ID,
     LANE,
     STARTED_BY,
+    SWITCHES,
     TOOL,
     Action,
     action_name,
@@ -127,7 +129,9 @@ class DecisionWriter:
         lane = target.name if target is not None and target.kind == LANE else ""
         if target is not None and action is Action.REDRIVE:
             incident = incident_id("", -1, UNREADABLE_COMMAND, lane)
-        elif target is not None and action in (Action.PAUSE, Action.RESUME):
+        elif target is not None and action in SWITCHES:
+            if target.kind == AGENT and not ignored:
+                outcome = APPLIED, f"agent {target.name}"
             incident = target.incident_id
             if not ignored and not self._raise_version(f"pause {record.partition} {incident}", event.version or 0):
                 outcome = IGNORED, "another pause or resume came first"

@@ -45,5 +45,7 @@ def target_url(target: Target, subject: str) -> str:
             return dead_letter_url(subject)
         case Target.WORKFLOW:
             return workflow_url(subject)
+        case Target.AGENT:
+            return "/blocks"
         case _:
             return "/lanes"

@@ -8,9 +8,18 @@ from tests.support.pipeline import memory_pipeline
 
 from amends.processors.model.config import PartitionConfig
 from amends.processors.state_machine.partition import Partition
-from amends.schemas.commands import DeadLetter, Incident, IncidentState, UndoCommand
+from amends.schemas.commands import DeadLetter, Incident, IncidentState, UndoCommand, WorkflowEcho
 from amends.schemas.contract import Idempotency
-from amends.schemas.facts import Carry, Decision, Party, Resolution, StepStatus, UndoStatus, WorkflowStatus
+from amends.schemas.facts import (
+    Carry,
+    Decision,
+    Party,
+    Resolution,
+    StepStatus,
+    UndoStatus,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.rules import operator_actions as actions
 from amends.schemas.rules.incident_decisions import IF_OPEN
 from amends.schemas.rules.operator_actions import Target
@@ -356,3 +365,37 @@ def test_records_of_0_2_rejects_what_that_release_would_skip():
 def test_an_invalid_target_is_rejected(target):
     with pytest.raises(ValueError, match="cannot pause"):
         actions.build_pause(Target(*target), 0, **ANN)
+
+
+BLOCK = actions.build_pause(Target("agent", "bot"), 0, **ANN)
+
+
+def start_as_bot(ledger, **attributes):
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, agent_id="bot", attributes=attributes))
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_a_block_outlasts_a_crash_and_the_ledgers_retention(has_expired):
+    ledger = Ledger(PartitionConfig(carry_after_ms=1_000))
+    write(ledger, BLOCK)
+    ledger.wait(1_500)
+    ledger.crash()
+    if has_expired:
+        ledger.ledger_start = 1
+        rebuild(ledger)
+    start_as_bot(ledger)
+    ledger.crash()
+    ledger.append(*ledger.of(WorkflowEvent))
+    assert [each.phase for each in ledger.of(WorkflowEcho)] == ["TURNED", "COMPENSATED"]
+
+
+def test_a_block_leaves_an_observed_workflow_alone():
+    ledger = Ledger()
+    write(ledger, BLOCK)
+    start_as_bot(ledger, mode="observe")
+    assert ledger.phase == "RUNNING"
+
+
+def test_a_block_is_rejected_while_an_older_processor_could_skip_it():
+    with pytest.raises(NewerThanRelease, match="the action block"):
+        downgrader("0.5.0")(encode(BLOCK))

@@ -1,4 +1,4 @@
-"""`amends workflows retry-now`, `amends pause` and `amends resume`, and how a command carries out one action."""
+"""The commands `retry-now`, `pause`, `resume`, `block` and `unblock`, and how a command carries out one action."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from amends.console.client.messages import NameKind
 from amends.console.client.workflow_ids import WorkflowId, accepts_prefix, expand_id
 from amends.console.decisions.model import Action, ActionRequest, Target
 from amends.console.operations.write_decision import By, DryRun, Yes
+from amends.schemas.rules.blocks import name_block
 from amends.schemas.text import escape_line
 
 OptionalReason = Annotated[
@@ -26,6 +27,8 @@ Tool = Annotated[str | None, typer.Option("--tool", help="The tool.")]
 Lane = Annotated[str | None, typer.Option("--lane", help="The lane.")]
 
 pause_app, resume_app = typer.Typer(), typer.Typer()
+block_app = typer.Typer()
+unblock_app = typer.Typer()
 
 
 def require_reason_unless(reason: str, is_optional: bool) -> None:
@@ -95,6 +98,32 @@ def _add_switch(app: typer.Typer, action: Action, help_text: str) -> None:
             act(backend, request, backend.acting_name(by), dry_run=dry_run, yes=yes, as_json=as_json)
 
 
+def _add_agent_switch(app: typer.Typer, action: Action, help_text: str) -> None:
+    @app.command(action.value, help=help_text)
+    def command(
+        agent: Annotated[str, typer.Option("--agent", help="The agent.")],
+        release: Annotated[str, typer.Option("--release", help="Only this release of it.")] = "",
+        tenant: Annotated[str, typer.Option("--tenant", help="Only its workflows for this tenant.")] = "",
+        reason: OptionalReason = "",
+        by: By = None,
+        dry_run: DryRun = False,
+        yes: Yes = False,
+        as_json: AsJson = False,
+        kafka: Kafka = None,
+    ) -> None:
+        require_reason_unless(reason, dry_run)
+        with open_backend(kafka) as backend:
+            request = ActionRequest(action, Target.AGENT, name_block(agent, release, tenant), reason)
+            act(backend, request, backend.acting_name(by), dry_run=dry_run, yes=yes, as_json=as_json)
+
+
+_add_agent_switch(
+    block_app,
+    Action.BLOCK,
+    "Refuse an agent's new workflows.\n\nWorkflows that have begun go on, and nothing is undone. The block shows as an "
+    "incident until `amends unblock`.",
+)
+_add_agent_switch(unblock_app, Action.UNBLOCK, "Lift the block that was made with the same options.")
 _add_switch(
     pause_app,
     Action.PAUSE,

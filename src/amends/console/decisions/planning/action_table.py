@@ -17,7 +17,7 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.plan import Plan
 from amends.schemas.commands import Incident
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
-from amends.schemas.rules.incident_decisions import BREAKER_OPEN, PAUSED_KIND, UNREADABLE_COMMAND
+from amends.schemas.rules.incident_decisions import BLOCKED_KIND, BREAKER_OPEN, PAUSED_KIND, UNREADABLE_COMMAND
 
 Planner = Callable[[ActionRequest, Context], Plan]
 IncidentPlanner = Callable[[ActionRequest, Incident, Context], Plan]
@@ -74,6 +74,7 @@ _RETRIES_BY_KIND = {
     "child_waits": Wording("Asks the child workflow again to roll back. Its incidents still need decisions."),
 }
 _ON_TOOL_OR_LANE = {Target.TOOL: control_plans.plan_pause, Target.LANE: control_plans.plan_pause}
+_ON_AGENT = {Target.AGENT: control_plans.plan_pause}
 
 _ROWS = {
     Action.APPROVE: ActionRow(
@@ -184,6 +185,10 @@ _ROWS = {
     Action.PAUSE: ActionRow(label="Pause undos", on=_ON_TOOL_OR_LANE),
     Action.RESUME: ActionRow(
         label="Resume undos", on_incident=control_plans.plan_resume, on=_ON_TOOL_OR_LANE, kinds=(PAUSED_KIND,)
+    ),
+    Action.BLOCK: ActionRow(label="Block the agent", on=_ON_AGENT),
+    Action.UNBLOCK: ActionRow(
+        label="Unblock the agent", on_incident=control_plans.plan_resume, on=_ON_AGENT, kinds=(BLOCKED_KIND,)
     ),
     Action.UNDO: ActionRow(
         label="Roll back",

@@ -1,4 +1,4 @@
-"""Plans the actions that belong to no workflow: pause, resume, breaker reset, lane redrive and acknowledgement."""
+"""Plans the actions that belong to no workflow: pause, block, breaker reset, lane redrive and acknowledgement."""
 
 from __future__ import annotations
 
@@ -9,13 +9,24 @@ from amends.console.decisions.model import Action, ActionRequest
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import RecordedDecision
 from amends.console.decisions.planning.plan import Conflict, Plan, RivalTest, lost_to
+from amends.console.views.read_model import WorkflowFilter
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Decision, Party, Resolution
 from amends.schemas.rules import operator_actions
+from amends.schemas.rules.blocks import agent_of_block
 from amends.schemas.rules.incident_decisions import BREAKER_RESET_TOOL
 
 RESET_COUNTS_FOR_MS = 60_000
 """How long a breaker reset stands in for another. Each partition counts its own versions, so they cannot tell."""
+
+_SWITCH_TEXTS = {
+    Action.PAUSE: "Holds back all undos of {} until an operator resumes them. Running attempts finish, agents are not "
+    "stopped, and undo windows keep running.",
+    Action.RESUME: "Lets the undos of {} run again, starting with those that have waited.",
+    Action.BLOCK: "Refuses each new workflow of {} until an operator lifts this block. Workflows that have begun go "
+    "on, and nothing is undone.",
+    Action.UNBLOCK: "Lifts the block of {}. Any other block of that agent stays.",
+}
 
 
 def history_key(event: Resolution) -> str:
@@ -34,7 +45,7 @@ def find_pause_version(target: operator_actions.Target, context: Context) -> int
 
 
 def plan_pause(request: ActionRequest, context: Context) -> Plan:
-    """Plan the pause or the resume of a tool or lane. Raises Refused."""
+    """Plan the pause or the resume of a tool or lane, or the same for an agent. Raises Refused."""
     return _plan_switch(request, operator_actions.Target(request.target.value, request.id), context)
 
 
@@ -49,22 +60,23 @@ def plan_resume(request: ActionRequest, incident: Incident, context: Context) ->
 def _plan_switch(request: ActionRequest, target: operator_actions.Target, context: Context) -> Plan:
     current = find_pause_version(target, context)
     seen = current if request.version is None else request.version
-    pauses, what = request.action is Action.PAUSE, f"the {target.kind} {target.name}"
+    pauses = request.action in (Action.PAUSE, Action.BLOCK)
+    what = f"the {target.kind} {target.name}"
+    held = target.incident_kind
     build = operator_actions.build_pause if pauses else operator_actions.build_resume
     event = build(target, max(0, min(seen, current)), by=context.by, reason=request.reason, now_ms=context.now_ms)
     version = event.version or 0
     later = (each for each in _pauses_and_resumes(target, context) if _version(each) >= version)
     if (first := next(later, None)) is not None:
-        state = "is paused" if current % 2 else "is not paused"
+        state = f"is {held}" if current % 2 else f"is not {held}"
         raise Conflict(f"{what} {state}: {lost_to(first)}", first.by)
     if version < current or not version:
-        raise Conflict(f"{what} {'has been paused again since you saw it' if current % 2 else 'is not paused'}")
-    consequence = (
-        f"Holds back all undos of {what} until an operator resumes them. Running attempts finish, agents are not "
-        "stopped, and undo windows keep running."
-        if pauses
-        else f"Lets the undos of {what} run again, starting with those that have waited."
-    )
+        raise Conflict(f"{what} has been {held} again since you saw it" if current % 2 else f"{what} is not {held}")
+    consequence = _SWITCH_TEXTS[request.action].format(what)
+    if request.action is Action.BLOCK:
+        agent = agent_of_block(target.name)
+        if not any(each.agent_id == agent for each in context.state.statuses(WorkflowFilter(agent=agent))):
+            consequence += f" No recent workflow has the agent {agent!r}, so check its spelling."
     return Plan((event,), consequence, lambda other: _version(other) >= version, history_key(event), version=current)
 
 

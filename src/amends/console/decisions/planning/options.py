@@ -43,9 +43,11 @@ def list_options(target: Target, subject: str, context: Context) -> list[ActionO
             return list(_on_workflow(subject, context))
         if target is Target.DEAD_LETTER:
             row = context.state.dead_letter(subject)
-            is_open = row is not None and row.incident_open is not False
+            is_open = row is not None and row.is_open
             return [_offer(ActionRequest(Action.REDRIVE, target, subject), context)] if is_open else []
         is_paused = find_pause_version(operator_actions.Target(target.value, subject), context) % 2
+        if target is Target.AGENT:
+            return [_offer(ActionRequest(Action.UNBLOCK if is_paused else Action.BLOCK, target, subject), context)]
         return [_offer(ActionRequest(Action.RESUME if is_paused else Action.PAUSE, target, subject), context)]
     except Refused:
         return []

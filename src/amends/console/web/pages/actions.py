@@ -7,6 +7,7 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, HTTPException, Request, Response
 
 from amends.console.api.actions import require_role
+from amends.console.api.lane_roles import limit_option, read_fields
 from amends.console.api.services import services_of
 from amends.console.auth.rules import Actor, identity_of
 from amends.console.decisions.forms import parse_request
@@ -23,20 +24,18 @@ router = APIRouter()
 _FAILURES = {Outcome.REFUSED: 422, Outcome.NOT_FOUND: 404, Outcome.NOT_WRITTEN: 503, Outcome.MAYBE_WRITTEN: 504}
 
 
-async def _read_fields(request: Request) -> dict[str, str]:
-    """Return a form's fields. Ids travel in the query, because browsers rewrite line breaks in form fields."""
-    form = await request.form()
-    return {**{name: value for name, value in form.items() if isinstance(value, str)}, **request.query_params}
-
-
-Fields = Annotated[dict[str, str], Depends(_read_fields)]
+Fields = Annotated[dict[str, str], Depends(read_fields)]
 
 
 def offered_actions(request: Request, target: Target, subject: str) -> list[ActionOption]:
     """Return the actions on a subject, as they apply to the logged-in user."""
     identity = identity_of(request)
+    assert identity is not None  # no public page offers actions
+    console = services_of(request)
     try:
-        return list(services_of(request).actions.options(target, subject, identity.acting_name() if identity else ""))
+        return [
+            limit_option(console, identity, each) for each in console.actions.options(target, subject, identity.name)
+        ]
     except PayloadsUnavailableError:  # no action can be taken without Kafka, but the page is still of use
         return []
 

@@ -1,4 +1,4 @@
-"""The overview, the lanes, the runbook and the choice of theme."""
+"""The overview, the lanes, the blocks, the runbook and the choice of theme."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from amends.console.web.display.times import format_local
 from amends.console.web.pages.actions import offered_actions
 from amends.console.web.pages.bulk import RETRIES_CHECKED, bulk_actions_for, has_safe_retry
 from amends.console.web.rendering import THEME_COOKIE, find_zone, now_ms, render_page
+from amends.schemas.rules.blocks import name_block
+from amends.schemas.rules.incident_decisions import BLOCKED_KIND
 from amends.schemas.rules.incident_kinds import find_kind
+from amends.schemas.rules.operator_actions import TARGET
 
 router = APIRouter()
 
@@ -49,6 +52,7 @@ def show_overview(request: Request, span: Literal["15m", "1h", "6h", "24h"] = "1
         "overview.html",
         overview=overview,
         causes=causes,
+        blocks=_list_blocks(request),
         rewinds=list(filter(is_open, services_of(request).rewinds.recent())),
         retryable={row.cause for row in causes if _can_retry_all(request, row)},
         first_start=not overview.causes and not store.workflows(WorkflowQuery(), limit=1).rows,
@@ -82,6 +86,25 @@ def show_lanes(request: Request, tool: str = "") -> Response:
         tools=[(name, pauses.get(name), offered_actions(request, Target.TOOL, name)) for name in tools],
         waiting=waiting,
     )
+
+
+@router.get("/blocks")
+def show_blocks(request: Request, agent: str = "", release: str = "", tenant: str = "") -> Response:
+    blocks = _list_blocks(request)
+    if agent.strip():
+        blocks = {name_block(agent.strip(), release.strip(), tenant.strip()): ""} | blocks
+    return render_page(
+        request,
+        "blocks.html",
+        blocks=[(name, summary, offered_actions(request, Target.AGENT, name)) for name, summary in blocks.items()],
+        known={kind: services_of(request).store.names(kind) for kind in ("agent", "release", "tenant")},
+    )
+
+
+def _list_blocks(request: Request) -> dict[str, str]:
+    """Return the summary of each block, by its name."""
+    rows = services_of(request).store.incidents(IncidentFilter(kind=BLOCKED_KIND), limit=None).rows
+    return {row.incident.attributes[TARGET]: row.incident.summary for row in rows}
 
 
 @router.get("/runbook")

@@ -45,5 +45,5 @@ def show_dead_letter(request: Request, dead_letter_id: str) -> Response:
     row = services_of(request).store.dead_letter(dead_letter_id)
     if row is None:
         raise HTTPException(404, f"There is no dead letter {dead_letter_id!r}. It may have expired.")
-    options = [] if row.superseded else offered_actions(request, Target.DEAD_LETTER, row.id)
+    options = offered_actions(request, Target.DEAD_LETTER, row.id)
     return render_page(request, "dead_letter.html", row=row, options=options)
