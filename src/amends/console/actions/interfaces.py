@@ -14,6 +14,7 @@ from amends.schemas.facts import Resolution, WorkflowEvent
 
 OperatorEvent = Resolution | WorkflowEvent
 
+WARNING_PREFIX = "Check the records after the rollback: "
 ROLLBACK_PREFIX = "rw"
 DECIDING_PARTITION = 0
 """The partition whose order decides between events that are written to every partition."""
@@ -44,6 +45,7 @@ class Rollbacks(Protocol):
     def admit(self, runs: Collection[RunId], by: str, *, dry_run: bool) -> Mapping[RunId, str]:
         """Return why `by` may not roll back some of these runs alone, and count the others against the limits."""
 
+    def warn(self, run: RunId) -> str: ...
     def preview(self, wanted: BulkFilter, by: str) -> Bulk: ...
     def run(self, bulk_id: str, by: str, reason: str, login: str) -> Bulk: ...
     def follow(self, bulk_id: str) -> Bulk: ...

@@ -284,7 +284,7 @@ class ActionService:
         return [_try_plan(planner, context) for planner in planners]
 
     def _admit(self, planned: list[Plan | ActionResult], by: str, *, dry_run: bool) -> list[Plan | ActionResult]:
-        """Refuse the rollbacks that need a second operator."""
+        """Refuse the rollbacks that need a second operator, and add warnings to the others."""
         runs = {
             number: (plan.history_id, plan.workflow_offset)
             for number, plan in enumerate(planned)
@@ -294,6 +294,10 @@ class ActionService:
         results = {
             number: ActionResult(Outcome.REFUSED, refused[run]) for number, run in runs.items() if run in refused
         }
+        for number, plan in enumerate(planned):
+            if isinstance(plan, Plan) and number in runs:
+                warning = self._rollbacks.warn(runs[number])
+                planned[number] = replace(plan, consequence=f"{plan.consequence} {warning}".strip())
         return [results.get(number, plan) for number, plan in enumerate(planned)]
 
     def _judge(self, written: Sequence[tuple[Plan, list[Delivery]]], by: str) -> list[ActionResult]:

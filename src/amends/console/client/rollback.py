@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import cast
 
+from amends.console.actions.interfaces import WARNING_PREFIX
 from amends.console.actions.service import wall_ms
 from amends.console.cli.exit_codes import NEEDS_ATTENTION, NOT_FOUND, Stop
 from amends.console.cli.output import follow_up, show_json, show_note, show_table
@@ -37,7 +38,7 @@ from amends.console.views.effects.order import find_order
 from amends.console.views.read_model import WorkflowFilter
 from amends.console.views.steps import LedgerEntry
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.text import format_count
+from amends.schemas.text import escape_line, format_count
 
 TOTALLED_MAX = 20
 """Each named workflow is read on its own, so the totals of more would take too long."""
@@ -85,6 +86,8 @@ def request_rollbacks(
             skipped[action.id] = result.message
         else:
             require_accepted(result)
+            if warning := result.message.partition(WARNING_PREFIX)[2]:
+                show_note(escape_line(f"{action.id}: {WARNING_PREFIX}{warning}"))
     if not as_json:
         show_table(
             ["workflow", "phase", "agent", "result"],

@@ -47,6 +47,9 @@ class BulkRollbacks:
     def admit(self, runs: Collection[RunId], by: str, *, dry_run: bool) -> Mapping[RunId, str]:
         return self._service.admit(runs, by, dry_run=dry_run)
 
+    def warn(self, run: RunId) -> str:
+        return self._service.runs.warn(run)
+
     def preview(self, wanted: BulkFilter, by: str) -> Bulk:
         source, now_ms = self._service.runs, self._service.clock()
         source.state.refresh()
@@ -61,7 +64,8 @@ class BulkRollbacks:
         if source.store is None:
             members = build_members(candidates, (), (), now_ms, is_urgent=True)
             notices.append(
-                "Later workflows that used the same resources were not looked for. `amends rewind` lists them."
+                "Later workflows that used the same resources were not looked for. `amends rewind` lists them, "
+                "and the undos that would restore a failed workflow's value."
             )
         else:
             terms = {kind: name for kind, name in (("tenant", wanted.tenant), ("agent", wanted.agent)) if name}

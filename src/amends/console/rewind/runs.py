@@ -6,13 +6,15 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from amends.console.actions.interfaces import State
+from amends.console.actions.interfaces import WARNING_PREFIX, State
 from amends.console.actions.stored import StoredState
 from amends.console.decisions.planning.bulk_rollback import replay_trees
 from amends.console.decisions.planning.context import Context
 from amends.console.rewind.progress import OpenIncident
+from amends.console.rewind.selection import SCANNED_MAX, read_calls
 from amends.console.store import Store
-from amends.console.views.effects.footprint import RunId, RunTree
+from amends.console.views.effects.footprint import RunId, RunTree, list_calls, with_undone_claims
+from amends.console.views.effects.order import OtherRollbacks
 
 
 class Changes(NamedTuple):
@@ -34,6 +36,24 @@ class Runs:
     def read_trees(self, roots: Iterable[RunId]) -> dict[RunId, RunTree]:
         """Return those runs that are known, each with its descendants."""
         return replay_trees(roots, Context(self.state, "", 0))
+
+    def warn(self, run: RunId) -> str:
+        """Return a warning if a run's undos can bring back a failed workflow's value, or may have done so."""
+        tree = with_undone_claims(self.read_trees([run]).get(run, {}))
+        calls = [call for _, call in list_calls(tree)]
+        rollbacks = OtherRollbacks([calls])
+        if not rollbacks.has_restores:
+            return ""
+        if self.store is None:
+            return f"{WARNING_PREFIX}only a console can tell whether it restores a failed workflow's value."
+        times = [call.at_ms for call in calls]
+        with self.store.reading_runs() as runs:
+            rows = runs.select({}, 0, max(times) + 1, SCANNED_MAX, changed_since_ms=min(times))
+            for other in read_calls(runs, [row for row in rows if row.id not in tree]):
+                kept = [each for each in other.reversals if each.superseded]
+                rollbacks.add(other.use.workflow_id, kept, is_awaited=False)
+        failed = rollbacks.found.get(0)
+        return f"{WARNING_PREFIX}they may again hold a value of the failed workflow {failed}." if failed else ""
 
     def read_changes(self, names: Collection[str]) -> Changes:
         self.state.poll()

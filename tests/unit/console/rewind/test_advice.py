@@ -3,13 +3,14 @@
 import html
 import random
 import re
+from contextlib import suppress
 from typing import Any
 
 import pytest
 from tests.support.console_pages import read_page
 from tests.support.rewind_bench import UNDO
 
-from amends.console.decisions.model import Action, ActionRequest, Target
+from amends.console.decisions.model import Action, ActionRequest, BulkFilter, Target
 from amends.producers import workflow
 from amends.tools import compensable, reversible
 
@@ -145,6 +146,56 @@ def test_a_rewind_does_not_bring_back_a_value_that_was_kept_over(bench, service,
         bench.run("c", (bench.set, "ada", 3))
         assert rewind(bench, service, "b", "c").states == {"skipped": 1, "undone": 1}
     assert bench.records["ada"] == 2
+
+
+def keep_newer(bench, service):
+    rewind(bench, service, "a")
+    press(bench, bench.open_incidents()[0], Action.ACCEPT_LOSS)
+
+
+def is_page_warning(bench):
+    bench.pipeline.work(1)
+    bench.sync()
+    return "the failed workflow a." in read_page(bench.store, "/workflows/show?id=b")
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_a_single_rollback_warns_only_if_it_brings_back_a_failed_value(bench, service, is_kept):
+    bench.run("a", (bench.set, "ada", 1))
+    bench.run("b", (bench.set, "ada", 2))
+    if is_kept:
+        keep_newer(bench, service)
+    assert is_page_warning(bench) == is_kept
+    request = ActionRequest(Action.UNDO, Target.WORKFLOW, "b", "wrong")
+    assert "only a console can tell" in bench.service().perform(request, "ann", dry_run=True).message
+    for dry_run in (True, False):
+        result = bench.console().actions.perform(request, "ann", dry_run=dry_run)
+        assert ("the failed workflow a." in result.message) == is_kept
+    assert is_page_warning(bench) == is_kept
+    assert bench.records == {"ada": 1}
+
+
+def test_the_page_warns_when_the_newer_writer_fails_by_itself(bench, service):
+    bench.run("a", (bench.set, "ada", 1))
+    with suppress(TimeoutError), workflow("b"):
+        bench.set("ada", 2)
+        keep_newer(bench, service)
+        raise TimeoutError
+    assert is_page_warning(bench)
+    assert bench.records == {"ada": 1}
+
+
+def test_a_bulk_rollback_names_the_workflow_whose_value_it_brings_back(bench, service):
+    bench.run("a", (bench.set, "ada", 1))
+    bench.run("b", (bench.set, "ada", 2), agent="newer")
+    keep_newer(bench, service)
+    console = bench.console()
+    bulk = console.actions.preview(Action.UNDO, BulkFilter(agent="newer"), "ann")
+    assert "Check their records afterwards: b." in " ".join(bulk.notices)
+    console.actions.run(bulk.id, "ann", "wrong")
+    bench.settle(console.rewinds)
+    assert "The rollback of a " in console.actions.progress(bulk.id).members[0].note
+    assert bench.records == {"ada": 1}
 
 
 @pytest.mark.parametrize(("option", "action"), [("refused_by", Action.RETRY), ("refused_for_good_by", None)])

@@ -208,6 +208,7 @@ class OtherRollbacks:
         for uses in self._uses.values():
             uses.sort()
         self.is_needed = bool(self._uses)
+        self.has_restores = bool(self._restores)
 
     def add(
         self, workflow_id: str, reversals: Iterable[Reversal], *, is_awaited: bool, owner: int | None = None

@@ -63,7 +63,8 @@ def show_workflow(request: Request, id: str, run: Annotated[int | None, Query(ge
         raise HTTPException(404, f"There is no workflow {id!r}. It may have expired from the ledger.")
     is_latest = all(other.workflow_offset <= detail.row.workflow_offset for other in detail.runs)
     options = offered_actions(request, Target.WORKFLOW, id) if is_latest else []
-    return render_page(request, "workflow.html", workflow=detail, is_latest=is_latest, options=options)
+    kept = services_of(request).rewinds.runs.warn((id, detail.row.workflow_offset))
+    return render_page(request, "workflow.html", workflow=detail, is_latest=is_latest, options=options, kept=kept)
 
 
 @router.get("/workflows/events")
