@@ -7,8 +7,10 @@ from tests.support.action_bench import ActionBench
 from tests.support.pipeline import memory_pipeline
 
 from amends.console.decisions.model import Action, ActionRequest, Outcome, Target
+from amends.integrations.propagation.receiving import Service
 from amends.producers import workflow
 from amends.tools import WorkflowTurned, compensable
+from amends.tools.errors import LedgerUnavailable
 
 
 class Shop:
@@ -45,6 +47,8 @@ def test_the_error_names_the_block_until_it_is_lifted(shop, on_existing):
         shop.run("w", on_existing=on_existing)
     assert shop.pipeline.partition.workflow("w").header.phase == "COMPENSATED"
     shop.decide(Action.UNBLOCK, "bot")
+    with pytest.raises(WorkflowTurned, match="under a new id"):
+        shop.run("w", on_existing=on_existing)
     shop.run("next")
     assert shop.sent == ["next"]
 
@@ -88,3 +92,18 @@ def test_an_unknown_agent_gets_a_warning(shop):
     shop.run("w")
     assert "check its spelling" in shop.decide(Action.BLOCK, "Bot").message
     assert "check its spelling" not in shop.decide(Action.BLOCK, "bot, tenant a").message
+
+
+def test_a_blocked_service_refuses_a_job_once_and_runs_its_later_delivery(shop):
+    service = Service("x" * 40, is_root=True, options={"agent": "bot"})
+    shop.decide(Action.BLOCK, "bot")
+    with pytest.raises(LedgerUnavailable, match="is blocked by ann"):
+        service.receive("job", None, {}).open()
+    assert len(shop.pipeline.partition.workflow_ids()) == 1
+    shop.decide(Action.UNBLOCK, "bot")
+    delivery = service.receive("job", None, {})
+    delivery.open()
+    with delivery.active():
+        shop.send("job")
+    delivery.close(None)
+    assert shop.sent == ["job"]

@@ -419,7 +419,7 @@ class Header(Record, array_like=True, gc=False):
     has_earlier_writers: bool = False  # older workflows on the same records are rolled back after it
     child_skips: str = ""  # from the request to roll it back, for its own requests to its children
     if_unanswered: str = ""  # the success that applies if its pause expires (`schemas.rules.unanswered_pauses`)
-    refusal: str = ""  # why a block refuses it, until the event that says so is applied (`schemas.rules.blocks`)
+    refusal: str = ""  # why a block has refused it (`schemas.rules.blocks`)
     tenant: str = ""  # only for incidents and dead letters
 
     @property

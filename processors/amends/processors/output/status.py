@@ -35,7 +35,7 @@ def status_signature(workflow: Workflow) -> StatusSignature:
         dead = len(workflow.abandoned)
         unwinding = _open_undos(workflow, dead) > 0
     return (
-        Phase.TURNED if header.refusal else header.phase,
+        header.phase,
         header.epoch,
         header.asked_offset,
         header.started_offset,
@@ -56,14 +56,15 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
     goes_on = bool(header.rollbacks) and not workflow.is_rolled_back
     dead = len(workflow.abandoned)
     open_undos = _open_undos(workflow, dead) if header.rollbacks else 0
+    is_being_refused = header.refusal and header.phase is Phase.RUNNING  # the event that ends it is on its way
     reported = summaries.reported_steps(workflow)
     return WorkflowEcho(
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,
         epoch=header.epoch,
-        phase=Phase.TURNED if header.refusal else header.phase,
+        phase=Phase.TURNED if is_being_refused else header.phase,
         folded_to=header.folded_to,
-        story=header.refusal or summaries.workflow_report(workflow, reported),
+        story=header.refusal if is_being_refused else summaries.workflow_report(workflow, reported),
         incidents_open=len(workflow.list_open_incidents()),
         agent_id=header.agent_id,
         started_at_ms=header.started_at_ms,

@@ -11,6 +11,7 @@ from amends.processors.model.undo_window import closes_at_ms
 from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
 from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, Finding
+from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
 from amends.schemas.rules.shared_work import CALLERS, SHARED
 
@@ -31,6 +32,8 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
             is_early = listed == Finding.PENDING and step.notes.probe_at_once
             for name in (listed, AT_ONCE) if is_early else filter(None, (listed,)):
                 found[name] = f"{found.get(name, '')} {step.step_id}".lstrip()
+    if header.refusal:
+        found[BLOCKED] = header.refusal
     if header.sharing is not None:
         found |= {SHARED: header.sharing.verdict, CALLERS: json.dumps(header.sharing.callers)}
     if header.is_reviewing and header.phase is Phase.SUCCEEDED:

@@ -232,9 +232,10 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
 
 def _apply_refusal(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """End a workflow that a block has refused, whatever its policy. It has steps only if its writer did not wait."""
-    workflow.put_header(replace(workflow.header, refusal=""))
-    if workflow.header.phase is Phase.RUNNING and not workflow.steps:
-        rollback.start_rollback(workflow, truncate_text(event.reason), offset, at_ms)
+    reason = "" if workflow.steps else truncate_text(event.reason)
+    workflow.put_header(replace(workflow.header, refusal=reason))
+    if reason and workflow.header.phase is Phase.RUNNING:
+        rollback.start_rollback(workflow, reason, offset, at_ms)
 
 
 def _waits_for_its_plan(event: WorkflowEvent) -> bool:

@@ -10,6 +10,7 @@ from amends.producers.model.effects import IdTaken, Pending, StatusView, Unwritt
 from amends.schemas.commands import Phase, ToldApproval
 from amends.schemas.facts import PAUSED, Failure
 from amends.schemas.inputs.durations import spell_duration
+from amends.schemas.rules.blocks import BLOCKED
 from amends.tools.errors import (
     AlreadyDone,
     AlreadyRunning,
@@ -102,6 +103,8 @@ def workflow_rolled_back(workflow_id: str, status: StatusView, what: str) -> Ame
     """Return the error for a full or partial rollback. `what` says what did not happen as a result."""
     if status.phase is Phase.RUNNING:
         return epoch_ended(workflow_id, status, what)
+    if BLOCKED in status.attributes:
+        return _blocked(workflow_id, status)
     story = f" {status.story}" if status.story else ""
     return WorkflowTurned(
         f"workflow {workflow_id!r} is {status.phase}, epoch {status.epoch}: {what}{story}",
@@ -109,6 +112,17 @@ def workflow_rolled_back(workflow_id: str, status: StatusView, what: str) -> Ame
         phase=status.phase.value,
         epoch=status.epoch,
     )
+
+
+def _blocked(workflow_id: str, status: StatusView) -> AmendsError:
+    error = WorkflowTurned(
+        f"workflow {workflow_id!r} was refused when it began, and nothing was called ({status.attributes[BLOCKED]}).",
+        workflow_id=workflow_id,
+        phase=status.phase.value,
+        epoch=status.epoch,
+    )
+    error.what_to_do = "Once an operator has lifted the block, run the work again under a new id."
+    return error
 
 
 def epoch_ended(workflow_id: str, status: StatusView, what: str) -> AmendsError:
@@ -162,6 +176,8 @@ def finished(workflow_id: str, status: StatusView) -> AmendsError:
 
 
 def exists(workflow_id: str, status: StatusView) -> AmendsError:
+    if BLOCKED in status.attributes:  # a caller would take `AlreadyRunning` for a duplicate, and drop its job
+        return _blocked(workflow_id, status)
     if status.phase in ENDED:
         return AlreadyRunning(
             f"workflow {workflow_id!r} already exists and has ended as {status.phase}. Nothing was called or "

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 
 BLOCKED = "blocked"
-"""Attribute of the processor's FAILED for a workflow that a block refuses."""
+"""Attribute of the processor's FAILED for a workflow that a block refuses, and of its status record: the reason."""
 
 
 def name_block(agent: str, release: str = "", tenant: str = "") -> str:

@@ -51,6 +51,9 @@ async def require_own_lanes(request: Request, who: Identity) -> None:
 
     try:
         await run_in_threadpool(check)
+    except AccessDenied as denied:
+        remedy = " Or select only what lies in your lanes." if subjects is None else ""
+        raise AccessDenied(f"Nothing was changed. {denied}{remedy}") from None
     except Refused as unknown:
         raise AccessDenied(str(unknown), 404, "not_found") from None
     except KafkaFault as fault:
@@ -105,6 +108,8 @@ def _find_route_lanes(console: Services, path: str, ids: Mapping[str, str], who:
     rewind = console.rewinds.get(id)
     is_own_preview = rewind.status is RewindStatus.PREVIEW and rewind.created_by == who.name
     if is_own_preview and path.endswith("/leave-out"):  # that is how other teams' workflows are taken out
+        return who.lanes[Permission.OPERATE]
+    if rewind.is_interrupted and rewind.started_by == who.name:  # it has lost its members, and can only be dismissed
         return who.lanes[Permission.OPERATE]
     members = filter(is_included, console.rewinds.members(id, limit=None).rows)
     return _find_run_lanes(console, {(each.workflow_id, each.workflow_offset) for each in members})

@@ -1,4 +1,4 @@
-"""Names the records that calls wrote, and the other workflows that wrote them later.
+"""Names the records that calls wrote.
 
 The read model compares only digests, so a name takes a replay of the workflow.
 """
@@ -16,7 +16,7 @@ from amends.processors.aggregate.safeguards.records import record_address
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Step
 
-NAMED_MAX, OTHERS_MAX = 100, 2_000
+NAMED_MAX = 100
 _RECORDS_MAX, _CHARACTERS_MAX = 3, 60
 
 

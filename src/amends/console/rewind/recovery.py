@@ -61,7 +61,8 @@ def recover(rewind_id: str, rows: Sequence[AuditRow]) -> Rewind:
         start.at_ms,
         status=RewindStatus.STOPPED,
         message=f"The console lost its database. By then, this rewind had requested {begun.workflows:,} of "
-        f"{format_count(count, 'rollback')}. Preview the rest in a new rewind.",
+        f"{format_count(count, 'rollback')}. Preview the rest in a new rewind. If workflows were left out of "
+        "this one, leave them out again.",
         count=count,
         started_by=start.by,
         started_at_ms=rows[-1].at_ms,  # it counts for a day after its last entry

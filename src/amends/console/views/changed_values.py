@@ -111,7 +111,10 @@ def _is_replaced(path: str, texts: tuple[str, ...]) -> bool:
     _, expected, current = texts
     if UNKNOWN in texts or _IN_LIST.search(path):
         return False
-    return bool(_ONE_WORD.fullmatch(expected)) and expected.strip('"') not in current
+    written = expected.strip('"').casefold()
+    found = current.strip('"').casefold()
+    is_respelt = bool(found) and (written in found or found in written)  # another client may save 90.0 as 90
+    return bool(_ONE_WORD.fullmatch(expected)) and not is_respelt
 
 
 def _parse(payload: bytes | None) -> object:

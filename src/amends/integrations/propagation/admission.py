@@ -33,8 +33,9 @@ from amends.producers.extension.model import (
 )
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent
+from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.shared_work import SHARED
-from amends.tools.errors import Rejected, WorkflowTurned, still_waiting
+from amends.tools.errors import LedgerUnavailable, Rejected, WorkflowTurned, still_waiting
 
 LATE_MS = 10 * 60_000
 """The age from which a request's child may have been evicted. It must be less than the processor's `grace_ms`."""
@@ -85,6 +86,8 @@ def admission_flow(base_id: str, ticket: Ticket | None, now_ms: int) -> Admissio
         rolled_back: StatusView | None = yield Enter(workflow_id, parent)
         if rolled_back is None:
             return
+        if rolled_back.own and BLOCKED in rolled_back.attributes:  # the next generation would be refused too
+            raise LedgerUnavailable(f"workflow {workflow_id!r} was refused: {rolled_back.attributes[BLOCKED]}")
         yield from _require_undone(workflow_id, rolled_back)
         generation += 1
         if parent is not None and not has_read and generation > 2:  # cheaper than visiting every generation

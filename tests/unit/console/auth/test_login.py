@@ -87,7 +87,7 @@ def test_a_token_is_stored_hashed_and_not_listed(create, tokens_file, capsys):
     assert token[7:] not in tokens_file.read_text()
     assert tokens_file.stat().st_mode & 0o077 == 0
     run(["tokens", "list", "--json"])
-    assert list(json.loads(capsys.readouterr().out)[0]) == ["name", "roles", "created_at_ms", "expires_at_ms"]
+    assert list(json.loads(capsys.readouterr().out)[0]) == ["name", "roles", "created_at_ms", "expires_at_ms", "lanes"]
 
 
 def test_revoking_a_token_also_ends_its_sessions(create, tokens_file):

@@ -69,3 +69,8 @@ def test_large_deep_and_malformed_values_stay_within_the_limits():
     assert rows(compare_values(b"1", b"[" * 100_000, b"\xff", 0)) == [(WHOLE, "1", UNKNOWN, UNKNOWN, False)]
     for depth in range(900, 1_000, 5):
         assert compare_values(b"1", b"2", b"[" * depth + b"]" * depth, 0).fields[0].current == UNKNOWN
+
+
+@pytest.mark.parametrize(("written", "now"), [(b"90.0", b"90"), (b'"90.00"', b'"90.0"'), (b'"Ann"', b'"ann"')])
+def test_a_value_that_another_client_has_only_respelt_is_not_replaced(written, now):
+    assert not compare_values(b'{"d":0}', b'{"d":%b}' % written, b'{"d":%b}' % now, 0).is_replaced

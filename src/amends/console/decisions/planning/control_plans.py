@@ -77,6 +77,8 @@ def _plan_switch(request: ActionRequest, target: operator_actions.Target, contex
         agent = agent_of_block(target.name)
         if not any(each.agent_id == agent for each in context.state.statuses(WorkflowFilter(agent=agent))):
             consequence += f" No recent workflow has the agent {agent!r}, so check its spelling."
+        if agent != target.name:
+            consequence += " A release or tenant must match exactly, so check that the next workflow is refused."
     return Plan((event,), consequence, lambda other: _version(other) >= version, history_key(event), version=current)
 
 

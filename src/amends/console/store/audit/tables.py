@@ -100,7 +100,10 @@ def store_settlements(db: Transaction, settlements: Sequence[Settlement]) -> Non
 def list_unpublished(db: Reader, until_ms: int, limit: int) -> list[DecisionEntry | ResultEntry]:
     """Return the entries up to a time that the topic lacks, in the form in which it may hold them."""
     due = "NOT is_published AND at_ms <= ? ORDER BY at_ms LIMIT ?"
-    decisions = (DecisionEntry(*row) for row in db.all(f"SELECT {_DECISION} FROM audit WHERE {due}", until_ms, limit))
+    # No ledger event completes the start of a rewind, and a new console needs it, so it does not wait.
+    is_ready = f"at_ms <= ? OR part = {ACTIVITY_PARTITION} AND bulk_id != ''"
+    sql = f"SELECT {_DECISION} FROM audit WHERE NOT is_published AND ({is_ready}) ORDER BY at_ms LIMIT ?"
+    decisions = (DecisionEntry(*row) for row in db.all(sql, until_ms, limit))
     results = db.all(f"SELECT identity, {_RESULT} FROM results WHERE child = '' AND {due}", until_ms, limit)
     return [
         *(replace(each, accepted_risk=summarize_risk(each.action, each.accepted_risk)) for each in decisions),

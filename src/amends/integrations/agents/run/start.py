@@ -59,6 +59,7 @@ from amends.producers import Runtime, Story, look_up
 from amends.producers.extension import Exclusive, handle_of, unbind
 from amends.producers.extension.model import NEWEST, TURNED_PHASES, HistoryGone, has_live_owner
 from amends.schemas.commands import Phase
+from amends.schemas.rules.blocks import BLOCKED
 from amends.tools.errors import AlreadyRunning, LedgerUnavailable, Rejected, WorkflowTurned
 
 logger = logging.getLogger(__name__)
@@ -209,6 +210,10 @@ def _explain_rollback(run: RunContext, error: WorkflowTurned) -> RolledBack:
     )
     if run.may_repeat_id:
         message = f"{REPEATED_ID.format(id, 'was rolled back')} Nothing ran."
+    handle = handle_of(run.workflow)
+    status = handle.status if handle else None
+    if status is not None and BLOCKED in status.attributes:
+        message = f"workflow {id!r} was refused when it began, and nothing ran: {status.attributes[BLOCKED]}"
     return RolledBack(message, report=run.report, workflow_id=id, phase=error.phase)
 
 
